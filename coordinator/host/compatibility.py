@@ -37,7 +37,8 @@ def requested(environment: Mapping[str, str]) -> bool:
     value = settings.variable(environment, VARIABLE).strip()
     if value not in {"", MODE, f"{MODE}.0"}:
         raise errors.UsageError(
-            f"{VARIABLE} has the unknown value {value[:32]!r}", hint=f"set it to {MODE}, or unset it"
+            f"{VARIABLE} has the unknown value {value[:32]!r}",
+            hint=f"set {VARIABLE} to {MODE}, or unset the variable",
         )
     return bool(value)
 

@@ -66,7 +66,7 @@ def path(environment: Mapping[str, str]) -> pathlib.Path:
         return config_home / _FILE
     if in_home is None:
         raise errors.UsageError(
-            "there is no home directory in which to store contexts",
+            "cannot locate the contexts file, because HOME is not set",
             hint=f"set {VARIABLE} to the path of a file",
         )
     return in_home
@@ -112,7 +112,7 @@ def read(place: pathlib.Path, parse: Callable[[bytes], Any] = parsed) -> Context
     if mode & 0o077:
         raise errors.UsageError(
             f"{place} is readable by other users (mode {mode:04o}, must be 0600)",
-            hint=f"chmod 600 {shlex.quote(str(place))}",
+            hint=f"run `chmod 600 {shlex.quote(str(place))}` to make the file private",
         )
     return _contexts(place, data, parse)
 
@@ -170,7 +170,7 @@ def _edited(real: pathlib.Path, text: str, wanted: Contexts) -> bytes:
     except ValueError:
         raise errors.UsageError(
             f"{real} was written by hand and cannot be updated without losing some of its content",
-            hint=f"change it in an editor, or set {VARIABLE} to another file",
+            hint=f"edit the file by hand, or set {VARIABLE} to another file",
         ) from None
 
 
@@ -192,7 +192,8 @@ def _file_lock(real: pathlib.Path) -> Iterator[None]:
             os.close(descriptor)
         if time.monotonic() > end:
             raise errors.InUseError(
-                f"another command has been writing {real} for {WAIT_S:g} s", hint="try again"
+                f"timed out after {WAIT_S:g} s waiting for another command to unlock {real}",
+                hint="try again when the other command has finished",
             )
         time.sleep(_LOOK_S)
 
@@ -221,5 +222,5 @@ def _contexts(place: pathlib.Path, data: bytes, parse: Callable[[bytes], Any]) -
     except (ValueError, RecursionError, errors.UsageError) as error:  # msgspec's errors are ValueErrors
         raise errors.UsageError(
             f"{place} cannot be used: {redaction.reason(error)}",
-            hint=f"fix the file, or set {VARIABLE} to another one",
+            hint=f"fix the file, or set {VARIABLE} to another file",
         ) from None

@@ -17,7 +17,7 @@ def seconds(text: str) -> float:
         return units.seconds(f"{text}s" if _BARE_NUMBER.fullmatch(text) else text)
     except ValueError:
         raise errors.UsageError(
-            f"{text[:40]!r} is not a duration", hint="write 90s, 5m, 500ms, 1h30m or 1d"
+            f"{text[:40]!r} is not a duration", hint="write a duration such as 90s, 5m, 500ms, 1h30m or 1d"
         ) from None
 
 

@@ -30,7 +30,7 @@ class DirectoryLock:
         except BlockingIOError:
             holder = os.pread(self._descriptor, 32, 0).decode("ascii", "replace").strip() or "unknown"
             os.close(self._descriptor)
-            hint = "stop it with `tiercast server stop`, or specify another directory with --dir"
+            hint = "stop that process with `tiercast server stop`, or specify another directory with --dir"
             raise errors.InUseError(f"{directory} is in use by process {holder}", hint=hint) from None
         os.ftruncate(self._descriptor, 0)
         os.pwrite(self._descriptor, f"{os.getpid()}\n".encode(), 0)

@@ -30,6 +30,7 @@ def certificates(data: bytes) -> str:
     result = "".join(_CERTIFICATES.findall(text))
     if not result or not result.isascii():
         raise errors.UsageError(
-            "it contains no certificate", hint="a certificate begins with -----BEGIN CERTIFICATE-----"
+            "the file contains no certificate",
+            hint="use a PEM file that contains the line -----BEGIN CERTIFICATE-----",
         )
     return result

@@ -27,10 +27,10 @@ def read(data: bytes) -> str:
         key = _loaded(data)
     except TypeError:  # it wants a password
         raise errors.UsageError(
-            "its private key is encrypted", hint="decrypt it first: openssl pkey -in FILE -out DECRYPTED"
+            "the private key is encrypted", hint="decrypt the key with `openssl pkey -in FILE -out DECRYPTED`"
         ) from None
     except (ValueError, exceptions.UnsupportedAlgorithm):
-        raise errors.UsageError("its private key is damaged or of an unsupported type") from None
+        raise errors.UsageError("the private key is damaged or of an unsupported type") from None
     form = serialization.PrivateFormat.PKCS8
     return key.private_bytes(serialization.Encoding.PEM, form, serialization.NoEncryption()).decode()
 
@@ -41,7 +41,9 @@ def _loaded(data: bytes) -> types.PrivateKeyTypes:
     text = "\n".join(line.strip() for line in decoding.document(data).split("\n"))
     match = _KEY.search(text)
     if match is None:
-        raise errors.UsageError("it contains no private key", hint="specify the key file with --store-key")
+        raise errors.UsageError(
+            "the file contains no private key", hint="specify the key file with --store-key"
+        )
     return serialization.load_pem_private_key(match.group().encode(), None)
 
 
@@ -53,5 +55,7 @@ def is_of(key_pem: str, cert_pem: str) -> bool:
         certificate = x509.load_pem_x509_certificate(cert_pem.encode())
         public = certificate.public_key()
     except (ValueError, exceptions.UnsupportedAlgorithm):
-        raise errors.UsageError("the certificate cannot be read") from None
+        raise errors.UsageError(
+            "the certificate is damaged, or its public key is of an unsupported type"
+        ) from None
     return serialization.load_pem_private_key(key_pem.encode(), None).public_key() == public

@@ -65,7 +65,7 @@ def readings(data: bytes, source: str, *, new: bool) -> tuple[str, ...]:
     control = next((place for place, item in enumerate(text, 1) if unicodedata.category(item) == "Cc"), 0)
     if control:
         raise errors.UsageError(
-            f"{source} contains a control character (column {control})", hint="use plain text only"
+            f"{source} contains a control character (column {control})", hint="remove the control character"
         )
     return (text,)
 
@@ -73,7 +73,7 @@ def readings(data: bytes, source: str, *, new: bool) -> tuple[str, ...]:
 def oddity(secret: str) -> str:
     """Return a warning about whitespace that is easy to miss when typing the secret, or an empty string."""
     if secret != secret.strip() or any(item.isspace() and item != " " for item in secret):
-        return "it begins or ends with whitespace, or contains unusual whitespace; you will have to type that too"
+        return "the text begins or ends with whitespace, or contains whitespace other than spaces; you will have to type that whitespace too"
     return ""
 
 

@@ -60,7 +60,8 @@ def read(environment: Mapping[str, str], flags: Mapping[str, str | None] | None 
         return msgspec.convert(result, Settings)
     except msgspec.ValidationError as wrong:
         raise errors.UsageError(
-            f"a setting is invalid: {redaction.reason(wrong)}", hint="see `tiercast server run --help`"
+            f"a command-line option or TIERCAST_* variable is invalid: {redaction.reason(wrong)}",
+            hint="run `tiercast server run --help` to see the options",
         ) from None
 
 
@@ -107,8 +108,8 @@ class Layout:
                 return path
         result = f"{len(paths[-1].encode())} bytes (limit {limits.UNIX_PATH_BYTES})"
         raise errors.UsageError(
-            f"the path {self.root} is too long: a socket in it would need {result}",
-            hint="choose a shorter --dir",
+            f"the path {self.root} is too long: the path of a Unix socket in this directory would be {result}",
+            hint="pass a shorter path with --dir",
         )
 
 

@@ -31,7 +31,7 @@ def changed(text: str, wanted: Mapping[str, Any]) -> str:
             return text
     except yaml.YAMLError:
         pass
-    raise ValueError("it cannot be changed in place")
+    raise ValueError("the YAML text cannot be edited in place")
 
 
 def _edits(text: str, node: yaml.MappingNode, wanted: Mapping[str, Any]) -> Iterator[_Edit]:

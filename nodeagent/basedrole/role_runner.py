@@ -162,7 +162,7 @@ class Lane:
                 return await operation
         except TimeoutError:
             return events.RoleFailed(
-                self.name, "timed_out", f"the start or change timed out after {within_s:g} s"
+                self.name, "timed_out", f"starting or reconfiguring the role timed out after {within_s:g} s"
             )
         except role.RoleRefusedError as error:
             passes = error.code in machine_errors.TRIED_AGAIN

@@ -110,7 +110,7 @@ def _addressed(address: str | None) -> list[Row]:
             "address",
             WARN,
             f"{address} can only be reached from this machine",
-            "a loopback address is suitable for testing only",
+            "unless this is a test, pass an address that other servers can reach",
         )
     return [own, *(_port(address, port, owner) for port, owner in PORTS.items())]
 
@@ -120,13 +120,13 @@ def _port(address: str, port: int, owner: str) -> Row:
     if wrong is None:
         return Row(f"port {port}", OK, f"available for {owner}")
     if wrong.errno == errno.EADDRINUSE:
-        hint = f"find the process that uses it with `ss -lptn 'sport = :{port}'`"
+        hint = f"find the process that uses the port with `ss -lptn 'sport = :{port}'`"
         return Row(f"port {port}", FAIL, f"already in use, but needed for {owner}", hint)
     return Row(
         f"port {port}",
         FAIL,
         f"cannot be opened: {(wrong.strerror or str(wrong)).lower()}",
-        f"the port is needed for {owner}",
+        f"allow this user to listen on the port, which {owner} needs",
     )
 
 
@@ -219,7 +219,7 @@ def _disk(root: pathlib.Path) -> list[Row]:
                 "fsync",
                 FAIL,
                 f"failed in {place}: {redaction.reason(wrong)}",
-                "see dmesg",
+                "run `dmesg` to check for disk errors",
             ),
         ]
     hint = "the coordinator waits for three disk syncs in each apply, so a slow disk makes every change slow"

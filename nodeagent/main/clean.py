@@ -62,7 +62,7 @@ def describe(size: float) -> str:
         if size < 1024 or unit == _UNITS[-1]:
             return f"{size:.0f} {unit}" if unit == "B" else f"{size:.1f} {unit}"
         size /= 1024
-    raise AssertionError("the last unit takes any size")
+    raise AssertionError("the loop must return at the largest unit")
 
 
 def table(layout: settings.Layout, present: frozenset[str]) -> str:
@@ -78,16 +78,19 @@ def clean(layout: settings.Layout, role: str, present: frozenset[str], *, sure: 
     folder = kept(layout).get(role)
     if folder is None:
         hint = "run `tiercast server clean` to list the data of removed roles"
-        raise errors.NotFoundError(f"there is no data of a role {role[:64]!r} on this server", hint=hint)
+        raise errors.NotFoundError(f"this server has no data for a role named {role[:64]!r}", hint=hint)
     if role in present:
-        hint = "remove or disable the role in the document, and apply that first"
-        raise errors.InUseError(f"the role {role} runs on this server", hint=hint)
+        hint = "remove or disable the role in the document, and apply the document first"
+        raise errors.InUseError(
+            f"cannot delete the data of {role}, because the role still runs on this server", hint=hint
+        )
     shared = shared_data.borrowed(layout.state, role)
     if use := next(
         _other_uses(layout, folder, present, {link for links in shared.values() for link in links}), ""
     ):
         raise errors.InUseError(
-            f"the data of {role} is still in use: {use}", hint="remove that reference first"
+            f"the data of {role} is still in use: {use}",
+            hint="remove the reference to the data, and run the command again",
         )
     users = wording.listing(sorted({link.parent.name for links in shared.values() for link in links}))
     exception = f", except for {wording.listing(shared)}, which it shared with {users}" if shared else ""

@@ -63,7 +63,7 @@ def _settings(directory: str | None) -> tuple[settings.Settings, settings.Layout
 @click.option(
     "--identity",
     type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False),
-    help="Create the server from this file, which `server enroll` wrote. Needed only for the first start.",
+    help="Create the server from this identity file, which `server enroll` wrote. Needed only for the first start.",
 )
 @click.option(
     "--at",
@@ -76,7 +76,7 @@ def _settings(directory: str | None) -> tuple[settings.Settings, settings.Layout
 @click.option(
     "--stop-nodes",
     is_flag=True,
-    help="Stop the worker processes too on SIGTERM. This is always the case when running as PID 1 of a container.",
+    help="Stop the worker processes too on SIGTERM. A server that runs as PID 1 of a container always stops them.",
 )
 def run(
     directory: str | None,
@@ -163,7 +163,7 @@ def retry(directory: str | None) -> None:
     """Retry the roles and revisions that failed or were rejected on this server."""
     ask_server(directory, "retry")
     click.echo(
-        f"retrying what failed or was rejected; check the result with `tiercast server status{settings.given(directory)}`",
+        f"retrying the roles and revisions that failed or were rejected; check the result with `tiercast server status{settings.given(directory)}`",
         err=True,
     )
 

@@ -62,7 +62,7 @@ def wait_for_end(layout: settings.Layout, within_s: float) -> None:
     while _held(layout):
         if measured.monotonic() >= until:
             hint = f"check what is still running with `tiercast server status --dir {layout.word}`, or read the server's logs"
-            raise errors.TimedOutError(f"the server is still running after {within_s:.0f} s", hint=hint)
+            raise errors.TimedOutError(f"the server did not stop within {within_s:.0f} s", hint=hint)
         pause.wait(LOOK_S)
 
 
@@ -107,6 +107,6 @@ def _exactly(connected: socket.socket, size: int) -> bytes:
     while len(data) < size:
         piece = connected.recv(size - len(data))
         if not piece:
-            raise EOFError("the connection was closed")
+            raise EOFError("the server agent closed the connection")
         data += piece
     return bytes(data)

@@ -49,7 +49,7 @@ def run(layout: settings.Layout, path: pathlib.Path, receipt: pathlib.Path, time
     except OSError as error:
         raise errors.UsageError(
             f"the bundle was imported, but {receipt} cannot be written: {redaction.reason(error)}",
-            hint="run the command again with --receipt FILE",
+            hint="run the command again with --receipt FILE to write the receipt elsewhere",
         ) from error
     click.echo(f"wrote {receipt}; at the head office, run: tiercast bundle receipt {receipt.name}", err=True)
     if {"failed", "refused"} & set(states.values()):
@@ -70,10 +70,13 @@ def _hand_over(layout: settings.Layout, identity: authority.Identity, path: path
         finally:
             files.remove(courier.INCOMING)
         if code:
-            reason = response.decode(errors="replace") or "the running server agent is too old; restart it"
+            reason = (
+                response.decode(errors="replace")
+                or "the running server agent is too old to import bundles; restart the agent"
+            )
             raise errors.RefusedError(
                 f"the bundle was rejected: {reason}",
-                hint="create a new one with `tiercast bundle create --site SITE`",
+                hint="create a new bundle with `tiercast bundle create --site SITE`",
             )
         bundle = msgspec.msgpack.decode(response, type=bundles.Bundle)
         for part in parts[1:]:

@@ -39,7 +39,11 @@ class Machine(msgspec.Struct, frozen=True):
         ran = self._ran(words)
         if ran.returncode:
             answer = (ran.stderr or ran.stdout).strip().splitlines()
-            hint = f"see `journalctl -e -u {words[-1]}`" if words[0] in {"restart", "stop"} else ""
+            hint = (
+                f"run `journalctl -e -u {words[-1]}` to see the unit's log"
+                if words[0] in {"restart", "stop"}
+                else ""
+            )
             raise errors.RefusedError(
                 f"`systemctl {' '.join(words)}` failed with exit code {ran.returncode}: {answer[0] if answer else 'no reason given'}",
                 hint=hint,
@@ -103,7 +107,7 @@ def install(machine: Machine, wanted: Wanted, user: str | None) -> Iterator[str]
     running = machine.says("is-active", wanted.name) == "active"
     holder = lock.holder(root)
     if wanted.now and holder is not None and not running:
-        hint = f"stop it with `kill {holder}`, which leaves its programs running, and run this command again"
+        hint = f"stop the server with `kill {holder}`, which leaves its programs running, and run this command again"
         raise errors.InUseError(
             f"the server is already running outside systemd, as process {holder}", hint=hint
         )
@@ -127,12 +131,16 @@ def uninstall(machine: Machine, wanted: Wanted) -> Iterator[str]:
     path = machine.units / wanted.name
     served = _served(path)
     if not os.path.lexists(path):
-        raise errors.NotFoundError(f"{path} does not exist", hint="pass the name of the unit with --unit")
+        raise errors.NotFoundError(
+            f"the unit file {path} does not exist", hint="pass the name of the unit with --unit"
+        )
     if served is None:
         raise _foreign(path)
     if served != str(wanted.layout.root):
         hint = f"run the command again with --dir {shlex.quote(served)}, or choose another --unit"
-        raise errors.InUseError(f"{path} belongs to the server in {served}", hint=hint)
+        raise errors.InUseError(
+            f"the unit {path} belongs to a different server, whose directory is {served}", hint=hint
+        )
     if wanted.dry_run:
         yield f"would stop the server agent and remove {path}"
         return
@@ -184,7 +192,7 @@ def _owner(root: pathlib.Path, user: str | None) -> str:
     except KeyError:
         raise errors.UsageError(f"user {user[:64]!r} does not exist on this machine") from None
     if wanted.pw_uid not in {number, 0}:
-        hint = f"change their owner first: chown -R {wanted.pw_name}: {shlex.quote(str(root))}"
+        hint = f"change the owner of the files with `chown -R {wanted.pw_name}: {shlex.quote(str(root))}`"
         raise errors.UsageError(f"the files in {root} belong to {owner}, not to {wanted.pw_name}", hint=hint)
     return wanted.pw_name
 
@@ -207,7 +215,8 @@ def _check_free(machine: Machine, wanted: Wanted) -> None:
         raise _foreign(path)
     if served not in {None, root}:
         raise errors.InUseError(
-            f"{path} runs the server in {served}", hint="choose another unit name, such as --unit tiercast-2"
+            f"the unit {path} already runs a different server, whose directory is {served}",
+            hint="choose another unit name, such as --unit tiercast-2",
         )
     shipped = next((item for place in machine.others if os.path.lexists(item := place / wanted.name)), None)
     if shipped is not None:
@@ -215,12 +224,13 @@ def _check_free(machine: Machine, wanted: Wanted) -> None:
     for other in machine.units.glob("*.service"):
         if other != path and _served(other) == root:
             hint = f"remove that unit with `tiercast server uninstall --unit {other.stem}`"
-            raise errors.InUseError(f"{other} already runs the server in {root}", hint=hint)
+            raise errors.InUseError(f"the unit {other} already runs the server in {root}", hint=hint)
 
 
 def _foreign(path: pathlib.Path) -> errors.InUseError:
     return errors.InUseError(
-        f"{path} was not written by Tiercast", hint="choose another unit name with --unit"
+        f"the unit {path} was not written by Tiercast, so it is left unchanged",
+        hint="choose another unit name with --unit",
     )
 
 

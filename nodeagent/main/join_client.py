@@ -74,7 +74,7 @@ class _Encrypted:
         while len(data) < size:
             piece = self._done(functools.partial(self._tls.read, size - len(data)))
             if not piece:
-                raise EOFError("the connection was closed")
+                raise EOFError("the server closed the connection")
             data += piece
         return data
 
@@ -86,7 +86,7 @@ class _Encrypted:
                 self._plain.sendall(self._out.read())
                 piece = self._plain.recv(65536)
                 if not piece:
-                    raise EOFError("the connection was closed") from None
+                    raise EOFError("the server closed the connection") from None
                 self._in.write(piece)
             else:
                 self._plain.sendall(self._out.read())

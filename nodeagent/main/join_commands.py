@@ -141,7 +141,7 @@ def leave(directory: str | None, *, yes: bool) -> None:
     )
     if report.placed:
         _print(
-            f"  it is still listed in revision {report.version.revision}: its roles will stop, and it will be shown as not enrolled"
+            f"  the server is still listed in revision {report.version.revision}; its roles will stop, and it will be shown as not enrolled"
         )
     if not yes:
         if not sys.stdin.isatty():
@@ -164,7 +164,7 @@ def leave(directory: str | None, *, yes: bool) -> None:
     "place",
     default=None,
     metavar="HOST:PORT",
-    help="Compare this machine's clock with the clock of this server.",
+    help="Compare this machine's clock with the clock of the server at this address.",
 )
 @click.option("-o", "output", type=click.Choice(["table", "json"]), default="table")
 @LOCAL_ADDRESS

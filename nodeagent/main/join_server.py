@@ -155,7 +155,9 @@ def _seat(keyring: signing.Keyring, raw: bytes, server_id: names.ServerId) -> ob
     """
     signed = mirror.verify(raw, keyring)
     if not isinstance(signed, mirror.SignedAdmission) or signed.content.server_id != server_id:
-        raise errors.SignatureError("the membership record in the response belongs to another server")
+        raise errors.SignatureError(
+            "the membership record that was received for this server belongs to another server"
+        )
     return signed.content
 
 
@@ -268,7 +270,9 @@ def _opened(
     try:
         sealed = msgspec.json.decode(data, type=join_messages.Sealed)
     except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
-        raise errors.ProtocolError(f"cannot read the response: {redaction.reason(wrong)}") from wrong
+        raise errors.ProtocolError(
+            f"cannot read the response to the join request: {redaction.reason(wrong)}"
+        ) from wrong
     if not join_lines.same(join_lines.grant_proof(line, cluster, public, sealed.grant), sealed.proof):
         raise errors.SignatureError("the response did not come from the system that created this join token")
     grant = join_messages.grant(sealed.grant)

@@ -92,7 +92,10 @@ def check_not_begun(layout: settings.Layout) -> None:
     """
     if begun(layout) is not None:
         hint = f"finish the removal first with `tiercast server leave --dir {layout.word}`"
-        raise errors.InUseError(f"the server in {layout.root} has left the system", hint=hint)
+        raise errors.InUseError(
+            f"the server in {layout.root} has left the system, but its files have not been deleted yet",
+            hint=hint,
+        )
 
 
 def leave(layout: settings.Layout, report: Callable[[str], None]) -> None:
@@ -115,7 +118,7 @@ def _go(layout: settings.Layout, report: Callable[[str], None]) -> None:
     try:
         left = _ask_mic(layout, rehearse=False)
     except errors.TiercastError as problem:
-        hint = f"the worker processes were stopped, but nothing else was changed; run the command again, or restart them with `tiercast server retry --dir {layout.word}`"
+        hint = f"the worker processes were stopped, but nothing else was changed; run the command again, or restart the worker processes with `tiercast server retry --dir {layout.word}`"
         raise type(problem)(problem.message, hint=hint) from problem
     disk.DirectoryDisk(layout.root).write(LEFT_FILE, msgspec.json.encode(left))
 
@@ -196,7 +199,9 @@ def _send_leave(layout: settings.Layout, *, rehearse: bool) -> join_messages.Lef
     try:
         return msgspec.json.decode(answer, type=join_messages.Left)
     except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
-        raise errors.ProtocolError(f"cannot read the response: {redaction.reason(wrong)}") from wrong
+        raise errors.ProtocolError(
+            f"cannot read the coordinator's response to the leave request: {redaction.reason(wrong)}"
+        ) from wrong
 
 
 def _refusal(code: str, answer: bytes, identity: authority.Identity) -> errors.TiercastError:

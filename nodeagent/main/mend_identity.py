@@ -50,7 +50,7 @@ def _trust(root: disk.DirectoryDisk, identity: authority.Identity, copy: bytes |
             signing.Keyring.trusting(raw or b"", identity.cluster)
         except errors.SignatureError:
             continue
-        assert raw is not None, "nothing does not verify"
+        assert raw is not None, "a missing trust file cannot pass verification"
         if mended:
             _write(root, authority.TRUST_FILE, raw)
         return raw
@@ -73,7 +73,9 @@ def _mend_joined(root: disk.DirectoryDisk, own: mirror.SignedAdmission | None) -
         _write(root, authority.JOINED_FILE, msgspec.json.encode(places), redaction.reason(wrong))
 
 
-def _write(root: disk.DirectoryDisk, name: str, data: bytes, reason: str = "it was empty or damaged") -> None:
+def _write(
+    root: disk.DirectoryDisk, name: str, data: bytes, reason: str = "the file was empty or damaged"
+) -> None:
     root.write(name, data)
     _LOG.warning("restored an identity file from the local configuration cache", file=name, reason=reason)
 

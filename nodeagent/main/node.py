@@ -138,7 +138,9 @@ class Node:
             case follower.Restart(name, link, number):
                 self._host.restart(name, lambda: self._driver.act(self._follower.answer(link, number, "")))
             case _:
-                raise AssertionError(f"unknown output {output!r}")
+                raise AssertionError(
+                    f"the worker process received an unknown output from its state machine: {output!r}"
+                )
 
     def _configure(self, view: role.View, roles: tuple[events.WantedRole, ...]) -> None:
         if self._follower.refers:

@@ -44,7 +44,10 @@ def promote(role: str, directory: str | None, *, yes: bool) -> None:
     if not response.is_chosen:
         click.echo(f"warning: {response.warning}", err=True)
         if not yes and not sys.stdin.isatty():
-            raise errors.UsageError("a promotion must be confirmed", hint="confirm with --yes")
+            raise errors.UsageError(
+                "the promotion must be confirmed, but there is no terminal to ask for confirmation",
+                hint="confirm with --yes",
+            )
         if not yes and not click.confirm(f"promote {role}?", err=True):
             click.echo("nothing was changed", err=True)
             return
@@ -53,7 +56,7 @@ def promote(role: str, directory: str | None, *, yes: bool) -> None:
     deadline = timer.monotonic() + WAIT_S
     while not (response := ask(None)).is_active:
         if timer.monotonic() >= deadline:
-            hint = f"check its state with `tiercast server status{settings.given(directory)}`"
-            raise errors.TimedOutError(f"{role} is not active after {WAIT_S:g} s", hint=hint)
+            hint = f"check the role's state with `tiercast server status{settings.given(directory)}`"
+            raise errors.TimedOutError(f"{role} did not become active within {WAIT_S:g} s", hint=hint)
         pause.wait(POLL_S)
     click.echo(f"{role} is active on this server, with fencing number {response.fence}")

@@ -43,13 +43,13 @@ def refresh(ask: Callable[[str], bytes], *, everything: bool) -> Iterator[str]:
                 yield f"refreshed {name}"
         if measured.monotonic() > until:
             raise errors.TimedOutError(
-                f"{', '.join(sorted(old))} did not become ready with the new version",
+                f"these worker processes did not become ready with the new version: {', '.join(sorted(old))}",
                 hint="run `tiercast server status` to see the cause; the remaining worker processes were not restarted",
             )
     if not left and not any(entry.get("outdated") for entry in before.values()):
         yield "nothing to do: all worker processes run the same version as the server agent"
     if left:
-        yield f"skipped {', '.join(left)}: your own programs run there; use --all to restart them too"
+        yield f"skipped {', '.join(left)}: these worker processes run your own programs; use --all to restart them too"
 
 
 def _nodes(status: bytes) -> dict[str, dict[str, Any]]:

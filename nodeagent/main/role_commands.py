@@ -48,7 +48,9 @@ class _Server:
         roles = {role.role: (node.node, role) for node in nodes for role in node.roles}
         if name not in roles:
             otherwise = (
-                f"the roles are {wording.listing(sorted(roles))}" if roles else "this server has no roles"
+                f"the roles on this server are {wording.listing(sorted(roles))}"
+                if roles
+                else "this server has no roles"
             )
             raise errors.NotFoundError(
                 f"there is no role {name[:64]} on this server",
@@ -61,7 +63,7 @@ def _seconds(_context: click.Context, _parameter: click.Parameter, text: str | N
     try:
         return None if text is None else units.seconds(text)
     except ValueError:
-        raise click.BadParameter(f"it must be {units.DURATION_FORM}") from None
+        raise click.BadParameter(f"the value must be {units.DURATION_FORM}") from None
 
 
 def _printable(text: str) -> str:
@@ -73,7 +75,10 @@ def _printable(text: str) -> str:
 @click.argument("role")
 @click.option("-f", "--follow", is_flag=True, help="Keep printing new lines until you press Ctrl-C.")
 @click.option(
-    "--since", callback=_seconds, metavar="DURATION", help="Print only lines that are newer than this."
+    "--since",
+    callback=_seconds,
+    metavar="DURATION",
+    help="Print only the lines from this long ago until now.",
 )
 @click.option("--tail", type=click.IntRange(min=0), metavar="N",
               help="Print only the last N lines [default: 1000; all with --since or --previous].")  # fmt: skip
@@ -86,7 +91,8 @@ def logs(
 
     if follow and previous:
         raise errors.UsageError(
-            "the previous run has ended, so it cannot be followed", hint="omit -f or --previous"
+            "--follow cannot be combined with --previous, because the previous run has ended",
+            hint="omit -f or --previous",
         )
     path = _log_of(_Server(directory), role)
     wanted = log_reader.Wanted(
@@ -151,7 +157,7 @@ def restart(directory: str | None, role: str, timeout: float) -> int:
         "failed after the restart" if has_failed else f"is not ready after {durations.written(elapsed_s)}"
     )
     click.echo(f"error: {role} {outcome}: {_printable(state.detail or state.health)}", err=True)
-    click.echo(f"  hint: tiercast server logs {role}{server.option}", err=True)
+    click.echo(f"  hint: run `tiercast server logs {role}{server.option}` to see the role's output", err=True)
     return FAILED if has_failed else TIMED_OUT
 
 
@@ -173,18 +179,25 @@ def run_job(directory: str | None, role: str) -> int:
     try:
         code = folder.submit(request)
     except OSError as error:
-        raise errors.NoSpaceError(f"cannot record the request: {redaction.reason(error)}") from error
+        raise errors.NoSpaceError(
+            f"cannot store the request to run the job: {redaction.reason(error)}"
+        ) from error
     if code:
-        not_ready = f"it is not ready ({_printable(state.detail)})" if state.detail else "it is not ready"
-        reason = "too many requests are waiting for it" if code == job_messages.QUEUE_FULL else not_ready
+        not_ready = (
+            f"the job is not ready ({_printable(state.detail)})" if state.detail else "the job is not ready"
+        )
+        reason = (
+            "too many runs of the job are already queued" if code == job_messages.QUEUE_FULL else not_ready
+        )
         raise errors.RefusedError(
-            f"cannot run {role}: {reason}", hint=f"tiercast server status{server.option}"
+            f"cannot run {role}: {reason}",
+            hint=f"run `tiercast server status{server.option}` to see the state of the job",
         )
     while (result := folder.result(request.id)) is not None and not result.finished:
         time.sleep(POLL_S)
     if result is None or result.run is None:
         raise errors.UnknownOutcomeError(
-            f"the record of the run is gone; see `tiercast server logs {role}{server.option}`"
+            f"the result of the job's run is no longer stored; run `tiercast server logs {role}{server.option}` to see its output"
         )
     run = result.run
     if run.output_bytes > job_messages.OUTPUT_BYTES:

@@ -84,7 +84,7 @@ def look_at(layout: settings.Layout, places: tuple[str, ...]) -> None:
     found = [join_client.place(text) for text in places]
     if not layout.identity.is_dir():
         raise errors.NotFoundError(
-            f"no server found in {layout.root}", hint="create one with `tiercast server join`"
+            f"no server found in {layout.root}", hint="create a server with `tiercast server join`"
         )
     root = disk.DirectoryDisk(layout.root)
     try:
@@ -118,13 +118,13 @@ def run(
     the system; nothing is created in either case.
     """
     if not layout.identity.is_dir():
-        hint = "create one with `tiercast server init` or `tiercast server join`, or pass the file of an enrolled server with --identity"
+        hint = "create a server with `tiercast server init` or `tiercast server join`, or pass the identity file of an enrolled server with --identity"
         raise errors.NotFoundError(f"no server found in {layout.root}", hint=hint)
     leave_system.check_not_begun(layout)
     os.umask(0o077)  # all files created here are private to this user
     child_setup.heed_signals()
     logs.configure(level=log_level)
-    with disk_space.wanted(layout.root, f"`tiercast server run --dir {layout.word}`"):
+    with disk_space.wanted(layout.root, f"run `tiercast server run --dir {layout.word}` again"):
         for folder in (layout.run, layout.logs, layout.nodes, layout.state):
             folder.mkdir(mode=0o700, exist_ok=True)
         with lock.DirectoryLock(layout.root):
@@ -151,7 +151,7 @@ def _run(layout: settings.Layout, local_address: str | None, *, stop_nodes: bool
         else:
             return
         if begun.is_set() or not waits:
-            mend = "free some disk space" if disk_space.full(found) else "mend that"
+            mend = "free some disk space" if disk_space.full(found) else "fix the cause"
             hint = (
                 f"{mend}; the server agent will resume automatically, and its worker processes keep running"
             )

@@ -36,7 +36,7 @@ class Unit(msgspec.Struct, frozen=True):
         for path in (self.program, self.directory):
             if not path.isprintable():
                 raise errors.UsageError(
-                    f"the path {path!r} cannot be used in a systemd unit",
+                    f"the path {path!r} cannot be used in a systemd unit, because it contains an unprintable character",
                     hint="use a path that contains only printable characters",
                 )
         if re.search(r"""[$"'\\]""", self.program):
@@ -87,7 +87,7 @@ StartLimitIntervalSec=0
 [Service]
 Type=notify
 ExecStart={program} server run --dir {directory}
-# Restarts leave the programs running. Only when the machine shuts down they are stopped first.
+# A restart leaves the programs running. They are stopped only when the machine shuts down.
 ExecStop={program} server stop --on-shutdown --dir {directory}
 KillMode=process
 User={unit.user}

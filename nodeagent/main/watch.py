@@ -34,7 +34,7 @@ def watch(directory: str | None, form: str, *, local: bool, document: bool, once
     """
     if not (local or directory or document or once):  # all of these are options of `--local`
         raise errors.UsageError(
-            "nothing to watch was specified",
+            "the command does not specify what to watch",
             hint="use `tiercast watch --local`, `tiercast status -w` or `tiercast kv watch`",
         )
     data = settings.read(os.environ, {"dir": directory})

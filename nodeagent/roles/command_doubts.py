@@ -76,7 +76,7 @@ def of_environment(environment: Mapping[str, str]) -> Iterator[role.Doubt]:
             yield role.Doubt(
                 ("environment", name),
                 message,
-                "store it with `tiercast secret put`, and name it in the role's `secrets` parameter",
+                "store the value with `tiercast secret put`, and list the secret in the role's `secrets` parameter",
             )
 
 

@@ -63,7 +63,7 @@ class Ready(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
                 f"a probe must have exactly one of {', '.join(KINDS)}, but this one has {' and '.join(given) or 'none'}"
             )
         if self.exec is not None and not self.exec:
-            raise ValueError("exec must not be empty")
+            raise ValueError("the exec command of a probe must not be empty")
         for name in ("interval", "timeout"):
             if durations.seconds(getattr(self, name)) < INTERVAL_MIN_S:
                 raise ValueError(f"{name} is too short: {getattr(self, name)} (minimum {INTERVAL_MIN_S:g}s)")

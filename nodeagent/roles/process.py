@@ -309,7 +309,7 @@ class ProcessRole:
         """Set the limits of a new run, and run `pre_start`. Raises `OSError` on failure."""
         current = self._program
         if self._wanted is machine.Wanted.STOPPED:
-            raise OSError("the start was cancelled")
+            raise OSError("the start of the program was cancelled")
         self._tree.reset()
         self._record.begin()
         try:

@@ -198,11 +198,14 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
     start_after: Annotated[
         Words,
         _described(
-            "Roles on the same server that must be ready before this program starts. They are stopped after it."
+            "Roles on the same server that must be ready before this program starts. Those roles are stopped after this program."
         ),
     ] = ()
     user: Annotated[
-        Account | None, _described("The user that runs the program. The server agent must run as root.")
+        Account | None,
+        _described(
+            "The user that runs the program. To switch to another user, the server agent must run as root."
+        ),
     ] = None
     group: Annotated[
         Account | None,
@@ -229,13 +232,13 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
         dict[str, secret_params.Secret],
         _described(
             "The program's secrets by key. `{secret:KEY}` is the path of a file with the value, and `{secret_value:KEY}` "
-            "is the value itself, in `files` and `environment`. It requires `schema: tiercast/2`."
+            "is the value itself, in `files` and `environment`. This parameter requires `schema: tiercast/2`."
         ),
     ] = msgspec.field(default_factory=dict)
     keys: Annotated[
         tuple[Annotated[str, msgspec.Meta(min_length=1, max_length=200)], ...],
         _described(
-            "The prefixes of the published keys that a program with its own `user` may read. It requires `schema: tiercast/2`."
+            "The prefixes of the published keys that a program with its own `user` may read. This parameter requires `schema: tiercast/2`."
         ),
     ] = ()
 
@@ -254,7 +257,7 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
     promote: Annotated[
         Words | None,
         _described(
-            "A command that makes a running standby active. Without it, the program is restarted with `command`."
+            "A command that makes a running standby active. Without this command, the program is restarted with `command`."
         ),
     ] = None
     position: Annotated[
@@ -270,7 +273,7 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
     lease: Annotated[
         Duration | None,
         _described(
-            "How long the active instance of a `group` keeps running without the coordinator before another instance takes over. `0s` means indefinitely. The default is 30s."
+            "How long the active instance of a `group` keeps running without contact with a majority of the group's voters, before another instance takes over. `0s` means indefinitely. The default is 30s."
         ),
     ] = None
 
@@ -287,7 +290,7 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
     def __post_init__(self) -> None:
         """Raise `ValueError` if the parameters are invalid."""
         if not self.command[0]:
-            raise ValueError("the first word of command must not be empty")
+            raise ValueError("the first item of command, which names the program, must not be empty")
         texts = (
             self.directory,
             *self.environment.values(),
@@ -295,7 +298,7 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
         )
         if any("\0" in text for text in texts):
             raise ValueError(
-                "commands, environment variables and directory must not contain the NUL character"
+                "a command, an environment variable or the working directory contains a NUL character, which is not allowed"
             )
         artifact_references.check(self.artifacts)
         if self.directory and not self.directory.startswith(
@@ -314,7 +317,7 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
         for name in self.environment:
             if not name or "=" in name or "\0" in name:
                 raise ValueError(
-                    f"invalid environment variable name {name!r}: it must not be empty or contain '='"
+                    f"invalid environment variable name {name!r}: a name must not be empty or contain '='"
                 )
         self._check_newer()
 
@@ -325,7 +328,7 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
             if words is None:
                 continue
             if not words:
-                raise ValueError(f"{name} must not be empty")
+                raise ValueError(f"the {name} command must not be empty")
             known = (*placeholders.NAMES, "active") if name in WITH_ACTIVE else placeholders.NAMES
             for wrong in placeholders.unknown(words):
                 if wrong not in known:
@@ -337,7 +340,9 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
         if durations.seconds(self.start_timeout) > START_TIMEOUT_MAX_S:
             raise ValueError(f"start_timeout is too long: {self.start_timeout} (limit 24h)")
         if self.ready.done and (self.health is not None or self.standby is not None):
-            raise ValueError("a program with ready.done exits, so it must not have health or standby")
+            raise ValueError(
+                "health and standby cannot be combined with ready.done, because such a program exits when it has finished"
+            )
         self._check_standby()
         if self.secrets:
             secret_params.check(self.secrets, self.environment, commands(self))
@@ -438,7 +443,7 @@ def _misspelled(params: ProcessParams) -> tuple[role.Doubt, ...]:
             path,
             wrong,
             placeholders.mistyped(wrong),
-            " If the braces belong to the file, set `placeholders: false`",
+            " If the braces are part of the file's content, set `placeholders: false`",
         )
         for path, text in _templates(params)
         for wrong in placeholders.unknown((text,))

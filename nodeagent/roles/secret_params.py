@@ -21,7 +21,10 @@ class Secret(role.Secret, frozen=True, forbid_unknown_fields=True, kw_only=True)
     """A secret of a program. The program always gets it as a file."""
 
     environment: Annotated[
-        str | None, msgspec.Meta(description="An environment variable that is also set to the value.")
+        str | None,
+        msgspec.Meta(
+            description="The name of an environment variable that also receives the secret's value."
+        ),
     ] = None
 
 

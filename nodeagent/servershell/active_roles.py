@@ -54,7 +54,11 @@ def carry_out(
         applies = decision.mode and (decisions.heard_s or not decision.lease_s)
         if applies and not write(layout, present, order):
             instances.append(
-                activity.Told(decision.role, activity.UNKNOWN, detail="its grant cannot be written")
+                activity.Told(
+                    decision.role,
+                    activity.UNKNOWN,
+                    detail="the server cannot write the file that sets the instance's mode",
+                )
             )
         else:
             instances.append(state(layout, present, decision.role))

@@ -187,11 +187,13 @@ class Renewing:
     async def _send_request(self, request: bytes) -> certificate_renewal.Renewed:
         code, data = await self._ask(requests.RENEW, join_messages.encode(join_messages.Carried("", request)))
         if code:
-            raise errors.UnreachableError(f"the coordinator responded with {code}")
+            raise errors.UnreachableError(f"the request to renew the certificate failed ({code})")
         try:
             return msgspec.json.decode(data, type=certificate_renewal.Renewed)
         except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
-            raise errors.ProtocolError("the coordinator's response cannot be read") from wrong
+            raise errors.ProtocolError(
+                "cannot read the coordinator's response to the certificate renewal request"
+            ) from wrong
 
     def _checked(
         self, answer: certificate_renewal.Renewed, old: authority.Identity, key: bytes
@@ -201,8 +203,10 @@ class Renewing:
         """
         body = self._machine.intake.keyring.renewed(answer.trust).body
         if answer.ca_pem.strip() not in {root.strip() for root in body.roots}:
-            raise errors.IdentityError("the certificate was issued by a CA that this server does not trust")
+            raise errors.IdentityError(
+                "the renewed certificate was issued by a CA that this server does not trust"
+            )
         recipient = certificates.belonging(key, answer.certificate_pem, answer.ca_pem)
         if recipient != (old.cluster, old.server_id):
-            raise errors.IdentityError("the certificate belongs to another server")
+            raise errors.IdentityError("the renewed certificate belongs to another server")
         return authority.Identity(old.server_id, old.cluster, key, answer.certificate_pem, answer.ca_pem)

@@ -102,14 +102,16 @@ class Failover:
         try:
             request = msgspec.msgpack.decode(data, type=Request)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise errors.ProtocolError("the request of another voter cannot be read") from error
+            raise errors.ProtocolError("cannot read the failover request that another server sent") from error
         if self.votes.from_server(sender, records.decode(request.reports)):
             self.notify()
         return await self.votes.reports(request.sets)
 
     def _check(self, server: names.ServerId) -> None:
         if server in self._machine.intake.keyring.revoked:
-            raise errors.IdentityError("the identity of the other server is revoked")
+            raise errors.IdentityError(
+                "cannot exchange failover reports with a server whose identity has been revoked"
+            )
 
     def _homes(self) -> tuple[active_roles.Home, ...]:
         return active_roles.homes(self._machine.nodes.values())

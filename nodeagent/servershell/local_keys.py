@@ -62,8 +62,8 @@ class Reader:
             current = await self._ready(selection)
         if current is None:
             raise errors.UnreachableError(
-                "this server has no copy of these published keys yet",
-                hint="it receives them when it can reach its site relay or the coordinator; check `tiercast status`",
+                "this server has not received the requested published keys yet",
+                hint="run `tiercast status` to check that the server can reach its site relay or the coordinator, which supply the keys",
             )
         keys, allowed = self._copy.keys(self._copy.span(*selection.bounds)), selection.allowed()
         items = await _build(len(keys), lambda: tuple(map(_item, _entries(current, keys, allowed))))
@@ -102,7 +102,7 @@ class Reader:
         while True:
             if not selection.overlaps(selection.allowed()):
                 raise errors.NotAllowedError(
-                    f"this user may not read {_name(selection.key)}",
+                    f"the client's user may not read the key {_name(selection.key)}",
                     hint="add the prefix to the `keys` parameter of the program's role",
                 )
             current = self._copy.current

@@ -125,7 +125,9 @@ class Node:
                     self.trouble = "" if wanted else detail
                     self.restarts += not wanted
                 case machine.CrashLooping(crashes, detail):
-                    self.given_up = f"ended {crashes} times in {limits.CRASH_WINDOW_S:.0f} s, last: {detail}"
+                    self.given_up = (
+                        f"crashed {crashes} times within {limits.CRASH_WINDOW_S:.0f} s (last time: {detail})"
+                    )
                 case _:
                     pass
         return tuple(o for o in outputs if isinstance(o, machine.Spawn | machine.Signal))

@@ -40,7 +40,7 @@ def respond(own: votes.Votes, request: Request, now: float) -> Response:
     participant = local.get(names.RoleName(request.role))
     if participant is None:
         hint = f"the roles with standbys on this server are {wording.listing(sorted(local))}" if local else ""
-        return Response(f"this server has no instance of a role {request.role[:64]!r} with standbys", hint)
+        return Response(f"this server runs no role named {request.role[:64]!r} that has standbys", hint)
     record, view = participant.record, participant.view(now)
     instance = standby.Instance(participant.me, names.RoleName(request.role))
     is_active = instance in view.seen and view.seen[instance].told.mode == activity.ACTIVE

@@ -128,11 +128,13 @@ class Window:
         is_owner = uid in {0, os.geteuid()}
         if not is_owner and (self._keys is None or not self._keys.granted(uid)):
             raise errors.NotAllowedError(
-                f"the client belongs to another user (uid {uid}), and no role of that user lists any keys",
+                f"access is denied for uid {uid}: no role that runs as this user has a `keys` parameter",
                 hint="run as root, or list prefixes in the `keys` parameter of the program's role",
             )
         if self._open > limits.LOCAL_WATCHERS:
-            raise errors.TooLargeError(f"too many programs are connected (limit {limits.LOCAL_WATCHERS})")
+            raise errors.TooLargeError(
+                f"too many programs are connected to the server agent's local socket (limit {limits.LOCAL_WATCHERS})"
+            )
         request = await _read_request(stream)
         what = request.get or request.watch
         assert what is not None, "the request must have exactly one of `get` and `watch`"
@@ -150,7 +152,7 @@ class Window:
     async def _answer_keys(self, stream: anyio.abc.SocketStream, request: Asked, uid: int | None) -> None:
         keys = self._keys
         if keys is None:
-            raise errors.UsageError("this socket does not serve keys")
+            raise errors.UsageError("this socket does not serve published keys")
         selection = local_keys.Selection(
             published_keys.absolute(request.key),
             request.prefix,

@@ -31,7 +31,7 @@ RUNNING = "files/.active"
 """A file next to `FENCE` that contains the fencing number of the current run as the active instance. The file
 remains if that run does not stop cleanly.
 """
-INTERRUPTED = "its last run was interrupted"
+INTERRUPTED = "the program's last run was interrupted"
 
 
 class Mode(enum.StrEnum):

@@ -134,4 +134,4 @@ async def _receive(source: socket.socket) -> bytes:
     await anyio.wait_readable(source)
     if message := source.recv(fork_protocol.MESSAGE_BYTES):
         return message
-    raise ConnectionResetError("it exited before the worker process had started")
+    raise ConnectionResetError("the fork server or its child exited before the worker process had started")

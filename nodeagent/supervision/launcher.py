@@ -44,7 +44,7 @@ class LinuxLauncher:
             child = self._fork(command)
         except subprocess.SubprocessError as error:  # a system call of `child_setup` has failed
             raise OSError(
-                "this server is not permitted to set its user, group, priority or limits"
+                "this server is not permitted to set the program's user, group, priority or limits"
             ) from error
         child.returncode = 0  # it is reaped below through its descriptor; this object only started it
         return self.add_child(child.pid, command)

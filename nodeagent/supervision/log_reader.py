@@ -165,7 +165,7 @@ def _span(log: _Log, wanted: Wanted) -> tuple[int, int | None, bool]:
         begun = next(runs, None)
         start, lost = (log.begin, log.begin > 0) if begun is None else (begun, False)
         if start == end and begun is None:
-            raise LookupError("no earlier run is known")
+            raise LookupError("the log contains no previous run of the program")
     if wanted.since:
         start = max(start, log.since(int(wanted.since * 1000)))
     if wanted.tail >= 0:

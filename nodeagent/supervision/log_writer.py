@@ -43,7 +43,7 @@ class Writer:
             self.close()
             return
         if self._lost:
-            report = f"[{self._lost} bytes of output are lost: they could not be written to disk]\n".encode()
+            report = f"[{self._lost} bytes of output were lost, because they could not be written to disk]\n".encode()
             if not self._append(report, wall_ms):
                 self._lost = 0
         self._lost += self._append(data, wall_ms)

@@ -40,7 +40,7 @@ def make(directory: pathlib.Path) -> None:
     """Create a directory that others can only pass through. Raises `OSError` if it is not this user's."""
     directory.mkdir(mode=0o700, exist_ok=True)
     if not _is_own(directory):
-        raise PermissionError(f"{directory} belongs to another user")
+        raise PermissionError(f"the directory for decrypted secrets, {directory}, belongs to another user")
     directory.chmod(MODE)
 
 

@@ -82,7 +82,7 @@ async def test_a_missed_run_is_caught_up_and_stopping_the_role_interrupts_it(tmp
     [
         ({"schedule": "0 25 * * *"}, "from 0 to 23"),
         ({"schedule": "0 0 2 * * *"}, "five fields"),
-        ({"schedule": "0 0 30 2 *"}, "must exist"),
+        ({"schedule": "0 0 30 2 *"}, "does not exist in the given month"),
         ({"schedule": "*/0 * * * *"}, "from 0 to 59"),
         ({"schedule": ""}, "five fields"),
         ({"schedule": "@reboot"}, "@hourly"),

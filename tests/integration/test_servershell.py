@@ -319,7 +319,7 @@ def test_server_stop_need_not_wait_and_waits_no_longer_than_it_says(server: Serv
     assert server.process is not None
     with (
         conditions.frozen(server.process.pid),
-        pytest.raises(errors.TimedOutError, match="still running"),
+        pytest.raises(errors.TimedOutError, match="did not stop within"),
     ):
         control_client.wait_for_end(server.layout, 0.2)
     stopped = ask_to_stop(server, "--no-wait")

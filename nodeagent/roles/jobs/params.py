@@ -30,13 +30,15 @@ class JobParams(process_params.ProcessParams, frozen=True, forbid_unknown_fields
     schedule: Annotated[
         str | None,
         msgspec.Meta(
-            description="A cron expression in the site's time zone. Without it, the job runs only on request.",
+            description="A cron expression in the site's time zone. Without a schedule, the job runs only on request.",
             examples=["0 2 * * *", "@hourly"],
         ),
     ] = None
     spread: Annotated[
         process_params.Duration,
-        msgspec.Meta(description="Each server delays its scheduled runs by a fixed part of this duration."),
+        msgspec.Meta(
+            description="Spreads scheduled runs over this duration, so that servers do not all run the job at once. Each server always uses the same delay."
+        ),
     ] = "0s"
     timeout: Annotated[
         process_params.Duration,
@@ -45,7 +47,7 @@ class JobParams(process_params.ProcessParams, frozen=True, forbid_unknown_fields
     catch_up: Annotated[
         bool,
         msgspec.Meta(
-            description="If true, runs that were missed while the machine was off happen once at start-up."
+            description="If true, and scheduled runs were missed while the machine was off, the job runs once at start-up."
         ),
     ] = False
 
@@ -53,7 +55,9 @@ class JobParams(process_params.ProcessParams, frozen=True, forbid_unknown_fields
         """Raise `ValueError` if the parameters are invalid."""
         for name in SERVICE_ONLY:
             if getattr(self, name) != getattr(_DEFAULTS, name):
-                raise ValueError(f"{name} does not apply to a job; remove it, or use the role type process")
+                raise ValueError(
+                    f"the parameter {name} does not apply to a job; remove it, or use the role type process"
+                )
         super().__post_init__()
         if self.schedule is not None:
             schedules.check(self.schedule)

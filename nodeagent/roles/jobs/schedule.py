@@ -76,13 +76,13 @@ def _problem(expression: str) -> str:
     if expression.startswith("@"):
         return f"the shorthands are {', '.join(_SHORTHANDS)}"
     if len(expression.split()) != 5:
-        return f'it must have five fields ({_FIELDS}), as in "0 2 * * *"'
+        return f'a cron expression must have five fields ({_FIELDS}), as in "0 2 * * *"'
     if _is_valid(expression):
         return ""
     for position, field in enumerate(expression.split()):
         if not _is_valid(" ".join(field if other == position else "*" for other in range(5))):
             return _RULES[position]
-    return "the day must exist in the month"
+    return "the given day does not exist in the given month"
 
 
 def _is_valid(expression: str) -> bool:

@@ -88,7 +88,7 @@ def hand_over(folder: pathlib.Path, root: pathlib.Path, account: Account) -> Non
         if parent == root or root in parent.parents:
             parent.chmod((mode & 0o7777) | 0o011)
         elif not _passes(parent, account):
-            detail = f"the user {account.name or account.user} cannot reach {folder}, because it has no permission to enter {parent}"
+            detail = f"the user {account.name or account.user} cannot reach {folder}, because the user has no permission to enter {parent}"
             raise role.RoleRefusedError("directory_not_reachable", detail)
 
 

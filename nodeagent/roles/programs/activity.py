@@ -93,7 +93,7 @@ class Activity:
             return role.Report(role.Health.DEGRADED, "not_promoted", self.problem)
         if self.present.mode is not Mode.STANDBY:
             waiting = role.Report(
-                role.Health.PROGRESSING, "waits_for_mic", "waiting for the choice of the active instance"
+                role.Health.PROGRESSING, "waits_for_mic", "waiting for the active instance to be chosen"
             )
             return report if self.present == ACTIVE else waiting
         has_check, follows = self._hands.now().params.synced is not None, f"follows {self.present.active}"
@@ -140,7 +140,7 @@ class Activity:
             return False
         number = process_params.signal_number(self._hands.now().params.stop.signal)
         is_clean = requested and status in {0, -number, 128 + number}
-        self._stop_problem = "" if is_clean else f"it {machine.describe(status)}"
+        self._stop_problem = "" if is_clean else f"the program {machine.describe(status)}"
         return not is_clean and self._duty.crash()
 
     def end(self) -> None:
@@ -257,7 +257,8 @@ class Activity:
         # Without a position, a slow stop is the only sign that the program could not send its last writes.
         if is_handover and params.position is None and active_state.now_s() - began_s > timeout_s:
             self._stop_problem = (
-                self._stop_problem or f"it needed longer than its stop.timeout of {params.stop.timeout}"
+                self._stop_problem
+                or f"the program took longer to stop than its stop.timeout of {params.stop.timeout}"
             )
         self._stopped()
 
@@ -347,7 +348,9 @@ class Activity:
             problem, output = await self._run(params.position)
             self._position = duty.UNKNOWN_POSITION if problem else duty.parse_position(output)
             if self._position < 0:
-                self._detail = problem or f"`position` printed no number and exited with status 0: {output}"
+                self._detail = (
+                    problem or f"the `position` command printed no number and exited with status 0: {output}"
+                )
         report = self.report(role.Report(role.Health.HEALTHY))
         if report != self._reported:
             self._reported = report

@@ -46,7 +46,7 @@ def check(
     if own is None and not os.path.isfile(path):  # noqa: PTH113 false, not an error, below a closed directory
         raise role.RoleRefusedError("command_missing", f"the command {path} does not exist")
     if not _is_executable(path, planned):
-        hint = '; give the file a mode such as "0700", or put an interpreter before it' if own else ""
+        hint = '; give the file a mode such as "0700", or run the file with an interpreter' if own else ""
         raise role.RoleRefusedError("command_not_executable", f"{word} is not executable{hint}")
     interpreters.check(
         word, interpreters.begin(path) if own is None else own.content[: interpreters.LINE_BYTES]

@@ -41,5 +41,5 @@ async def rehearse(params: process_params.ProcessParams, context: role.Context) 
     except role.RoleRefusedError as refused:
         return refused.detail
     except OSError as problem:
-        return f"cannot run the checks: {redaction.reason(problem)}"
+        return f"cannot check the program on this server: {redaction.reason(problem)}"
     return ""

@@ -55,7 +55,9 @@ class Files:
         try:
             for path, text in staged.items():
                 if path.is_dir():
-                    raise IsADirectoryError(21, "a directory with that name is in the way", str(path))
+                    raise IsADirectoryError(
+                        21, "a directory already exists at the path of the file", str(path)
+                    )
                 if _holds(path, text):
                     _beside(path).unlink(missing_ok=True)  # of a change that was not completed
                 elif not _holds(_beside(path), text):

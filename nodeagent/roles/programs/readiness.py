@@ -252,7 +252,7 @@ class Machine:
             return ()
         if self.params.ready.after is not None:
             return self._enter(Phase.READY, HEALTHY, now)
-        return self._restart(f"it was not ready within {self.params.start_timeout}", now)
+        return self._restart(f"the readiness probe did not succeed within {self.params.start_timeout}", now)
 
     def _restart(self, problem: str, now: float) -> tuple[Output, ...]:
         detail = f"the program is being restarted: {problem}"

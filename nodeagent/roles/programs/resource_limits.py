@@ -55,7 +55,7 @@ def enforce(limits: process_params.Limits, group: pathlib.Path | None) -> None:
     if memory is None and cpu_percent is None:
         return
     problem = (
-        "its cgroup cannot be created" if group is None else control_group.limit(group, memory, cpu_percent)
+        "the cgroup cannot be created" if group is None else control_group.limit(group, memory, cpu_percent)
     )
     if problem:
         raise _unavailable(f"the program's limits cannot be enforced on this server: {problem}")

@@ -31,7 +31,8 @@ async def wait_for_dependencies(target: program.Program, timeout_s: float) -> No
         if anyio.current_time() + PAUSE_S >= deadline:
             verb = "is" if len(missing) == 1 else "are"
             raise role.RoleRefusedError(
-                "waits_for", f"{wording.listing(missing)} {verb} not ready on this server"
+                "waits_for",
+                f"{wording.listing(missing)} {verb} not ready on this server (required by start_after)",
             )
         await anyio.sleep(PAUSE_S)
 

@@ -105,7 +105,7 @@ START = "import sys; from coordinator.cli import start; start.main()"
         ),
         (
             "audit --since yesterday",
-            "--since: 'yesterday' is not a duration; write 90s, 5m, 500ms, 1h30m or 1d",
+            "--since: 'yesterday' is not a duration; write a duration such as 90s, 5m, 500ms, 1h30m or 1d",
             "tiercast audit --help",
         ),
     ],

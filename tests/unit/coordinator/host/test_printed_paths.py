@@ -19,7 +19,7 @@ def test_the_printed_chmod_closes_the_context_file(tmp_path: pathlib.Path) -> No
     place.chmod(0o644)
     with pytest.raises(errors.UsageError) as refused:
         contexts.read(place)
-    subprocess.run(shlex.split(refused.value.hint), check=True)
+    subprocess.run(shlex.split(refused.value.hint.split("`")[1]), check=True)
     assert contexts.read(place).current == "demo"
 
 

@@ -120,7 +120,7 @@ def test_a_secret_is_what_was_meant(kind: str, form: str, given: Given) -> None:
 def test_a_blank_that_nobody_sees_is_told_of(text: str, given: Given) -> None:
     done = given.driven.run("admin", "add", "bob", "--password-stdin", stdin=text.encode())
     assert done.exit == 0
-    assert "have to type that too" in done.talk
+    assert "have to type that whitespace too" in done.talk
     assert not secret_input.oddity(PASSWORD)
 
 

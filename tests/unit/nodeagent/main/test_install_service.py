@@ -162,9 +162,9 @@ def test_units_of_others_and_of_other_servers_are_left_alone(world: World) -> No
         world.install("second")
     shutil.copytree(world.layout.root, other := world.layout.root.with_name("c2"))
     world.layout = settings.Layout(other)
-    with pytest.raises(errors.InUseError, match="runs the server in"):
+    with pytest.raises(errors.InUseError, match="already runs a different server"):
         world.install("first")
-    with pytest.raises(errors.InUseError, match="belongs to the server in"):
+    with pytest.raises(errors.InUseError, match="belongs to a different server"):
         world.uninstall("first")
 
 

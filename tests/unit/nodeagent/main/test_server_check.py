@@ -54,7 +54,7 @@ def test_a_clock_from_before_this_program_fails(tmp_path: pathlib.Path) -> None:
 def test_a_directory_too_deep_for_sockets_fails(tmp_path: pathlib.Path) -> None:
     assert rows(pathlib.Path("/var/lib/tiercast"))["directory"].state == check_machine.OK
     row = rows(tmp_path / ("d" * 100))["directory"]
-    assert (row.state, row.hint) == (check_machine.FAIL, "choose a shorter --dir")
+    assert (row.state, row.hint) == (check_machine.FAIL, "pass a shorter path with --dir")
 
 
 def test_a_disk_in_memory_fails(monkeypatch: pytest.MonkeyPatch, tmp_path: pathlib.Path) -> None:

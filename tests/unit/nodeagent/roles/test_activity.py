@@ -189,7 +189,12 @@ async def test_an_active_program_has_no_more_time_to_end_than_its_lease_has_left
 
 @pytest.mark.parametrize(
     ("status", "output", "problem", "position"),
-    [(0, "42", "", 42), (-15, "1/A", "", 2**32 + 10), (-9, "42", "it ", 42), (0, "(error)", "", -1)],
+    [
+        (0, "42", "", 42),
+        (-15, "1/A", "", 2**32 + 10),
+        (-9, "42", "the program was killed by signal 9", 42),
+        (0, "(error)", "", -1),
+    ],
 )
 async def test_a_handover_reports_how_the_program_stopped_and_its_position(
     world: World, status: int, output: str, problem: str, position: int
@@ -204,7 +209,7 @@ async def test_a_handover_reports_how_the_program_stopped_and_its_position(
             while (state := await world.until(Mode.STOPPED)).position == -1 and not state.detail:  # noqa: ASYNC110 a file sends no event
                 await anyio.sleep(0.001)
         tasks.cancel_scope.cancel()
-    assert (state.stop_problem[:3], state.position) == (problem, position)
+    assert (state.stop_problem, state.position) == (problem, position)
     assert ("stop", 10.0 + duty.HANDOVER_GRACE_S) in world.acts
 
 
