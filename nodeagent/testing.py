@@ -88,7 +88,9 @@ class _Launcher(launcher.LinuxLauncher):
 
 
 class Node:
-    """Runs one role. The role has stopped completely when the `with` block is left."""
+    """Runs one role in a test, without a Tiercast system. Use it as a context manager; the role has stopped
+    completely when the `with` block ends.
+    """
 
     def __init__(self, kind: role.RoleType, directory: str | pathlib.Path, *, address: str = ADDRESS) -> None:
         """Prepare to run a role in `directory`, which must exist. The role's state directory is `state/role1`
@@ -218,7 +220,9 @@ class Node:
             raise FailedError(ack.code, ack.detail)
 
     def _verdict(self) -> messages.RoleAck:
-        """Wait until the role is ready or has failed. The host applies the timeout."""
+        """Wait until the role is ready or has failed, and return its acknowledgement. The wait needs no timeout,
+        because the role host reports a role as failed if it does not become ready in time.
+        """
         self._ack_changed.wait_for(lambda: self._ack is not None and _decided(self._ack))
         assert self._ack is not None
         return self._ack
@@ -228,7 +232,9 @@ class Node:
         self._host.take(view, [wanted])
 
     def _hear(self, ack: acks.NodeAck) -> None:
-        """Receive an acknowledgement. This runs in the role's thread."""
+        """Store the role's latest acknowledgement, and wake the test's thread. This callback runs in the thread of
+        the role host.
+        """
         with self._ack_changed:
             if ack.roles and ack.version.revision == self._revision:
                 self._ack = ack.roles[0]

@@ -1,4 +1,6 @@
-"""Provides the system clock and the system's source of randomness. All other modules receive them by injection."""
+"""Provides the system clock and the system's source of randomness. Other modules receive both as arguments instead
+of using the system's directly.
+"""
 
 import random
 import secrets

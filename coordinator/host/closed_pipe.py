@@ -1,6 +1,7 @@
-"""Ends a streaming command as soon as the reader of its output has gone, as `tail -f | head -1` does.
+"""Makes a streaming command exit as soon as the process that reads its output closes the pipe, as in `tail -f |
+head -1`.
 
-Without this, a command only notices the closed pipe at its next write, which may never come.
+Otherwise the command would notice the closed pipe only at its next write, which may never come.
 """
 
 import contextlib
@@ -16,8 +17,10 @@ EXIT_CODE = 141  # what a shell reports for a process that SIGPIPE ended
 
 @contextlib.contextmanager
 def exit_when_closed(stream: TextIO) -> Iterator[None]:
-    """Return a context in which the process exits as soon as the reader of `stream` closes it. No cleanup runs in
-    that case, so the code inside the `with` statement must only read and print.
+    """Make the process exit as soon as the reader of `stream` closes the pipe, for the duration of a `with`
+    statement.
+
+    No cleanup runs on such an exit, so the code inside the `with` statement must only read and print.
     """
     try:
         descriptor = stream.fileno()

@@ -16,9 +16,9 @@ CLAUSE_CHARACTERS = 20  # a shorter clause is not enough
 
 
 class Group(click.Group):
-    """A group that wraps command summaries instead of truncating them.
+    """A click command group whose help wraps long command summaries instead of truncating them.
 
-    `alone` is the subcommand that runs if the group is given only options.
+    `alone` names the default subcommand, which runs if the user passes options but no subcommand.
     """
 
     group_class = type
@@ -34,7 +34,7 @@ class Group(click.Group):
         return super().parse_args(ctx, args)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write each command with its summary."""
+        """Write the list of subcommands in the help text, each with its summary."""
         rows = [
             (name, summary(command))
             for name in self.list_commands(ctx)

@@ -33,7 +33,9 @@ _DIFFERING = re.compile(rf"(?<![{{$%])\{{state\}}|[$%]{_BRACED}|\{{{_BRACED}\}}"
 
 
 def requested(environment: Mapping[str, str]) -> bool:
-    """Return whether the environment turns the mode on. Raises `UsageError` for an unknown value."""
+    """Return whether `TIERCAST_COMPAT` turns the compatibility mode on. Raises `UsageError` if the variable has an
+    unknown value.
+    """
     value = settings.variable(environment, VARIABLE).strip()
     if value not in {"", MODE, f"{MODE}.0"}:
         raise errors.UsageError(
@@ -44,7 +46,9 @@ def requested(environment: Mapping[str, str]) -> bool:
 
 
 def recorded(directory: str | pathlib.Path) -> bool | None:
-    """Return the mode that the server agent has recorded for the server in this directory, or None."""
+    """Return whether the compatibility mode is on according to the file in a server's directory, or None if the
+    server agent has not written that file.
+    """
     try:
         return pathlib.Path(directory, MARKER).read_bytes() == MODE.encode()
     except OSError:
@@ -52,7 +56,9 @@ def recorded(directory: str | pathlib.Path) -> bool | None:
 
 
 def on_server(directory: str | pathlib.Path, *, default: bool = False) -> bool:
-    """Return whether the mode is on for the server in this directory, or `default` if nothing is recorded."""
+    """Return whether the compatibility mode is on for the server in `directory`, or `default` if no mode is
+    recorded there.
+    """
     mode = recorded(directory)
     return default if mode is None else mode
 
@@ -61,9 +67,10 @@ def update_server(layout: settings.Layout, *, explicit: bool, published: bool | 
     """Decide whether a server runs in the compatibility mode, record the decision and return it. Raises `OSError`
     on failure.
 
-    `published` is the mode that the coordinator has published, or None while the server's target configuration is
-    one that 0.1.0 issued. With None, the server keeps its recorded mode. If no mode is recorded, the mode is on,
-    unless the server has already run 0.2.0.
+    If `explicit` is set, the mode is on. Otherwise the server follows `published`, the mode that the coordinator
+    has published. `published` is None while the server's configuration is one that release 0.1.0 issued, and the
+    server then keeps its recorded mode. If no mode is recorded either, the mode is on unless the server has already
+    run release 0.2.0.
     """
     marker, before = layout.root / MARKER, recorded(layout.root)
     kept = not _ran_later_release(layout) if published is None and before is None else before
@@ -102,7 +109,9 @@ def sharing(node: Sequence["expansion.PlacedRole"]) -> list["expansion.PlacedRol
 
 
 def differing_placeholders(role: "expansion.PlacedRole") -> list[str]:
-    """Return the texts in a role's parameters that mean something else in this mode, such as `{state}`."""
+    """Return the placeholders in a role's parameters whose meaning changes in the compatibility mode, such as
+    `{state}`.
+    """
     from coordinator.config import references  # noqa: PLC0415 every command imports this module, and few need that one
 
     texts = references.texts(role.params) if role.type == references.PROCESS else ()
@@ -111,7 +120,7 @@ def differing_placeholders(role: "expansion.PlacedRole") -> list[str]:
 
 
 def affected(node: Sequence["expansion.PlacedRole"]) -> Sequence["expansion.PlacedRole"]:
-    """Return the roles of a worker process if the process must restart when the compatibility mode is switched.
-    Otherwise return an empty tuple.
+    """Return the roles that restart when the compatibility mode is switched on or off. `node` lists the roles of
+    one worker process, and either all of them restart or none does.
     """
     return node if sharing(node) or any(map(differing_placeholders, node)) else ()

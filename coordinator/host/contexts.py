@@ -1,8 +1,10 @@
-"""Reads and writes the contexts file, which stores the addresses, CA and token of each system.
+"""Reads and writes the contexts file, in which the command line stores the addresses, CA and token of each Tiercast
+system.
 
-Commands write JSON, which is valid YAML. A file that a user wrote in YAML keeps its comments and layout. The file
-has mode 0600 and is replaced atomically, and a symbolic link to it is preserved. A file that other users can read
-is rejected. Concurrent commands take a lock, so no change is lost.
+- Commands write JSON, which is valid YAML. If a user wrote the file in YAML, its comments and layout are kept.
+- The file has mode 0600 and is replaced atomically. A symbolic link to the file is preserved.
+- A file that other users can read is rejected.
+- Concurrent commands take a lock, so no change is lost.
 """
 
 import contextlib
@@ -41,7 +43,7 @@ class Context(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defa
 
     @property
     def servers(self) -> tuple[str, ...]:
-        """Return all addresses, in the order in which they are tried."""
+        """Return the addresses of the system, in the order in which a client tries them."""
         return (self.server,) if isinstance(self.server, str) else self.server
 
 
@@ -73,8 +75,8 @@ def path(environment: Mapping[str, str]) -> pathlib.Path:
 
 
 def parsed(data: bytes) -> object:
-    """Parse the file as JSON or YAML. An empty file has no contexts. Raises `UsageError` if the file is
-    malformed.
+    """Parse the content of the contexts file as JSON or YAML. An empty file has no contexts. Raises `UsageError` if
+    the content is malformed.
     """
     written = decoding.document(data)
     try:
@@ -92,7 +94,7 @@ def parsed(data: bytes) -> object:
 
 
 def _without_nothing(value: object) -> object:
-    """Treat a key without a value, such as `token:`, as if it were missing."""
+    """Return parsed YAML without the keys that have no value, such as `token:`."""
     if isinstance(value, dict):
         return {key: _without_nothing(item) for key, item in value.items() if item is not None}
     return value
@@ -118,15 +120,17 @@ def read(place: pathlib.Path, parse: Callable[[bytes], Any] = parsed) -> Context
 
 
 def write(place: pathlib.Path, contexts: Contexts) -> None:
-    """Replace the content of the file. Raises `UsageError` or `OSError` if the file cannot be updated."""
+    """Replace the content of the contexts file at `place`. Raises `UsageError` or `OSError` if the file cannot be
+    updated.
+    """
     change(place, lambda _known: contexts)
 
 
 def write_context(
     place: pathlib.Path, name: str, server: str | Sequence[str], ca_pem: bytes, token: str
 ) -> None:
-    """Add a context, or replace the one of that name, and make it the current one. Raises `UsageError` or
-    `OSError` if the file cannot be updated.
+    """Save a context under `name`, replacing any context of that name, and make it the current context. Raises
+    `UsageError` or `OSError` if the contexts file cannot be updated.
     """
     servers = server if isinstance(server, str) else tuple(server)
     added = Context(servers, ca_pem.decode("ascii"), token)
@@ -147,8 +151,8 @@ def change(place: pathlib.Path, edit: Callable[[Contexts], Contexts]) -> None:
 
 
 def _written(real: pathlib.Path, known: Contexts, wanted: Contexts) -> bytes:
-    """Return the new content of the file: JSON if a command wrote the file, and otherwise the user's YAML with
-    the new values.
+    """Return the new content of the contexts file. If a user wrote the file in YAML, the result is that text with
+    the new values. Otherwise the result is JSON.
     """
     data = real.read_bytes()
     if data.strip():
@@ -176,8 +180,10 @@ def _edited(real: pathlib.Path, text: str, wanted: Contexts) -> bytes:
 
 @contextlib.contextmanager
 def _file_lock(real: pathlib.Path) -> Iterator[None]:
-    """Lock the contexts file, creating it if necessary. Every write replaces the file, so the function checks
-    after locking that the locked file is still the one at this path.
+    """Lock the contexts file, creating it if necessary.
+
+    Every write replaces the file. After taking the lock, the function therefore checks that the locked file is
+    still the file at the path `real`.
     """
     end = time.monotonic() + WAIT_S
     while True:

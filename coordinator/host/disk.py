@@ -1,11 +1,16 @@
-"""Implements `effects.Disk`: small files under one directory, each replaced atomically and durably.
+"""Stores small files under one root directory, and replaces each file atomically and durably. Implements
+`effects.Disk`.
 
-Directories have mode 0700 and files 0600. Names are resolved one directory descriptor at a time without following
-symbolic links, so no name can escape the root. `file_pair` writes the files that are replaced often.
+Directories have mode 0700 and files have mode 0600. A name is resolved one directory descriptor at a time without
+following symbolic links, so no name can escape the root. `file_pair` writes the files that are replaced often.
 
-Invariants: after `write` returns, a power cut leaves the new bytes; before that, it leaves either the old or the
-new ones. A failed fsync is raised and never retried, because the kernel may have dropped the pages that it could
-not write. Only one process writes under a root (see `host.lock`), and only one thread at a time writes each name.
+Invariants:
+
+- After `write` has returned, a power cut leaves the new content. An earlier power cut leaves either the old or the
+  new content.
+- A failed fsync raises an error and is never retried, because the kernel may have dropped the pages that it could
+  not write.
+- Only one process writes under a root (see `host.lock`), and only one thread at a time writes each file.
 """
 
 import contextlib
@@ -25,9 +30,11 @@ class DirectoryDisk:
     """Reads and atomically replaces the files below `root`. The directory is created if it is missing."""
 
     def __init__(self, root: str | pathlib.Path, often: Collection[str] = ()) -> None:
-        """Open the directory. `often` lists files that are replaced frequently and contain no secrets. Their
-        previous version is kept on disk and overwritten by the next write, so another process must read such a file
-        until two reads agree.
+        """Open the directory `root`.
+
+        `often` lists files that are replaced frequently and contain no secrets. The previous version of such a file
+        stays on disk and is overwritten by the next write. Another process must therefore read such a file
+        repeatedly until two reads return the same content.
         """
         self._often = frozenset(often)
         self._pairs: dict[str, file_pair.FilePair] = {}
@@ -65,8 +72,8 @@ class DirectoryDisk:
                     self._pairs[name] = file_pair.FilePair(directory, self.root / name, temporary)
 
     def _exchanged(self, name: str, data: bytes) -> bool:
-        """Try to write a frequently replaced file through its `FilePair`. Return False if the normal method must
-        be used.
+        """Try to write a frequently replaced file through its `FilePair`, which is faster. Return False if the
+        caller must write a new temporary file instead.
         """
         pair = self._pairs.get(name)
         if pair is None:
@@ -81,7 +88,9 @@ class DirectoryDisk:
         return False
 
     def stage(self, name: str, data: bytes) -> None:
-        """Write the content that a later `swap` installs, so that a full disk cannot prevent the swap."""
+        """Write a file's next content to a temporary file, which a later call to `swap` moves into place. Writing
+        in advance means that a full disk cannot prevent the swap.
+        """
         *folders, last = _parts(name)
         with self._directory(folders, create=True) as directory:
             try:
@@ -91,11 +100,13 @@ class DirectoryDisk:
                 raise
 
     def is_staged(self, name: str) -> bool:
-        """Return whether the staged file exists and is writable. The check takes about a microsecond."""
+        """Return whether the temporary file that `stage` wrote for `name` exists and is writable. The check takes
+        about a microsecond.
+        """
         return os.access(self.root / f"{name}{_TEMPORARY_SUFFIX}", os.W_OK)
 
     def swap(self, name: str) -> None:
-        """Replace the file with the content that was last staged."""
+        """Replace the file `name` with the content that `stage` last wrote for it."""
         *folders, last = _parts(name)
         with self._directory(folders, create=False) as directory:
             try:
@@ -153,7 +164,7 @@ def _opened(parent: int, folder: str, *, create: bool) -> int:
 
 
 def _let_go(directory: int, name: str) -> None:
-    """Remove the temporary file, because its space may be needed on a full disk."""
+    """Remove the temporary file of a failed write, because the disk may be full and need the space."""
     with contextlib.suppress(OSError):
         os.unlink(name + _TEMPORARY_SUFFIX, dir_fd=directory)
 
@@ -199,7 +210,9 @@ def _make_directories(path: pathlib.Path) -> None:
 
 
 def _parts(name: str) -> list[str]:
-    """Split a name into its path components. Raises `ValueError` if one is invalid or could escape the directory."""
+    """Split a file name into its path components. Raises `ValueError` if a component is invalid or could escape the
+    root directory.
+    """
     parts = name.split("/")
     if any(part in {"", ".", ".."} or "\0" in part or part.endswith(_TEMPORARY_SUFFIX) for part in parts):
         raise ValueError(f"{name[:200]!r} is not a valid file name inside the directory")

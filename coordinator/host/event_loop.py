@@ -1,7 +1,7 @@
-"""Chooses the event loop for server processes: uvloop if it is installed (`tiercast[speed]`), and otherwise
-asyncio's own.
+"""Chooses the event loop for server processes: uvloop if it is installed (`tiercast[speed]`), and otherwise the
+loop of asyncio.
 
-Invariant: behaviour is the same with both loops, and only the cost per frame differs.
+Tiercast behaves the same with both loops. They differ only in the CPU time that each protocol frame takes.
 """
 
 import asyncio

@@ -1,11 +1,13 @@
-"""Speeds up writes to a small, frequently replaced file. Each write overwrites the file's previous version and
-then swaps the two files.
+"""Speeds up writes to a small file that is replaced frequently.
 
-Swapping takes half the CPU time of creating and removing files, and keeping the descriptors open halves that time
-again.
+The file's previous version is kept as a second file. Each write overwrites that second file and then swaps the two
+files. Swapping takes half the CPU time of creating and removing files, and keeping the descriptors open halves the
+time again.
 
-Invariants: the durability guarantees are those of `disk.DirectoryDisk.write`. The previous version is never
-overwritten if others can access it, or if its directory has been moved.
+Invariants:
+
+- A write is as durable as one by `disk.DirectoryDisk.write`.
+- The previous version is never overwritten if other users can access it, or if its directory has been moved.
 """
 
 import contextlib
@@ -56,13 +58,17 @@ class FilePair:
         return True
 
     def give_up(self) -> None:
-        """Remove the previous version, whose space may be needed, and release the descriptors."""
+        """Delete the file's previous version after a failed write, to free its disk space, and close the
+        descriptors.
+        """
         with contextlib.suppress(OSError):
             os.unlink(self._former_name, dir_fd=self._directory)
         self.close()
 
     def _former_size(self) -> int | None:
-        """Return the size of the previous version, or None if it has been replaced, is read-only or is accessible to others."""
+        """Return the size of the file's previous version, or None if that version must not be overwritten because
+        it has been replaced, is read-only or is accessible to other users.
+        """
         try:
             found = os.lstat(self._former_path)
         except (FileNotFoundError, NotADirectoryError):
@@ -90,6 +96,8 @@ def write_all(descriptor: int, data: bytes) -> None:
 
 
 def exchange(directory: int, one: str, other: str) -> bool:
-    """Swap two files atomically. Return False if one is missing or the file system does not support the swap."""
+    """Swap the names of two files atomically. Return False if either file is missing or the file system does not
+    support the swap.
+    """
     places = (directory, os.fsencode(one), directory, os.fsencode(other))
     return _RENAMEAT2 is not None and _RENAMEAT2(*places, _RENAME_EXCHANGE) == 0

@@ -1,7 +1,8 @@
-"""Locks a directory for one process, with an advisory lock that is released however the process exits.
+"""Gives one process exclusive use of a directory, with an advisory lock that the kernel releases however the
+process exits.
 
-The directory itself is locked too, because systemd-tmpfiles then skips it and all its content, however old (see
-"Age" in tmpfiles.d(5)).
+Both a lock file and the directory itself are locked. systemd-tmpfiles skips a locked directory, so it does not
+delete old files in it (see "Age" in tmpfiles.d(5)).
 """
 
 import contextlib
@@ -58,8 +59,8 @@ class DirectoryLock:
 
 
 def holder(directory: str | pathlib.Path) -> int | None:
-    """Return the id of the process that holds the directory's lock, or None. The check never takes the lock,
-    because that could disturb a starting server.
+    """Return the id of the process that holds the directory's lock, or None if no process does. The function never
+    takes the lock, because that could make a starting server fail.
     """
     try:
         noted = (pathlib.Path(directory) / FILE).read_text(encoding="ascii").strip()

@@ -1,11 +1,13 @@
 """Structured logging on top of the standard library: one JSON object per line, or plain text on a terminal.
 
-Each line has a constant message (`phrase`) and fields (`facts`), so that it can be counted and searched. The
-usual fields are `site`, `server`, `node`, `role`, `revision` and `rollout`.
+Each line has a constant message (`phrase`) and variable fields (`facts`), so that lines can be counted and
+searched. The usual fields are `site`, `server`, `node`, `role`, `revision` and `rollout`.
 
-Invariants: no secret is written. A field whose name suggests a secret is hidden, bytes are shown only as their
-length, and an exception shows its stack without any text that may contain input (see `redaction`). Text from
-unknown peers can neither fill the disk (see `Flood`) nor control a terminal.
+Invariants:
+
+- No secret is written. A field whose name suggests a secret is hidden, and bytes are shown only as their length. An
+  exception is shown as its stack, without any text that may contain input (see `redaction`).
+- Text from unknown peers can neither fill the disk (see `Flood`) nor send control sequences to a terminal.
 """
 
 import logging
@@ -42,7 +44,7 @@ class Log:
         self._facts = dict(facts or {})
 
     def bound(self, **facts: Fact) -> "Log":
-        """Return a logger that adds these further fields to every line."""
+        """Return a copy of this logger that also adds the given fields to every line."""
         bound = Log.__new__(Log)
         bound._logger = self._logger  # noqa: SLF001 the class's own field
         bound._facts = self._facts | facts  # noqa: SLF001 the class's own field
@@ -61,7 +63,7 @@ class Log:
         self._write(logging.ERROR, phrase, facts)
 
     def crashed(self, phrase: str, **facts: Fact) -> None:
-        """Log an error with the exception being handled."""
+        """Log an error together with the stack of the exception that is currently being handled."""
         self._write(logging.ERROR, phrase, facts, exception=True)
 
     def _write(self, level: int, phrase: str, facts: dict[str, Fact], *, exception: bool = False) -> None:
@@ -70,15 +72,17 @@ class Log:
 
 
 class Flood(logging.Filter):
-    """Rate-limits each message per time window, and reports the number of dropped lines in the next window."""
+    """A log filter that limits how often each message is written per time window. The number of dropped lines is
+    added to the message's first line in the next window.
+    """
 
     def __init__(self) -> None:
         super().__init__()
         self._windows: dict[tuple[str, str], tuple[float, int]] = {}
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """Return whether to write the record. Only Tiercast's own loggers are limited, because their messages are
-        constant and few.
+        """Return whether to write a log record. Only Tiercast's own loggers are rate-limited, because they use a
+        small set of constant messages.
         """
         if not record.name.startswith(ROOT):
             return True
@@ -148,8 +152,8 @@ def configure(
 
 
 def _event(record: logging.LogRecord) -> str:
-    """Return the record's message. If the record has an exception, return only the first line, because libraries
-    append the exception's text.
+    """Return the message of a log record. If the record has an exception, return only the first line of the
+    message, because libraries append the exception's text to it.
     """
     text = record.getMessage()
     return text.partition("\n")[0] if record.exc_info else text

@@ -1,7 +1,7 @@
-"""Collects the Prometheus metrics of one process in its own registry.
+"""Collects the Prometheus metrics of one process in a registry of its own.
 
-Metrics are aggregates, so their labels are few and bounded. Pass names without the `tiercast_` prefix and with
-the unit last.
+Metrics are aggregates, so each has few labels and a limited number of label values. Pass a metric's name without
+the `tiercast_` prefix, and with its unit as the last word.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -16,7 +16,7 @@ CONTENT_TYPE = prometheus_client.CONTENT_TYPE_LATEST
 
 
 class Metrics:
-    """Creates instruments and exports them as text."""
+    """Creates Prometheus gauges, counters and histograms, and exports their values as text."""
 
     def __init__(self) -> None:
         self._registry = prometheus_client.CollectorRegistry()

@@ -18,8 +18,8 @@ _DER = b"\x30\x82"  # a DER sequence of 256 bytes or more
 
 
 def certificates(data: bytes) -> str:
-    """Return the certificates in a file as PEM. The caller checks whether they are usable. Raises `UsageError` if
-    the file contains no certificate.
+    """Return the certificates in a file's content as PEM, without checking that they are valid. Raises `UsageError`
+    if the file contains no certificate.
     """
     if data.startswith(_DER):
         lines = textwrap.wrap(base64.b64encode(data).decode(), 64)

@@ -1,7 +1,7 @@
-"""Reads the private key of a certificate from another CA, in the forms in which users save it: PEM in any
+"""Reads the private key for a certificate that an external CA has issued. The key file may be PEM in any text
 encoding, or DER.
 
-Invariants: the result is PKCS #8 in PEM, and no error reveals any part of the key.
+The result is always PKCS #8 in PEM, and no error message reveals any part of the key.
 """
 
 import re
@@ -48,8 +48,8 @@ def _loaded(data: bytes) -> types.PrivateKeyTypes:
 
 
 def is_of(key_pem: str, cert_pem: str) -> bool:
-    """Return whether the key matches the first certificate. Raises `UsageError` if the certificate cannot be
-    read.
+    """Return whether a private key matches the first certificate in `cert_pem`. Raises `UsageError` if the
+    certificate cannot be read.
     """
     try:
         certificate = x509.load_pem_x509_certificate(cert_pem.encode())

@@ -1,7 +1,7 @@
 """Finds, signals and kills Linux processes and their descendants.
 
-A process is identified by its pid, start time and boot id. Signals are sent through a pidfd after all three have been
-compared, so a reused pid is never signalled.
+A process is identified by its pid, start time and boot id. A signal is sent through a pidfd, and only if all three
+values match, so another process that has reused the pid is never signalled.
 """
 
 import contextlib
@@ -51,7 +51,9 @@ def adopt_orphans(*, enabled: bool = True) -> bool:
 
 
 def exited_children() -> frozenset[int]:
-    """Return the children that have exited but are not reaped yet. Takes one system call if there are none."""
+    """Return the pids of this process's children that have exited but have not been reaped yet. If there are no
+    such children, the function makes only one system call.
+    """
     peek = os.WEXITED | os.WNOHANG | os.WNOWAIT
     try:
         if os.waitid(os.P_ALL, 0, peek) is None:
@@ -100,7 +102,9 @@ def end_now(processes: Iterable[effects.ProcessId], within_s: float) -> None:
 
 @contextlib.contextmanager
 def pidfd(process: effects.ProcessId) -> Iterator[int | None]:
-    """Open a pidfd of the process, or yield None if it no longer exists. An open pidfd never refers to another process."""
+    """Yield a pidfd for the process, or None if the process no longer exists. Unlike a pid, an open pidfd never
+    comes to refer to another process.
+    """
     try:
         descriptor = syscalls.pidfd_open(process.pid)
     except ProcessLookupError:

@@ -16,7 +16,7 @@ ZOMBIE_STATES = frozenset("ZXx")
 
 
 class Stat(msgspec.Struct, frozen=True):
-    """The fields of /proc/<pid>/stat that are needed here (proc_pid_stat(5): fields 1, 3, 4, 6 and 22)."""
+    """The status of a process: fields 1, 3, 4, 6 and 22 of /proc/<pid>/stat, as described in proc_pid_stat(5)."""
 
     pid: int
     state: str

@@ -22,8 +22,8 @@ def load(
 ) -> role.Catalogue:
     """Return all usable role types by name.
 
-    An unusable type is omitted, and `tell` is called with its name and the reason. Documents that need that type
-    are rejected, but all other types keep working.
+    If a role type cannot be loaded, it is omitted, and the callback `tell` receives its name and the reason.
+    Documents that need that type are then rejected, but all other types keep working.
     """
     return load_from(importlib.metadata.entry_points(group=group), tell)
 
@@ -31,7 +31,9 @@ def load(
 def load_from(
     entry_points: Iterable[importlib.metadata.EntryPoint], tell: Callable[[str, str], None] = _logged
 ) -> role.Catalogue:
-    """Like `load`, for entry points that have already been looked up."""
+    """Load the role types from the given entry points, and return the usable types by name. The callback `tell`
+    receives the name of each unusable type and the reason.
+    """
     result: dict[names.RoleTypeName, role.RoleType] = {}
     for point in entry_points:
         value: Any = None

@@ -1,9 +1,9 @@
-"""Reads passwords and passphrases from the first line of a file or of standard input, never from an argument.
+"""Reads passwords and passphrases from the first line of a file or of standard input, never from a command-line
+argument.
 
-An existing secret may have several possible decodings, called *readings*. Version 0.1.0 decoded some bytes
-differently, so data that 0.1.0 encrypted or stored matches only that version's decoding.
-
-Invariant: a secret decodes to the same text however it was saved or typed.
+A secret decodes to the same text however it was saved or typed. Version 0.1.0, however, decoded some bytes
+differently, and data that it encrypted or stored matches only its own decoding. For an existing secret, the
+functions therefore return every possible decoding (called a *reading*).
 """
 
 import io
@@ -19,8 +19,8 @@ PIPED = "standard input"
 
 
 def file(path: pathlib.Path, *, new: bool) -> tuple[str, ...]:
-    """Return the possible decodings of a file's first line. A new secret has only one decoding. Raises
-    `UsageError`, which never reveals the secret.
+    """Read a secret from the first line of a file, and return its possible decodings. If `new` is set, the user is
+    choosing a new secret, which has only one decoding. Raises `UsageError`, whose message never reveals the secret.
     """
     try:
         with path.open("rb") as opened:
@@ -31,13 +31,15 @@ def file(path: pathlib.Path, *, new: bool) -> tuple[str, ...]:
 
 
 def piped(stdin: BinaryIO, *, new: bool) -> tuple[str, ...]:
-    """Return the possible decodings of the first line of standard input; see `file`."""
+    """Read a secret from the first line of standard input, and return its possible decodings. If `new` is set, the
+    user is choosing a new secret, which has only one decoding.
+    """
     return readings(_line(stdin), PIPED, new=new)
 
 
 def next_line(stdin: BinaryIO) -> tuple[bytes, BinaryIO]:
-    """Read one line, and return it with the stream from which to read the next one. Raises `UsageError` if the
-    input cannot be read.
+    """Read one line of standard input. Return the line and the stream from which to read the next line. Raises
+    `UsageError` if the input is not text.
     """
     line = _line(stdin)
     if not _is_wide(line):
@@ -82,8 +84,8 @@ def _unread(source: str, wrong: decoding.NotTextError) -> errors.UsageError:
 
 
 def _line(stream: BinaryIO) -> bytes:
-    """Read at most one line. If the encoding has two bytes per character, read the remaining input too, because a
-    line feed byte does not mark the end of a line there.
+    """Read the first line of a stream. If the input appears to use two bytes per character, read the rest of the
+    input too, because a line feed byte does not mark the end of a line in such an encoding.
     """
     line = stream.readline(LINE_BYTES)
     return line + stream.read(LINE_BYTES) if _is_wide(line) else line

@@ -1,8 +1,8 @@
-"""Defines the settings of one process and the paths of a server's files. The cluster's configuration is in the
-document instead.
+"""Defines the local settings of one Tiercast process, and the paths of a server's files. Cluster-wide configuration
+is not defined here but in the configuration document.
 
-Settings come from options and `TIERCAST_*` environment variables. Workers read them too, so this module uses
-msgspec instead of the heavier pydantic.
+Settings come from command-line options and `TIERCAST_*` environment variables. Worker processes read the settings
+too, so this module uses msgspec instead of the heavier pydantic.
 """
 
 import enum
@@ -37,7 +37,7 @@ class LogLevel(enum.StrEnum):
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """The settings of one process; each field is also the variable `TIERCAST_<FIELD>`."""
+    """The local settings of one process. Each field can be set with the environment variable `TIERCAST_<FIELD>`."""
 
     dir: str = "/var/lib/tiercast"
     log_form: LogForm = LogForm.AUTO
@@ -71,7 +71,7 @@ def variable(environment: Mapping[str, str], name: str) -> str:
 
 
 class Layout:
-    """The paths below a server's directory."""
+    """The paths of the files and subdirectories in a server's directory."""
 
     def __init__(self, root: str | pathlib.Path) -> None:
         self.root = pathlib.Path(root).absolute()
@@ -98,8 +98,8 @@ class Layout:
             self.socket(name)
 
     def socket(self, name: str) -> str:
-        """Return the path of a Unix socket in `run`. A long name is replaced by its hash. Raises `UsageError` if
-        the path is still too long.
+        """Return the path of a Unix socket in the server's `run` directory. If the path would be too long, a hash
+        replaces the socket's name. Raises `UsageError` if the path is still too long.
         """
         short = f"{hashlib.sha256(name.encode()).hexdigest()[:12]}.sock"
         paths = [str(self.run / file) for file in (f"{name}.sock", short)]

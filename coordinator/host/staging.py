@@ -1,7 +1,7 @@
 """Creates the directory of a new server atomically. The directory may already exist and may be a mount point.
 
-Everything is written to a subdirectory and moved up at the end. `identity` is moved last, and that rename turns
-the directory into a server directory.
+All files are written to a staging subdirectory, and are moved into the directory at the end. `identity` is moved
+last, because its presence is what marks a server's directory.
 
 Invariant: a crash leaves nothing that could be mistaken for a server, and nothing that blocks the next attempt.
 """
@@ -35,8 +35,11 @@ def check_unused(root: pathlib.Path) -> None:
 
 @contextlib.contextmanager
 def filled(root: pathlib.Path) -> Iterator[disk.DirectoryDisk]:
-    """Yield a disk on which to write `ENTRIES`, and move them into `root` when the context exits. Raises
-    `InUseError` if `root` is not an empty directory, and `OSError` if it cannot be written.
+    """Yield a staging directory for the files of a new server, and move those files into `root` when the `with`
+    statement ends.
+
+    Only the names in `ENTRIES` are moved. Raises `InUseError` if `root` is not an empty directory, and `OSError` if
+    `root` cannot be written.
     """
     check_unused(root)
     existed = root.exists()
@@ -50,7 +53,9 @@ def filled(root: pathlib.Path) -> Iterator[disk.DirectoryDisk]:
 
 
 def emptied(root: pathlib.Path, *, existed: bool) -> None:
-    """Remove what `filled` has written. Also remove the directory itself, unless it existed before."""
+    """Undo the creation of a server's directory by removing the files that `filled` has written. Unless `existed`
+    is set, remove the directory `root` too.
+    """
     _clear(root)
     if not existed:
         with contextlib.suppress(OSError):
@@ -58,7 +63,9 @@ def emptied(root: pathlib.Path, *, existed: bool) -> None:
 
 
 def _left_over(root: pathlib.Path) -> set[str]:
-    """Return the entries left by a crashed attempt. None of them is in use, because there is no identity yet."""
+    """Return the names of the files that a crashed attempt to create a server has left in `root`. None of these
+    files is in use, because the server has no identity yet.
+    """
     if not (root / _STAGE).is_dir():
         return set()
     unmoved = (root / _STAGE / ENTRIES[-1]).exists() and not (root / ENTRIES[-1]).exists()
@@ -81,8 +88,10 @@ def _move_up(root: pathlib.Path) -> None:
 
 
 def _clear(root: pathlib.Path) -> None:
-    """Remove the entries first and the staging directory last, because the `identity` in the staging directory is
-    what marks the other entries as leftovers.
+    """Delete the files of an unfinished attempt to create a server.
+
+    The staging directory is deleted last. Its `identity` entry is what shows a later attempt that the other files
+    in `root` are leftovers.
     """
     for name in (*reversed(ENTRIES), _STAGE):
         place = root / name

@@ -33,7 +33,7 @@ def make_folder(path: str) -> None:
 
 
 def there(path: str) -> bool:
-    """Return whether a file exists at the socket's path, whoever owns it."""
+    """Return whether a file exists at a socket's path, regardless of which user owns the file."""
     return os.path.lexists(path)
 
 
@@ -44,8 +44,8 @@ async def serve(
     mode: int = 0o600,
     task_status: anyio.abc.TaskStatus[None] = anyio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve until cancelled, and notify `task_status` when the socket is listening. Raises `OSError` if the path
-    cannot be used at startup.
+    """Listen on a Unix socket and call `attend` for each connection, until cancelled. `task_status` is notified
+    once the socket is listening. Raises `OSError` if the path cannot be used at startup.
     """
     listener = await _listen(path, mode)
     task_status.started()
@@ -68,7 +68,7 @@ async def _listen(path: str, mode: int) -> anyio.abc.SocketListener:
 
 
 async def _replaced(path: str, mode: int) -> anyio.abc.SocketListener:
-    """Wait until the socket file disappears, and then return a listener on a new one."""
+    """Wait until the socket file has been deleted, then create the file again and return its listener."""
     report = False
     while True:
         await anyio.sleep(LOOK_S)

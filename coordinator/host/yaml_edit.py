@@ -57,7 +57,9 @@ def _edits(text: str, node: yaml.MappingNode, wanted: Mapping[str, Any]) -> Iter
 
 
 def _replaced(text: str, key: yaml.Node, value: yaml.Node, new: object) -> _Edit:
-    """Replace a value with JSON, which is valid YAML in any position. Line breaks within the old value are kept."""
+    """Return the edit that replaces a YAML value with `new`. The new value is written as JSON, which is valid YAML
+    in any position. Line breaks at the end of the old value are kept.
+    """
     start, end = value.start_mark.index, _end(value)
     if isinstance(value, yaml.CollectionNode) and not value.flow_style:  # begins on a line of its own
         start = text.index(":", key.end_mark.index) + 1
@@ -67,7 +69,7 @@ def _replaced(text: str, key: yaml.Node, value: yaml.Node, new: object) -> _Edit
 
 
 def _added(text: str, node: yaml.MappingNode, new: Mapping[str, Any]) -> _Edit:
-    """Append keys after the existing ones."""
+    """Return the edit that appends the keys of `new` to a YAML mapping, after its existing keys."""
     if node.flow_style:
         place = node.value[-1][1].end_mark.index if node.value else node.start_mark.index + 1
         items = ", ".join(f"{_json(name)}: {_json(value)}" for name, value in new.items())
@@ -80,8 +82,8 @@ def _added(text: str, node: yaml.MappingNode, new: Mapping[str, Any]) -> _Edit:
 
 
 def _end(node: yaml.Node) -> int:
-    """Return the offset at which the node's last value ends. A block's own end position would include the
-    comments that follow it.
+    """Return the offset at which the last value of a YAML node ends. The end position that the parser reports for a
+    block is unsuitable, because it includes the comments that follow the block.
     """
     if isinstance(node, yaml.CollectionNode) and not node.flow_style and node.value:
         last = node.value[-1]
@@ -116,7 +118,9 @@ def _plain(node: yaml.Node) -> object:
 
 
 def _without_empty(value: object) -> object:
-    """Treat an empty text as missing."""
+    """Return parsed YAML without the keys whose value is null or an empty string, so that such keys compare equal
+    to missing keys.
+    """
     if isinstance(value, Mapping):
         return {key: _without_empty(item) for key, item in value.items() if item not in ("", None)}
     return value

@@ -1,6 +1,8 @@
-"""Combines the acknowledgements of a worker process's roles into the one that it sends to the server agent.
+"""Combines the acknowledgements (status reports) of a worker process's roles into a single acknowledgement for the
+server agent.
 
-The combined level is the lowest level of any role, and the combined outcome is the worst outcome of any role.
+The combined level of progress is the lowest level of any role, and the combined outcome is the worst outcome of any
+role.
 """
 
 from collections.abc import Iterable
@@ -15,7 +17,9 @@ OUTCOMES = (messages.Outcome.OK, messages.Outcome.REFUSED, messages.Outcome.FAIL
 
 
 class NodeAck(msgspec.Struct, frozen=True):
-    """The complete state of one worker process for one version. It replaces every earlier acknowledgement."""
+    """A worker process's acknowledgement: a complete report of its state for one configuration version. Each
+    acknowledgement replaces all earlier ones.
+    """
 
     version: names.Version
     digest: names.Digest

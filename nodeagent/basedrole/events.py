@@ -16,7 +16,9 @@ from nodeagent.supervision import stop_order
 
 
 class WantedRole(msgspec.Struct, frozen=True):
-    """One role of the expanded document, with its location in the system."""
+    """A role that the configuration document places in this worker process, with its parameters, server, site and
+    address.
+    """
 
     name: names.RoleName
     type: names.RoleTypeName
@@ -28,7 +30,7 @@ class WantedRole(msgspec.Struct, frozen=True):
 
     @property
     def place(self) -> tuple[str, ...]:
-        """The attributes that cannot change while the role is running."""
+        """The role's type, server, site and address. Changing any of them requires a restart of the role."""
         return (self.type, self.server, self.site, self.address)
 
     @property
@@ -42,7 +44,9 @@ class WantedRole(msgspec.Struct, frozen=True):
 
 
 class GivenUp(msgspec.Struct, frozen=True):
-    """The worker process crashed repeatedly under this configuration, so its roles use their last good parameters."""
+    """The reason why a worker process falls back to its roles' last good parameters: the process crashed repeatedly
+    with the current configuration.
+    """
 
     code: str
     detail: str
@@ -61,14 +65,16 @@ class Configured(msgspec.Struct, frozen=True):
 
 
 class Awaiting(msgspec.Struct, frozen=True):
-    """Artifacts or secrets have arrived. Only the roles in this event are still waiting for artifacts or secrets."""
+    """An input that is sent when artifacts or secrets have arrived. `roles` lists the roles that are still waiting
+    for theirs.
+    """
 
     roles: dict[names.RoleName, str]
 
 
 class Recalled(msgspec.Struct, frozen=True):
-    """The last good parameters that an earlier worker process stored with `Remember`. This input precedes the
-    first configuration.
+    """An input with the last good parameters that an earlier worker process stored on disk. The role host sends
+    this input before the first configuration.
     """
 
     roles: tuple[WantedRole, ...]
@@ -128,7 +134,7 @@ class RoleRefused(msgspec.Struct, frozen=True):
 
 
 class RoleFailed(msgspec.Struct, frozen=True):
-    """An operation failed, or the role failed while it ran."""
+    """An input that reports that a role failed to start, change or stop, or failed while it was running."""
 
     name: names.RoleName
     code: str
@@ -136,7 +142,9 @@ class RoleFailed(msgspec.Struct, frozen=True):
 
 
 class RoleCancelled(msgspec.Struct, frozen=True):
-    """The `Start` or `Apply` was abandoned after a `Cancel`, and nothing has changed."""
+    """An input that reports that the start or reconfiguration of a role was cancelled, and that nothing has
+    changed.
+    """
 
     name: names.RoleName
 
@@ -148,7 +156,7 @@ class RoleStopped(msgspec.Struct, frozen=True):
 
 
 class Reported(msgspec.Struct, frozen=True):
-    """The role's health, which the role has reported either spontaneously or when it was polled."""
+    """An input with a role's current health. Either the role announced a change, or the role host polled the role."""
 
     name: names.RoleName
     report: role.Report
@@ -175,7 +183,9 @@ class Start(msgspec.Struct, frozen=True):
 
 
 class Apply(msgspec.Struct, frozen=True):
-    """Apply new parameters to a role whose type and `place` attributes are unchanged."""
+    """An output that tells the role host to apply new parameters to a running role whose type, server, site and
+    address are unchanged.
+    """
 
     name: names.RoleName
     old: WantedRole
@@ -191,21 +201,25 @@ class Stop(msgspec.Struct, frozen=True):
 
 
 class Cancel(msgspec.Struct, frozen=True):
-    """The `Start` or `Apply` in progress is obsolete. The host may answer that operation with `RoleCancelled`."""
+    """An output that tells the role host that a role's `Start` or `Apply` in progress is obsolete. The host may
+    abandon that operation and respond with `RoleCancelled`.
+    """
 
     name: names.RoleName
 
 
 class Tell(msgspec.Struct, frozen=True):
-    """Call the role's `configured` method. The host does not respond to this output."""
+    """An output that tells the role host to pass a new configuration to the role's `configured` method. The host
+    does not respond to this output.
+    """
 
     name: names.RoleName
     view: role.View
 
 
 class Remember(msgspec.Struct, frozen=True):
-    """Store the role's last good parameters for the next worker process. The host does not respond to this
-    output.
+    """An output that tells the role host to store a role's last good parameters on disk, so that they survive a
+    restart of the worker process. The host does not respond to this output.
     """
 
     name: names.RoleName
@@ -213,7 +227,9 @@ class Remember(msgspec.Struct, frozen=True):
 
 
 class Acked(msgspec.Struct, frozen=True):
-    """The acknowledgement of the worker process has changed."""
+    """An output with the worker process's new acknowledgement (status report), which is to be sent to the server
+    agent.
+    """
 
     ack: acks.NodeAck
 

@@ -1,9 +1,9 @@
 """The worker process's end of its connection to the server agent. This pure state machine receives the
 configuration and extracts the roles of this worker process.
 
-It uses the same subscriber as every other connection, so it verifies signatures itself: roles are configured only
-from a document that the coordinator has signed and the server has accepted. It stores nothing on disk, because
-the server agent's configuration cache is on the same machine.
+The follower verifies signatures itself, with the same `Subscriber` that every other connection uses. Roles are
+therefore configured only from a document that the coordinator has signed and the server has accepted. The follower
+stores nothing on disk, because the server agent's configuration cache is on the same machine.
 """
 
 from collections.abc import Callable, Iterable
@@ -60,7 +60,7 @@ Output = hop.Dial | hop.Send | hop.Authenticated | hop.Close | hop.Note | Config
 
 
 class Follower:
-    """Follows the configuration that the server agent publishes."""
+    """Receives the configuration from the server agent, and sends the worker process's acknowledgements back."""
 
     def __init__(self, identity: NodeIdentity, compatible: Callable[[], bool] = lambda: False) -> None:
         """Create the follower. Raises `errors.SignatureError` if the `trust` object fails verification against
@@ -88,7 +88,7 @@ class Follower:
 
     @property
     def deadline(self) -> float:
-        """When the next `Tick` is due."""
+        """The time at which the caller must send the next `Tick` input."""
         return self.subscriber.deadline
 
     def begin(self, now: float) -> tuple[Output, ...]:
@@ -113,12 +113,16 @@ class Follower:
         return self._through(self.subscriber.handle(event, now), now)
 
     def follow(self, active: active_references.Active) -> tuple[Output, ...]:
-        """Record the active instances, and update the parameters of the roles that refer to those instances."""
+        """Record which instance of each program with standbys is active, and reconfigure the roles whose parameters
+        refer to those programs.
+        """
         self.active = active
         return () if self._view is None else (self._configured(self._view),)
 
     def drained(self, _link: names.LinkId, _now: float) -> tuple[Output, ...]:
-        """Do nothing: a worker process never sends enough data to fill its connection."""
+        """Ignore the notification that a connection's send buffer has emptied. A worker process never sends enough
+        data to fill the buffer.
+        """
         return ()
 
     def report(self, ack: acks.NodeAck, now: float) -> tuple[Output, ...]:
@@ -162,7 +166,9 @@ class Follower:
                 return ()
 
     def answer(self, link: names.LinkId, request_id: int, code: str) -> tuple[Output, ...]:
-        """Respond to a request. For a `Restart`, call this after acknowledging that the role is no longer ready."""
+        """Respond to a request from the server agent. For a restart request, call this method only after the worker
+        process has reported that the role is no longer ready.
+        """
         sent = self.asks.answer(link, request_id, code, b"")
         return tuple(send for send in sent if isinstance(send, hop.Send))
 

@@ -36,8 +36,10 @@ class Host:
         memory: effects.Disk | None = None,
         secrets: secret_cache.Cache | None = None,
     ) -> None:
-        """Create the role host. `contexts` creates the context of a role. `memory` is the directory in which the
-        last good parameters are stored for the next worker process.
+        """Create the role host.
+
+        `contexts` creates the `role.Context` of a role, and `on_ack` receives each new acknowledgement. `memory` is
+        the directory that stores the roles' last good parameters across restarts of the worker process.
         """
         self._catalogue = catalogue
         self._contexts = contexts
@@ -75,14 +77,17 @@ class Host:
         self._put(events.Retry())
 
     def restart(self, name: names.RoleName, on_acknowledged: Callable[[], None] = lambda: None) -> None:
-        """Restart a role in any state. `on_acknowledged` is called as soon as the acknowledgement shows that the
-        role is no longer ready.
+        """Restart a role, whatever its state. `on_acknowledged` is called as soon as the worker process has
+        reported that the role is no longer ready.
         """
         self._put(events.Restart(name, on_acknowledged))
 
     def dependents(self) -> tuple[dict[str, tuple[str, ...]], tuple[str, ...]]:
-        """Return the `start_after` list of each running role that has one. Also return which of those roles are
-        being changed.
+        """Return the start dependencies of the running roles, so that other worker processes can order their
+        restarts.
+
+        The first value maps each running role that has a `start_after` list to that list. The second value names
+        those of the roles that are currently being changed.
         """
         slots = self._machine.slots.values()
         start_after: dict[str, tuple[str, ...]] = {
@@ -119,8 +124,8 @@ class Host:
                 self._take(self._inbox.popleft(), tasks)
 
     async def _look_at_health(self) -> None:
-        """Poll the health of the roles. A poll that finds no change wakes no other task, which keeps a server
-        with a hundred worker processes idle.
+        """Poll the health of the roles periodically. A poll that finds no change wakes no other task, so that even
+        a server with a hundred worker processes stays idle.
         """
         while True:
             await anyio.sleep(LOOK_EVERY_S)
@@ -202,7 +207,7 @@ class Host:
 
 
 def _plain(wanted: events.WantedRole) -> events.WantedRole:
-    """Return the role as it would be read back from disk, so that equal parameters compare equal whatever their
-    source.
+    """Return a copy of the role after a round trip through JSON, so that its parameters compare equal to the same
+    parameters read from disk.
     """
     return msgspec.json.decode(msgspec.json.encode(wanted), type=events.WantedRole)

@@ -1,10 +1,16 @@
-"""The pure state machine for the roles of one worker process. It tracks their wanted and running parameters and
-computes the acknowledgement. `events` defines its inputs and outputs, and `role_state` handles a single role.
+"""The pure state machine for the roles of one worker process.
 
-The acknowledgement is `applied` only after every role runs the revision, and `ready` only while every role is
-healthy on it. A level is lowered in the step in which it becomes false, before any operation starts. An unchanged
-role keeps running and is acknowledged for the new revision. If new parameters are rejected or fail, the last good
-parameters keep running and the acknowledgement reports the problem.
+The machine tracks the wanted and the running parameters of each role, and computes the acknowledgement (status
+report) for the server agent. `events` defines its inputs and outputs, and `role_state` handles a single role.
+
+Invariants:
+
+- The acknowledgement is `applied` only after every role runs the revision, and `ready` only while every role is
+  also healthy.
+- When a reported level stops being true, the level is lowered in the same step, before any operation starts.
+- A role that a new revision does not change keeps running and is acknowledged for the new revision.
+- If new parameters are rejected or fail, the last good parameters keep running, and the acknowledgement reports the
+  problem.
 """
 
 from collections.abc import Iterable
@@ -27,7 +33,7 @@ class Machine:
 
     @property
     def deadline(self) -> float | None:
-        """When the next `Tick` is due."""
+        """The time at which the caller must send the next `Tick` input, or None if no timer is running."""
         times = (item.deadline for item in self.slots.values())
         return min((time for time in times if time is not None), default=None)
 
@@ -67,7 +73,9 @@ class Machine:
                 return () if slot is None else slot.handle(event, now)
 
     def _order_stops(self, outputs: Iterable[events.Output]) -> tuple[events.Output, ...]:
-        """Delay the stop of a role until the stopping roles that start after it have stopped."""
+        """Return the outputs without the stops that must wait. A role is stopped only after the other stopping
+        roles that list it in `start_after` have stopped.
+        """
         candidates = (*self._delayed_stops, *outputs)
         if not any(isinstance(output, events.Stop) for output in candidates):
             return candidates

@@ -27,7 +27,7 @@ Queued = events.Start | events.Apply | events.Stop | events.Tell | events.Rememb
 
 
 class Hooks(msgspec.Struct, frozen=True):
-    """The part of a role's context that the host provides."""
+    """The callbacks that the role host provides to a role through its `role.Context`."""
 
     view: Callable[[], role.View]
     changed: Callable[[], None]
@@ -60,7 +60,7 @@ class Life:
 
 
 class Lane:
-    """The queue of operations of one role."""
+    """Queues the operations of one role (start, change and stop), and runs them one at a time."""
 
     def __init__(self, name: names.RoleName, around: Surroundings) -> None:
         self.name = name
@@ -88,7 +88,7 @@ class Lane:
         self._wake.set()
 
     def look(self) -> None:
-        """Ask the role for its health, and report it if it has changed."""
+        """Ask the role for its health, and notify the role host if the health has changed."""
         if self._life is None or self._life.over:
             return
         try:
@@ -132,12 +132,12 @@ class Lane:
             self.look()
 
     def _longest_s(self, wanted: events.WantedRole) -> float:
-        """Return the timeout of a start or a change."""
+        """Return how many seconds starting or reconfiguring the role may take before the operation times out."""
         return max(START_TIMEOUT_S, self._patience_s(wanted))
 
     def _patience_s(self, wanted: events.WantedRole) -> float:
-        """Return how long the role may take to become healthy. Invalid parameters are reported by the operation
-        itself.
+        """Return how many seconds the role may take to become healthy. If the parameters are invalid, return the
+        default, and leave it to the start or change to report the error.
         """
         known = self._around.catalogue.get(wanted.type)
         if known is None:
@@ -150,7 +150,9 @@ class Lane:
     async def _attempt(
         self, operation: Awaitable[events.RoleInput], wanted: events.WantedRole
     ) -> events.RoleInput:
-        """Run a start or a change, which a `Cancel` interrupts if the role's type permits that."""
+        """Start or reconfigure the role, and return the result. If the role's type is cancellable, a `Cancel`
+        output interrupts the operation.
+        """
         known = self._around.catalogue.get(wanted.type)
         with self._operation if known is not None and known.cancellable else anyio.CancelScope():
             return await self._bounded(operation, self._longest_s(wanted))

@@ -1,13 +1,17 @@
-"""The pure state machine for one role, used by `lifecycle`. It keeps the wanted and the running parameters apart.
+"""The pure state machine for one role, used by `lifecycle`. It tracks the wanted parameters and the running
+parameters separately.
 
-At most one operation is in progress. If a newer revision makes that operation obsolete, the machine asks the host
-to cancel it. When the operation ends, the newest wanted parameters are compared with the running ones, so no
-change is lost and no outdated one is started. Parameters that were rejected or have failed are retried only when
-they change, on `retry`, or after a delay if the role is not running at all.
+At most one operation is in progress. If a newer revision makes that operation obsolete, the machine asks the role
+host to cancel it. When the operation ends, the machine compares the newest wanted parameters with the running
+parameters, so no change is lost and no outdated change is started. Parameters that were rejected or have failed are
+retried only when they change, on `retry`, or after a delay if the role is not running at all.
 
-The *good* parameters are the ones to fall back to. They were healthy when they were replaced, or they stayed
-healthy for the whole crash window. The first parameters of a role with artifacts or secrets are good as soon as they
-are healthy, because the role must be able to start with them while the server waits for a later download.
+A role falls back to its last *good* parameters. Parameters count as good in these cases:
+
+- The role was healthy with them at the time when they were replaced.
+- The role stayed healthy with them for the whole crash window.
+- They are the first parameters of a role with artifacts or secrets, and the role has become healthy. Such a role
+  must be able to start with them while the server waits for a later download.
 """
 
 import enum
@@ -41,7 +45,7 @@ class Phase(enum.StrEnum):
 
 
 class Action(enum.Enum):
-    """An action that the transition table can specify."""
+    """An action that the role's state machine takes in response to an event. `TABLE` selects the action."""
 
     IGNORE = enum.auto()
     RUNS = enum.auto()
@@ -85,7 +89,7 @@ because it is not the result of an operation in progress.
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """The reason why the wanted parameters are not running."""
+    """The reason why a role is not running with the parameters that the configuration specifies."""
 
     outcome: messages.Outcome
     code: str
@@ -93,7 +97,7 @@ class Verdict(msgspec.Struct, frozen=True):
 
 
 class Slot:
-    """The state of one role."""
+    """The state machine of one role: its wanted, running and last good parameters, and the operation in progress."""
 
     def __init__(self, name: names.RoleName, good: events.WantedRole | None) -> None:
         self.name = name
@@ -137,10 +141,10 @@ class Slot:
         *,
         awaits: str = "",
     ) -> tuple[events.RoleOutput, ...]:
-        """Set the wanted parameters. None means that the role must stop.
+        """Set the parameters with which the role should run. None means that the role must stop.
 
-        If `awaits` is set, the new parameters are not used until `supplied` is called, and the role keeps running
-        with its previous parameters.
+        `awaits` is set if the server still lacks artifacts or secrets for the new parameters. The role then keeps
+        running with its previous parameters until `supplied` reports that nothing is missing.
         """
         self._awaits = awaits
         obsolete = self._trying is not None and wanted not in (self.wanted, self._trying)
@@ -153,14 +157,14 @@ class Slot:
         return (events.Cancel(self.name),) if obsolete else self._steer(now)
 
     def supplied(self, awaits: str, now: float) -> tuple[events.RoleOutput, ...]:
-        """Record whether the wanted parameters still lack artifacts or secrets. If nothing is missing, the
-        parameters can be used.
+        """Record whether the server still lacks artifacts or secrets for the role's new parameters. If `awaits` is
+        empty, nothing is missing any more, and the role switches to the new parameters.
         """
         awaited, self._awaits = self._awaits, awaits
         return self._steer(now) if awaited and not awaits else ()
 
     def retry(self, now: float) -> tuple[events.RoleOutput, ...]:
-        """Retry rejected parameters; a running role that has failed is restarted."""
+        """Try again to use the parameters that were rejected. If the role is running but has failed, restart it."""
         self._rejected, self._retry_at, self._attempts = (), None, 0
         failed = self._report.health is role.Health.FAILED
         if failed and self.phase is Phase.UP and self.running == self.wanted:
@@ -172,13 +176,15 @@ class Slot:
         return self._steer(now)
 
     def restart(self, now: float) -> tuple[events.RoleOutput, ...]:
-        """Restart the role; if it is starting or stopping, no further restart is needed."""
+        """Restart the role. If the role is already starting or stopping, no additional restart is scheduled."""
         self._rejected, self._retry_at, self._attempts = (), None, 0
         self._restart_requested = self.phase in {Phase.UP, Phase.APPLYING}
         return self._steer(now)
 
     def tick(self, now: float) -> tuple[events.RoleOutput, ...]:
-        """Perform the actions that are due."""
+        """Handle the role's expired timers: the readiness timeout, a delayed retry, and the time after which the
+        running parameters count as good.
+        """
         if _due(self._ready_by, now):
             self._ready_by, self._overdue = None, True
         if _due(self._retry_at, now):
@@ -216,7 +222,9 @@ class Slot:
         return self._steer(now)
 
     def ack(self) -> messages.RoleAck:
-        """Return the role's acknowledgement for the wanted parameters."""
+        """Return the role's acknowledgement, which reports its progress with the parameters that the configuration
+        specifies.
+        """
         if self._verdict is not None:
             verdict = self._verdict
             detail = f"{verdict.detail}; {self._remains()}"
@@ -336,8 +344,8 @@ class Slot:
         return (events.Stop(self.name, why),)
 
     def _keep(self, event: events.RoleInput, now: float) -> None:
-        """Keep the running parameters. If a problem of this machine caused the rejection, schedule a retry of the
-        new parameters.
+        """Handle the rejection of new parameters by leaving the role running with its current parameters. If a
+        problem of this machine caused the rejection, schedule a retry.
         """
         self._reject_trying(event)
         self.phase = Phase.UP
@@ -397,8 +405,10 @@ class Slot:
         return (events.Remember(self.name, self.good),)
 
     def _set_timers(self, now: float) -> None:
-        """Update the readiness timer, and the timer after which the running parameters count as good. Both timers
-        run only while the wanted parameters are running and no operation is in progress.
+        """Start or cancel the role's two timers. One limits how long the role may take to become healthy. The other
+        marks the running parameters as good, so that the role can later fall back to them.
+
+        Both timers run only while the role runs with the wanted parameters and no operation is in progress.
         """
         if self.phase is not Phase.UP or self.running != self.wanted:
             self._ready_by, self._good_at, self._overdue = None, None, False

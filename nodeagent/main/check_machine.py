@@ -40,7 +40,9 @@ _IN_MEMORY = frozenset({"tmpfs", "ramfs"})
 
 
 class Asked(msgspec.Struct, frozen=True):
-    """The directory, address and peer to check."""
+    """The options of `tiercast server check`: the server's directory, its address, and another server whose clock
+    is compared with this machine's.
+    """
 
     root: pathlib.Path
     """The directory that the server will use."""
@@ -59,7 +61,9 @@ class Row(msgspec.Struct, frozen=True):
 
 
 def look(request: Asked, clock: effects.Clock) -> tuple[Row, ...]:
-    """Run all checks, even after one has failed."""
+    """Check this machine's address, ports, clock, directory, disk and open-file limit, and return one row per
+    check. A failed check does not stop the others.
+    """
     rows = [*_addressed(request.address), *_clocks(request, clock), _directory(request.root)]
     return (*rows, _space(request.root), *_disk(request.root), _descriptors())
 

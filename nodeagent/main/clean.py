@@ -36,7 +36,9 @@ class _Status(msgspec.Struct):
 
 
 def kept(layout: settings.Layout) -> dict[str, pathlib.Path]:
-    """Return the data folders of programs by role; Tiercast's own roles are left out."""
+    """Return the data directory of each role that has run a program on this server, by role name. Tiercast's own
+    roles are omitted.
+    """
     result = sorted(layout.state.iterdir()) if layout.state.is_dir() else []
     return {path.name: path for path in result if (path / "files" / path.name).is_dir()}
 
@@ -66,7 +68,9 @@ def describe(size: float) -> str:
 
 
 def table(layout: settings.Layout, present: frozenset[str]) -> str:
-    """List the data that can be deleted."""
+    """Return a table of the data that removed roles have left on this server. `present` names the roles that still
+    run here.
+    """
     left = {role: path for role, path in kept(layout).items() if role not in present}
     if not left:
         return "no removed role has left data on this server"
@@ -74,7 +78,11 @@ def table(layout: settings.Layout, present: frozenset[str]) -> str:
 
 
 def clean(layout: settings.Layout, role: str, present: frozenset[str], *, sure: bool) -> str:
-    """Delete the data of a role. Raises `NotFoundError`, `InUseError`, and `click.Abort` if the user declines."""
+    """Delete the data that a removed role has left on this server, and return a message that describes the result.
+
+    `present` names the roles that still run here, and `sure` skips the confirmation prompt. Raises `NotFoundError`
+    if the role has no data, `InUseError` if the data is in use, and `click.Abort` if the user declines.
+    """
     folder = kept(layout).get(role)
     if folder is None:
         hint = "run `tiercast server clean` to list the data of removed roles"
@@ -105,8 +113,8 @@ def clean(layout: settings.Layout, role: str, present: frozenset[str], *, sure: 
 def _other_uses(
     layout: settings.Layout, folder: pathlib.Path, present: frozenset[str], shared: set[pathlib.Path]
 ) -> Iterator[str]:
-    """Describe how running roles still use the folder: through a parameter that mentions it, or through a
-    symbolic link into it. The links in `shared` are ignored.
+    """Yield a description of each way in which a running role still uses `folder`: a parameter that mentions the
+    folder, or a symbolic link into it. The links in `shared` are ignored.
     """
     mention = re.compile(rf"(?:{re.escape(str(folder))}|\.\./{re.escape(folder.name)})(?![\w.-])")
     for role in sorted(present):

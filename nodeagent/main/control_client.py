@@ -1,6 +1,7 @@
 """Sends requests to this machine's server agent over its Unix socket.
 
-The functions block and are meant for commands. They work while the server is offline.
+The functions block and are meant for the command line. They work even while the server is disconnected from the
+rest of the system.
 """
 
 import socket
@@ -67,10 +68,10 @@ def wait_for_end(layout: settings.Layout, within_s: float) -> None:
 
 
 def _held(layout: settings.Layout) -> bool:
-    """Return whether a server agent holds the directory's lock.
+    """Return whether a server agent holds the lock on the server's directory.
 
-    The socket would be a poor indicator: an agent deletes its socket shortly before it exits, but the next agent
-    cannot start until the lock is free.
+    The lock shows more reliably than the socket whether an agent is running. An agent deletes its socket shortly
+    before it exits, but the next agent cannot start until the lock is free.
     """
     try:
         lock.DirectoryLock(layout.root).release()

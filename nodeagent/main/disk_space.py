@@ -1,7 +1,7 @@
-"""Turns a full disk into an error that names the directory and the remedy, for the `server` commands.
+"""Converts a full disk into an error that names the directory and the remedy, for the `tiercast server` commands.
 
-Every operation that uses this module can be repeated once there is free space, because each of its files is
-either complete or missing.
+Every operation that uses this module can be repeated once there is free space, because the operation never leaves a
+partly written file.
 """
 
 import contextlib
@@ -12,8 +12,8 @@ from coordinator import errors
 
 
 def cause(problem: BaseException) -> OSError | None:
-    """Return the error that reports an exhausted resource, also from inside an exception group, or None if there
-    is none.
+    """Return the `OSError` that reports an exhausted resource such as disk space, or None if `problem` is not such
+    an error. Exception groups are searched too.
     """
     if isinstance(problem, BaseExceptionGroup):
         return next(filter(None, map(cause, problem.exceptions)), None)

@@ -22,8 +22,10 @@ from nodeagent.supervision import fork_protocol, process_title
 
 
 def serve(directory: str) -> list[str]:
-    """Fork a worker process for every request. The function returns only in a worker process, with the arguments
-    that follow `nodeagent` in its command line.
+    """Run the fork server, which forks a worker process for each request from the server agent.
+
+    The function returns only in a newly forked worker process. The result is that process's command-line arguments
+    after `nodeagent`.
     """
     syscalls.signal_on_parent_exit(signal.SIGKILL)  # forked processes do not inherit this
     process_title.replace(fork_protocol.argv(fork_protocol.COMMAND, directory), fork_protocol.ENVIRONMENT)
@@ -47,8 +49,8 @@ def serve(directory: str) -> list[str]:
 
 
 def _become_worker(command: effects.Command, channel: int, log: int) -> list[str]:
-    """Set up this process as if it had been started with `command`, and wait for the server agent's permission to
-    run.
+    """Make a newly forked process look as if it had been started with `command`, and wait until the server agent
+    permits it to run. Return the process's command-line arguments.
     """
     os.setsid()
     os.chdir(command.directory)

@@ -1,4 +1,6 @@
-"""Carries out `tiercast server import`. The server agent verifies the bundle; this module moves the files."""
+"""Implements `tiercast server import`, which loads a revision from a bundle file. The server agent verifies the
+bundle, and this module copies the files.
+"""
 
 import pathlib
 import time
@@ -58,8 +60,11 @@ def run(layout: settings.Layout, path: pathlib.Path, receipt: pathlib.Path, time
 
 
 def _hand_over(layout: settings.Layout, identity: authority.Identity, path: pathlib.Path) -> bundles.Bundle:
-    """Let the server agent verify and adopt the bundle. Raises `RefusedError` if the agent rejects the bundle,
-    `DamagedError` if the file is corrupt, and `OSError` if it cannot be read.
+    """Pass a bundle file to the server agent, which verifies and accepts it, and then unpack the bundle's
+    artifacts.
+
+    Raises `RefusedError` if the agent rejects the bundle, `DamagedError` if the file is corrupt, and `OSError` if
+    the file cannot be read.
     """
     files = disk.DirectoryDisk(layout.root)
     with path.open("rb") as file:
@@ -93,8 +98,10 @@ def _hand_over(layout: settings.Layout, identity: authority.Identity, path: path
 def _artifact_stores(
     layout: settings.Layout, bundle: bundles.Bundle, server_id: names.ServerId
 ) -> list[store.Store]:
-    """Return the artifact cache of this server's site relay, from which the whole site fetches. If the server
-    runs no relay, return the server's own artifact store.
+    """Return the stores into which a bundle's artifacts are unpacked.
+
+    If this server runs a site relay, the artifacts go into the relay's cache, from which the whole site fetches
+    them. Otherwise they go into the server's own artifact store.
     """
     relays = [role for role, server in bundle.relays.items() if server == bundle.servers[server_id]]
     for role in relays:
@@ -104,7 +111,7 @@ def _artifact_stores(
 
 
 def _unpack(file: BinaryIO, part: bundle_file.Part, name: str, stores: Sequence[store.Store]) -> None:
-    """Verify an artifact and add it to the stores that lack it."""
+    """Verify one artifact of a bundle file, and add the artifact to each of `stores` that does not have it yet."""
     for destination in stores:
         if destination.has(part.name):
             continue
@@ -128,7 +135,9 @@ def _wait(layout: settings.Layout, bundle: bundles.Bundle, timeout_s: float) -> 
 
 
 def _description(bundle: bundles.Bundle, ack: messages.AckState | None) -> str:
-    """Return a server's state, with the reason if the server has the bundle's revision and is not ready."""
+    """Describe a server's progress with the bundle's revision. If the server has the revision but is not ready, the
+    description includes the reason.
+    """
     state = _state(bundle, ack)
     if ack is None or ack.version < bundle.version or state == "ready" or not ack.detail:
         return state

@@ -127,7 +127,9 @@ def install(machine: Machine, wanted: Wanted, user: str | None) -> Iterator[str]
 
 
 def uninstall(machine: Machine, wanted: Wanted) -> Iterator[str]:
-    """Remove the unit, and yield lines that report the progress. Raises the same errors as `install`."""
+    """Stop the server's systemd service and remove its unit. Yield lines that report the progress. Raises the same
+    errors as `install`.
+    """
     path = machine.units / wanted.name
     served = _served(path)
     if not os.path.lexists(path):
@@ -177,8 +179,8 @@ def program() -> str:
 
 
 def _owner(root: pathlib.Path, user: str | None) -> str:
-    """Return the user that runs the server: the owner of the server's files, or root. Raises `UsageError` if the
-    requested user does not exist or does not own the files.
+    """Return the user that the service runs as. The default is the owner of the server's directory. Raises
+    `UsageError` if the requested `user` does not exist, or is neither that owner nor root.
     """
     number = root.stat().st_uid
     try:

@@ -1,7 +1,7 @@
-"""A blocking client with which a machine that has no identity yet connects to a server in order to join.
+"""A blocking client that a machine without an identity uses to join the system through one of its servers.
 
-The client connects, exchanges the preface, verifies the server's identity, sends at most one request, and
-disconnects. It sends nothing except the preface until `vouched` has verified the server.
+The client connects, sends a fixed preface that selects the join protocol, verifies the server's identity, sends at
+most one request, and disconnects. No request is sent until `Knock.vouched` has verified the server.
 """
 
 import contextlib
@@ -49,8 +49,8 @@ def place(text: str) -> Place:
 
 
 class _Encrypted:
-    """TLS over a socket that the caller still owns. `wrap_socket` is unsuitable, because it loses the socket if
-    the peer resets the connection immediately.
+    """A TLS session over a socket that the caller still owns. `ssl.SSLContext.wrap_socket` is not used, because it
+    loses the socket if the peer resets the connection immediately.
     """
 
     def __init__(self, plain: socket.socket, context: ssl.SSLContext) -> None:

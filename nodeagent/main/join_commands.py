@@ -114,8 +114,8 @@ def _print(text: str) -> None:
 
 
 def _hidden(line: str) -> None:
-    """Re-execute this process with the join token in a pipe, because every user of the machine can read a running
-    process's arguments.
+    """Re-execute this command with the join token on standard input instead of in its arguments, because every user
+    of the machine can read the arguments of a running process.
     """
     reading, writing = os.pipe()
     os.write(writing, line.encode() + b"\n")

@@ -67,7 +67,7 @@ class Wanted(msgspec.Struct, frozen=True):
 
 
 class Means(msgspec.Struct, frozen=True):
-    """The dependencies that a join needs from the calling process."""
+    """The clock, random source, sleep function and progress callback that `join` uses."""
 
     clock: effects.Clock
     random: effects.Random
@@ -84,7 +84,7 @@ class Joined(msgspec.Struct, frozen=True):
 
 
 def as_json(joined: Joined) -> str:
-    """Format the result for `-o json`."""
+    """Format the result of `tiercast server join` as JSON, for `-o json`."""
     return msgspec.json.encode(joined).decode()
 
 
@@ -97,8 +97,10 @@ class _StandbyError(_PassingError):
 
 
 def join(layout: settings.Layout, wanted: Wanted, means: Means) -> Joined:
-    """Join the system. Raises `InUseError`, `IdentityError`, `NoCoordinatorError` after the timeout, or the error
-    with which the coordinator rejects the token.
+    """Join this machine to the system, and create the server's directory.
+
+    Raises `InUseError` if the directory is already in use, `IdentityError` if a server does not match the join
+    token, `NoCoordinatorError` after the timeout, or the error with which the coordinator rejects the token.
     """
     layout.check()
     before = _before(layout, wanted.line)
@@ -122,7 +124,8 @@ def join(layout: settings.Layout, wanted: Wanted, means: Means) -> Joined:
 
 
 def _before(layout: settings.Layout, line: join_lines.Line) -> Joined | None:
-    """If this directory has already joined with this token, return the result of that join.
+    """Return the result of an earlier join if the server in this directory has already joined with the token
+    `line`. Return None if the directory is unused.
 
     Raises `InUseError` if the directory contains another server or unrelated files.
     """
@@ -164,8 +167,8 @@ def _seat(keyring: signing.Keyring, raw: bytes, server_id: names.ServerId) -> ob
 def _granted(
     wanted: Wanted, key_pem: bytes, means: Means
 ) -> tuple[join_client.Place, names.ClusterId, join_messages.Grant]:
-    """Try each address in turn until one grants the join or the timeout expires. Raises the same errors as
-    `join`.
+    """Send the join request to each address in turn, until one request succeeds or the timeout expires. Return that
+    address, the cluster id and the new server's credentials. Raises the same errors as `join`.
     """
     end, passing = means.clock.monotonic() + wanted.timeout_s, ""
     pauses_s = backoff.delays_s(PAUSE_MIN_S, PAUSE_MAX_S)
@@ -195,8 +198,8 @@ def _granted(
 def _request_on_machine(
     place: join_client.Place, wanted: Wanted, key_pem: bytes, clock: effects.Clock
 ) -> tuple[names.ClusterId, join_messages.Grant]:
-    """Request the join at one address. If a standby coordinator responds, ask the server agent on the same
-    machine, which can forward the request.
+    """Send the join request to one address. If a standby coordinator responds there, send the request to the server
+    agent on the same machine, which can forward it to the active coordinator.
     """
     try:
         return _request_grant(place, wanted, key_pem, clock)
@@ -245,8 +248,8 @@ def _request(
 
 
 def _refusal(place: join_client.Place, answer: join_messages.Answer) -> Exception:
-    """Convert a rejection by the coordinator, or by a server that could not reach the coordinator, to an
-    exception.
+    """Return the exception for a rejected join request. The rejection comes from the coordinator, or from a server
+    that could not reach the coordinator.
     """
     try:
         problem = msgspec.json.decode(answer.data, type=join_messages.Problem)
@@ -264,8 +267,10 @@ def _refusal(place: join_client.Place, answer: join_messages.Answer) -> Exceptio
 def _opened(
     line: join_lines.Line, cluster: names.ClusterId, public: bytes, data: bytes
 ) -> join_messages.Grant:
-    """Decrypt the grant, which proves that its sender knows the join token's secret. Raises `SignatureError` if
-    the grant comes from another system.
+    """Verify and decode the response to a successful join request, which contains the new server's credentials.
+
+    The response must prove that its sender knows the join token's secret. Raises `SignatureError` if the response
+    comes from another system.
     """
     try:
         sealed = msgspec.json.decode(data, type=join_messages.Sealed)

@@ -64,15 +64,16 @@ class _Status(msgspec.Struct, frozen=True):
 
 
 def rehearsed(layout: settings.Layout) -> join_messages.Left:
-    """Ask the coordinator what leaving would do, without leaving. Raises `NotFoundError`, `UnreachableError`,
-    `NoCoordinatorError`, or the coordinator's rejection.
+    """Ask the coordinator what would happen if this server left the system, without changing anything. Raises
+    `NotFoundError`, `UnreachableError`, `NoCoordinatorError`, or the error with which the coordinator rejects the
+    request.
     """
     return begun(layout) or _ask_mic(layout, rehearse=True)
 
 
 def begun(layout: settings.Layout) -> join_messages.Left | None:
-    """Return the coordinator's response to an interrupted `leave`, if there was one. Raises `DamagedError` if the
-    saved response cannot be read.
+    """Return the coordinator's saved response if an earlier `tiercast server leave` was interrupted, and otherwise
+    None. Raises `DamagedError` if the saved response cannot be read.
     """
     data = disk.DirectoryDisk(layout.root).read(LEFT_FILE) if layout.identity.is_dir() else None
     if data is None:
@@ -124,10 +125,11 @@ def _go(layout: settings.Layout, report: Callable[[str], None]) -> None:
 
 
 def _ask_mic(layout: settings.Layout, *, rehearse: bool) -> join_messages.Left:
-    """Ask the coordinator to remove this server, and return the response.
+    """Ask the coordinator to remove this server, and return the response. If `rehearse` is set, the coordinator
+    changes nothing.
 
-    If the server was already removed and that response was lost, the result is based on the rejection by the
-    server's parents instead.
+    The coordinator may already have removed the server without its response arriving. In that case the server's
+    parents reject its connections, and the function takes that rejection as confirmation.
     """
     try:
         return _send_leave(layout, rehearse=rehearse)
@@ -155,8 +157,8 @@ def _turned_away(layout: settings.Layout, within_s: float) -> _Status | None:
 
 
 def _delete(layout: settings.Layout) -> None:
-    """Delete the server's files. The file with the coordinator's response is deleted last, so that an interrupted
-    deletion can be repeated.
+    """Delete the files of a server that has left the system. The file with the coordinator's confirmation is
+    deleted last, so that the command can resume an interrupted deletion.
     """
     memory_directory.remove_all(layout.root)
     for name in DELETED:

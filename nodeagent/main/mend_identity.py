@@ -1,8 +1,9 @@
-"""Restores identity files that a power cut left empty, from the server's local configuration cache (the ledger).
+"""Restores identity files that a power cut has left empty, from the server's local configuration cache (the
+ledger).
 
-The ledger holds a copy of the signed `trust` object and of the server's membership record, which lists the
-addresses of its parents. Damaged files are restored at start-up, so that one loss cannot go unnoticed until the
-copy is lost too. A copy is used only if its signature is valid.
+The cache holds a copy of the signed `trust` object, and a copy of the server's membership record with the addresses
+of its parents. A damaged file is restored at start-up, while its copy still exists. A copy is used only if its
+signature is valid.
 """
 
 import msgspec

@@ -40,8 +40,8 @@ def role_entry_points() -> importlib.metadata.EntryPoints:
 
 
 class Node:
-    """Connects the follower and the role host. Configurations go from the follower to the host, and acks go in
-    the opposite direction.
+    """One worker process. It passes configurations from the server agent (received by `Follower`) to the role host,
+    and passes the role host's acknowledgements back.
     """
 
     def __init__(self, given: spec.Spec) -> None:
@@ -78,7 +78,9 @@ class Node:
         self._host.releases = self._layout.releases
 
     async def run(self) -> None:
-        """Run until SIGTERM has stopped the roles. Raises the error that ends the driver."""
+        """Run the worker process until it has received SIGTERM and stopped its roles. If the driver of the
+        connection to the server agent fails, raise the driver's error.
+        """
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._end_on_signal)
             tasks.start_soon(self._watch_driver)
@@ -117,7 +119,9 @@ class Node:
             self._look_at_active()
 
     def _look_at_active(self) -> bool:
-        """Reconfigure the roles if the active instances have changed, and return whether they have changed."""
+        """Check which instance of each program with standbys is active. If that has changed, reconfigure the roles
+        and return True.
+        """
         active = active_state.read_followed(self._layout.root, self._follower.active)
         if active == self._follower.active:
             return False

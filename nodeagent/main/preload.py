@@ -41,12 +41,13 @@ DECODED_TYPES = (
 
 
 class LoadedCode:
-    """Records the state of the files from which this process has loaded its code."""
+    """A snapshot of the files from which this process has loaded its code, used to detect an upgrade."""
 
     def __init__(self, files: Iterable[str], directories: Iterable[str], since: float) -> None:
-        """Record the current state of `files`, from which this process has loaded code since the time `since`.
+        """Record the current state of `files`, from which this process has loaded its code. `since` is the time at
+        which the loading began.
 
-        Also record the state of `directories`, because installing a package changes one of them.
+        The state of `directories` is recorded too, because installing a package changes one of those directories.
         """
         files = list(files)
         self._paths = "\0".join([*files, *directories])  # one object, so that a check unshares few pages
@@ -55,7 +56,9 @@ class LoadedCode:
         self._changed_while_loading = any(since < _state_of(path)[0] <= now for path in files)
 
     def is_outdated(self) -> bool:
-        """Return whether one of the files or directories has been modified, replaced, created or deleted."""
+        """Return whether the code on disk may differ from the loaded code, because a recorded file or directory has
+        been modified, replaced, created or deleted.
+        """
         return self._changed_while_loading or self._current_state() != self._state
 
     def _current_state(self) -> int:
@@ -71,7 +74,9 @@ def _state_of(path: str) -> tuple[float, int, int]:
 
 
 def load() -> LoadedCode:
-    """Import the modules, and perform the initialization that each worker process would otherwise repeat."""
+    """Import and initialize in the fork server the code that each worker process would otherwise load itself.
+    Return a snapshot of the loaded files.
+    """
     for name in MODULES:
         importlib.import_module(name)
     for decoded in DECODED_TYPES:

@@ -1,4 +1,6 @@
-"""`tiercast server promote`: make a standby on this server active while neither the coordinator nor a majority is reachable."""
+"""Defines `tiercast server promote`, which makes a standby on this server active when neither the coordinator nor a
+majority of the voting servers is reachable.
+"""
 
 import sys
 import threading

@@ -17,8 +17,10 @@ NODE_S = limits.NODE_STOP_TIMEOUT_S + limits.READY_TIMEOUT_S
 
 
 def refresh(ask: Callable[[str], bytes], *, everything: bool) -> Iterator[str]:
-    """Request the restarts, and yield lines that report the progress. Raises `TimedOutError`, `ConflictError`, or
-    `NotAllowedError` if the server agent itself runs an older version.
+    """Ask the server agent to restart its outdated worker processes, and yield lines that report the progress.
+
+    If `everything` is set, worker processes that run users' roles are restarted too. Raises `TimedOutError` if a
+    worker process does not become ready, and `NotAllowedError` if the server agent itself runs an older version.
     """
     before = _nodes(ask("status"))
     old = {name for name, entry in before.items() if entry.get("outdated") and (everything or entry["ours"])}

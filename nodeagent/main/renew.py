@@ -16,7 +16,7 @@ from coordinator.host import settings
 )
 @click.option("--new-key", is_flag=True, help="Create a new private key, in case the old one was exposed.")
 def renew(directory: str | None, *, new_key: bool) -> None:
-    """Request a new certificate from the coordinator. Nothing is restarted. `server status` shows when the
+    """Request a new certificate for this server. Nothing is restarted. `server status` shows when the
     certificate expires.
     """
     from nodeagent.main import commands  # noqa: PLC0415 its group finds this command by entry point

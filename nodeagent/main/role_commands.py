@@ -1,4 +1,6 @@
-"""Defines the commands with which a technician acts on the roles of this machine. None of them needs the coordinator."""
+"""Defines the `tiercast server` commands that act on the roles of this machine: `logs`, `restart`, `run-job` and
+`import`. None of these commands needs the coordinator.
+"""
 
 import datetime as dt
 import functools
@@ -19,7 +21,7 @@ if TYPE_CHECKING:
     from nodeagent.servershell import status
 
 FAILED, TIMED_OUT = 5, 6
-"""The exit codes that the other commands use for these outcomes."""
+"""The exit codes for a failure and for a timeout, which are the same as those of the other Tiercast commands."""
 POLL_S = 0.2
 FAILED_S = 5.0  # a program that fails on its first attempt may start on the next one
 
@@ -39,8 +41,8 @@ class _Server:
         self.ask = functools.partial(control_client.request, self.layout)
 
     def find(self, name: str) -> tuple[str, "status.RoleStatus"]:
-        """Return a role with the name of its worker process. Raises `NotFoundError` if this server has no such
-        role, and `UnreachableError` if the agent is not running.
+        """Look up a role on this server, and return the name of its worker process and the role's status. Raises
+        `NotFoundError` if this server has no such role, and `UnreachableError` if the server agent is not running.
         """
         from nodeagent.servershell import status  # noqa: PLC0415 reading a log does not need it
 
@@ -219,7 +221,7 @@ def run_job(directory: str | None, role: str) -> int:
 def import_(directory: str | None, file: pathlib.Path, receipt: pathlib.Path | None, timeout: float) -> int:
     """Verify a bundle from `tiercast bundle create`, pass it to this server and its site relay, and write a receipt.
 
-    The exit code is 5 if a server of the site has failed, and 6 if one was not ready in time.
+    The exit code is 5 if a server of the site has failed, and 6 if a server was not ready in time.
     """
     from nodeagent.main import import_bundle  # noqa: PLC0415 only this command needs it
 

@@ -38,8 +38,8 @@ def adopt_identity(layout: settings.Layout, file: pathlib.Path) -> None:
 
 
 def adopt(layout: settings.Layout, bundle: authority.Bundle) -> None:
-    """Create the directory of a server from its first identity. Raises `SignatureError` and the same errors as
-    `adopt_identity`.
+    """Create a server's directory from the identity that the server received when it enrolled or joined. Raises
+    `SignatureError` and the same errors as `adopt_identity`.
     """
     layout.check()
     root = disk.DirectoryDisk(layout.root)
@@ -57,8 +57,9 @@ def adopt(layout: settings.Layout, bundle: authority.Bundle) -> None:
 
 
 def place(layout: settings.Layout, local_address: str | None) -> shell.Place:
-    """Read the server's directory. Raises `NotFoundError` if it contains no server, and `DamagedError` if the
-    identity is corrupt.
+    """Load what a server agent needs to start from the server's directory, such as its identity and its parents'
+    addresses. Raises `NotFoundError` if the directory contains no server, and `DamagedError` if the identity is
+    corrupt.
     """
     root = disk.DirectoryDisk(layout.root)
     identity = authority.Identity.load(root)
@@ -76,8 +77,8 @@ def place(layout: settings.Layout, local_address: str | None) -> shell.Place:
 
 
 def look_at(layout: settings.Layout, places: tuple[str, ...]) -> None:
-    """Store additional addresses at which this server tries to connect to a parent. Of the addresses that are not
-    in the document, these are tried first.
+    """Store additional addresses at which this server tries to connect to a parent (`server run --at`). The new
+    addresses are tried before the addresses that were stored earlier.
 
     Raises `UsageError` for an invalid address, and `NotFoundError` if the directory has no server.
     """
@@ -96,8 +97,8 @@ def look_at(layout: settings.Layout, places: tuple[str, ...]) -> None:
 
 
 def clock_behind_s(identity: authority.Identity, wall_s: float) -> float:
-    """Return by how many seconds the clock is behind the time at which the server's identity was created, or 0 if
-    it is not behind. The value is used only for reporting.
+    """Return how many seconds the time `wall_s` lies before the creation of the server's identity, or 0 if it is
+    later. A positive result means that the machine's clock is wrong, and causes only a warning.
     """
     return max(0.0, certificates.issued_after(identity.cert_pem) - wall_s)
 
@@ -133,8 +134,8 @@ def run(
 
 
 def _run(layout: settings.Layout, local_address: str | None, *, stop_nodes: bool) -> None:
-    """Run the agent, and restart it after a pause if a resource such as disk space runs out, because the worker
-    processes still need supervision.
+    """Run the server agent. If a resource such as disk space runs out, restart the agent after a pause instead of
+    exiting, because the worker processes still need supervision.
     """
     begun, waits, pause = threading.Event(), False, threading.Event()
     manager = service_manager.Manager(os.environ, stop_nodes=stop_nodes)
@@ -227,7 +228,7 @@ async def _report(
 
 
 def _status_line(result: status.Status) -> str:
-    """Return the server's state as one line."""
+    """Return the server's state as one line, for `systemctl status`."""
     name = result.server or "this server has no name yet"
     place = f"site {result.site}" if result.site else result.state
     workers = wording.count(len(result.nodes), "worker process", "worker processes")

@@ -46,7 +46,7 @@ def install(directory: str | None, unit: str, user: str | None, *, dry_run: bool
 @click.command()
 @_shared
 def uninstall(directory: str | None, unit: str, *, dry_run: bool) -> None:
-    """Stop the service and remove its unit. The server's data is kept, and its programs keep running."""
+    """Stop this server's systemd service and remove its unit. The server's data is kept, and its programs keep running."""
     from nodeagent.main import install_service, systemd_unit  # noqa: PLC0415 as above
 
     layout = settings.Layout(settings.read(os.environ, {"dir": directory}).dir)

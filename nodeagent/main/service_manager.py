@@ -14,10 +14,12 @@ REPORT_S = 5.0  # between two reads of the status
 
 
 class Manager:
-    """The connection to the service manager; one per process."""
+    """Sends sd_notify(3) messages to the service manager, such as systemd. Create only one instance per process."""
 
     def __init__(self, environment: MutableMapping[str, str], *, stop_nodes: bool = False) -> None:
-        """Read the service manager's variables and remove them from the environment."""
+        """Read `NOTIFY_SOCKET` and the watchdog variables, and remove them from `environment` so that child
+        processes do not inherit them.
+        """
         self.stop_nodes = stop_nodes
         """Whether the worker processes must stop together with the server agent, as in a container."""
         self._address = environment.pop("NOTIFY_SOCKET", "")
@@ -37,19 +39,21 @@ class Manager:
         return min(REPORT_S, self._watchdog_s / 3) if self._watchdog_s else REPORT_S
 
     def ready(self) -> None:
-        """Report that the start is complete."""
+        """Tell the service manager that the server agent has finished starting."""
         self._notify("READY=1")
 
     def alive(self, status: str) -> None:
-        """Reset the watchdog and set the line that `systemctl status` shows. Call this from the event loop that
-        does the work.
+        """Reset the service manager's watchdog, and set the line that `systemctl status` shows. Call this method
+        from the server agent's main event loop, so that the watchdog fires if that loop hangs.
         """
         changed = [f"STATUS={' '.join(status.split())}"] if status != self._status else []
         self._status = status
         self._notify(*changed, *(["WATCHDOG=1"] if self._watchdog_s else []))
 
     def stopping(self, status: str) -> None:
-        """Report a requested stop."""
+        """Tell the service manager that the server agent is stopping on request, and set the line that `systemctl
+        status` shows.
+        """
         self._notify("STOPPING=1", f"STATUS={status}")
 
     def _notify(self, *lines: str) -> None:

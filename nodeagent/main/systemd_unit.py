@@ -109,7 +109,9 @@ WantedBy=multi-user.target
 
 
 def programs_text(unit: Unit) -> str:
-    """Return the text of the companion unit; `nodeagent.supervision.control_group` explains why it exists."""
+    """Return the text of the companion unit, the second systemd unit that holds the cgroups of the server's
+    programs. `nodeagent.supervision.control_group` explains why that unit exists.
+    """
     return f"""{MARK}
 {_PROGRAMS}
 [Unit]
@@ -127,7 +129,9 @@ TasksMax=infinity
 
 
 def is_programs_text(text: str) -> bool:
-    """Return whether this is a companion unit that Tiercast wrote."""
+    """Return whether `text` is a companion unit that Tiercast wrote. The companion unit is the systemd unit that
+    holds the cgroups of a server's programs.
+    """
     return text.splitlines()[:2] == [MARK, _PROGRAMS]
 
 

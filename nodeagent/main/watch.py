@@ -54,8 +54,10 @@ def watch(directory: str | None, form: str, *, local: bool, document: bool, once
 
 
 def _lines(layout: settings.Layout, ask: bytes, *, once: bool) -> Iterator[bytes]:
-    """Yield each state of the server. Raises `UnreachableError` if the server agent does not respond to the first
-    request; after that, it waits for the agent to return.
+    """Yield the server's configuration as a line of JSON, and another line after each change.
+
+    Raises `UnreachableError` if the server agent does not respond to the first request. If the connection is lost
+    later, the function keeps reconnecting.
     """
     path = layout.socket(view_socket.SOCKET)
     answered = False

@@ -1,5 +1,7 @@
-"""Finds the warnings of rule S18 for programs: commands that were probably written for a shell, and secrets in
-`environment`, which every server can read.
+"""Finds likely mistakes in a program's parameters, which validation reports as warnings under rule S18.
+
+The warnings cover commands that were probably written for a shell, and secrets in `environment`, which every server
+can read.
 """
 
 import posixpath
@@ -27,7 +29,9 @@ _BY_SHELL = 'run the command through a shell, as in [sh, -c, "exec PROGRAM $HOME
 
 
 def found(command: Sequence[str], environment: Mapping[str, str], directory: str) -> Iterator[role.Doubt]:
-    """Yield all warnings. Most roles have none, so a quick scan of the words comes before the detailed checks."""
+    """Yield the warnings about a program's command and environment variables. Most roles have no warnings, so the
+    detailed checks run only if a quick scan finds something suspicious.
+    """
     program = command[0]
     bare = program[0] not in "/{" and ("/" in program or " " in program)
     if bare or _is_odd(command):
@@ -46,7 +50,9 @@ def _is_odd(command: Sequence[str]) -> bool:
 
 
 def of_command(place: Place, words: Sequence[str], directory: str) -> Iterator[role.Doubt]:
-    """Yield the warnings for one command. `directory` is the role's working directory, if the role sets one."""
+    """Yield a warning for each likely mistake in one command, such as shell syntax or a relative path. `place` is
+    the command's path in the parameters, and `directory` is the role's working directory if the role sets one.
+    """
     program = words[0]
     names = {posixpath.basename(word) for word in words}
     if not names & _SHELLS:

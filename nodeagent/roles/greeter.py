@@ -52,10 +52,10 @@ class GreeterRole:
         return role.AppliedHot()
 
     async def configured(self, view: role.View) -> None:
-        """Do nothing, because the role looks up the current revision for each response."""
+        """Ignore a new configuration. The role needs only the revision number, which it looks up for each response."""
 
     async def stop(self) -> None:
-        """Return once the port is free; connections in progress are closed."""
+        """Close the listener and all open connections, and return once the port is free."""
         self._report = role.Report(role.Health.STOPPED)
         self._serving.cancel()
         if self._listener is not None:

@@ -17,7 +17,7 @@ _OTHERWISE = {
     **dict.fromkeys(("data", "dir", "home"), "state"),
     **dict.fromkeys(("hostname", "node"), "server"),
 }
-"""Common wrong names, and the placeholders that they mean."""
+"""Names that users often write by mistake, each mapped to the placeholder that was meant."""
 _OF_PROGRAMS = frozenset({"states", "servers", "addresses", "roles", "sites"})
 _KNOWN = re.compile(r"\{(" + "|".join(NAMES) + r")\}")
 _NAMED = re.compile(r"\{([a-z_]{2,20}):([A-Za-z0-9_-]{1,100})\}")
@@ -25,20 +25,20 @@ _ANY = re.compile(r"(?<![{$%])\{([a-z_]{2,20})\}(?!\})")
 
 
 def fill(text: str, values: Mapping[str, str]) -> str:
-    """Replace the placeholders. `values` must have an entry for each of `NAMES`. Inserted text is not searched
-    again.
+    """Replace the placeholders such as `{server}` in `text`. `values` must have an entry for each of `NAMES`.
+    Placeholders inside the inserted values are not replaced.
     """
     return _KNOWN.sub(lambda match: values[match[1]] if _alone(match) else match[0], text)
 
 
 def named(text: str, kind: str) -> frozenset[str]:
-    """Return the names in the placeholders `{kind:name}` of a text."""
+    """Return the `name` of each placeholder `{kind:name}` in `text` that has the given `kind`."""
     return frozenset(match[2] for match in _NAMED.finditer(text) if match[1] == kind and _alone(match))
 
 
 def fill_named(text: str, values: Mapping[tuple[str, str], str]) -> str:
-    """Replace each placeholder `{kind:name}` for which `values` has the key `(kind, name)`. Inserted text is not
-    searched again.
+    """Replace each placeholder `{kind:name}` in `text` for which `values` has the key `(kind, name)`. Placeholders
+    inside the inserted values are not replaced.
     """
     return _NAMED.sub(
         lambda match: values.get((match[1], match[2]), match[0]) if _alone(match) else match[0], text
@@ -67,14 +67,17 @@ def _unknown(text: str) -> frozenset[str]:
 
 @functools.lru_cache(1024)
 def near(word: str) -> str:
-    """Return the placeholder that was probably meant, or an empty string."""
+    """Return the name of the placeholder that the user probably meant by the unknown name `word`, or an empty
+    string if none is similar.
+    """
     return _OTHERWISE.get(word) or next(iter(difflib.get_close_matches(word, NAMES, 1, 0.8)), "")
 
 
 @functools.lru_cache(1024)
 def mistyped(word: str) -> str:
-    """Return the placeholder that a word in a file's text probably misspells, or an empty string.
+    """Return the name of the placeholder that a word in braces in a program's file probably misspells, or an empty
+    string.
 
-    Unlike `near`, the function ignores words that programs often put in braces themselves.
+    Unlike `near`, this function ignores words such as `{host}` that programs often use in their own templates.
     """
     return "" if word in _OTHERWISE or word in _OF_PROGRAMS else near(word)

@@ -1,4 +1,6 @@
-"""Explains why a role cannot listen on a port or cannot be reached there, in the same words for every role type."""
+"""Builds the messages that explain why a role cannot listen on a port or cannot be reached there, so that all role
+types use the same wording.
+"""
 
 import errno
 import socket
@@ -12,7 +14,9 @@ CODES = {errno.EADDRINUSE: "port_taken", errno.EADDRNOTAVAIL: "address_missing"}
 
 
 def refusal(error: OSError, address: str, port: int) -> role.RoleRefusedError:
-    """Convert a failure to listen into a rejection: `port_taken`, `address_missing` or `cannot_listen`."""
+    """Convert an error from listening on a port into a `RoleRefusedError` with the code `port_taken`,
+    `address_missing` or `cannot_listen`.
+    """
     code = CODES.get(error.errno or 0, "cannot_listen")
     return role.RoleRefusedError(code, f"cannot listen on {address}:{port}: {redaction.reason(error)}")
 

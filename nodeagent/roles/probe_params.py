@@ -31,7 +31,7 @@ class Http(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
 
 
 class Ready(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A probe. Set exactly one of `tcp`, `exec`, `after`, `http`, `notify` and `done`."""
+    """A check of whether a program is ready or healthy. Set exactly one of `tcp`, `exec`, `after`, `http`, `notify` and `done`."""
 
     tcp: Port | None = None
     """The probe succeeds if the role's address accepts connections on this port."""

@@ -1,11 +1,14 @@
-"""The role type `process`: runs one program with its files and reports the program's real health.
+"""The role type `process`, which runs one program with its files and reports the program's health.
 
-This module connects the parts in `programs`. Two pure state machines make the decisions: `supervision.machine` starts,
-stops and restarts the process, and `programs.readiness` decides its health. The role host decides when to fall back to
-the last good parameters.
+This module connects the parts in `programs`. Two pure state machines make the decisions: `supervision.machine`
+starts, stops and restarts the process, and `programs.readiness` determines its health. The role host decides when
+to fall back to the last good parameters.
 
-Invariants: nothing is written or started before the checks have passed; new files are checked next to the old ones,
-which stay in place if the check fails; when the role stops or the program exits, all of its processes are stopped.
+Invariants:
+
+- Nothing is written or started before the checks have passed.
+- New files are checked next to the old files, which stay in place if the check fails.
+- When the role stops or the program exits, all of the program's processes are stopped.
 """
 
 import contextlib
@@ -43,7 +46,7 @@ STARTED = (machine.State.RUNNING, machine.State.BACKOFF, machine.State.DONE)
 
 
 class ProcessRole:
-    """Supervises one program of the document."""
+    """The implementation of the role type `process`, which supervises one program."""
 
     _program: program.Program
     _tree: process_tree.ProcessTree
@@ -91,9 +94,11 @@ class ProcessRole:
     async def apply(
         self, old: process_params.ProcessParams, new: process_params.ProcessParams
     ) -> role.Applied:
-        """Apply changed files with the reload signal, and ask for a restart for any other change that the program sees.
+        """Apply new parameters to the running program. If only its files have changed and the program has a
+        `reload` signal, write the files and send the signal. If any other change affects the program, ask for a
+        restart.
 
-        If `old` and `new` are equal, files that were modified on the server are restored.
+        If `old` and `new` are equal, restore the files that were modified on the server.
         """
         current = self._program
         wanted = program.Program(new, current.context, current.notify_address)
@@ -126,7 +131,9 @@ class ProcessRole:
         return role.AppliedHot()
 
     async def configured(self, view: role.View) -> None:
-        """Do nothing: a program that needs the document watches `TIERCAST_SOCKET`."""
+        """Ignore a new configuration. A program that needs the document watches the socket `TIERCAST_SOCKET`
+        instead.
+        """
 
     async def stop(self) -> None:
         """Stop the program, and return once all of its processes have exited."""
@@ -182,7 +189,9 @@ class ProcessRole:
         return self._activity
 
     def _plays_otherwise(self, old: process_params.ProcessParams, new: process_params.ProcessParams) -> bool:
-        """Return whether the instance is not the active one and the new parameters change its `standby` command."""
+        """Return whether the program must restart because the new parameters change its `standby` command while
+        this instance is not the active one.
+        """
         return (
             self._activity is not None
             and self._activity.present != duty.ACTIVE
@@ -217,9 +226,10 @@ class ProcessRole:
     # --- files -----------------------------------------------------------------------------------------------------
 
     async def _reload(self, wanted: program.Program, previous: program.Program) -> None:
-        """Install the new files and signal the program.
+        """Install the program's new files and send the program its reload signal.
 
-        Raises `RoleRefusedError` (`reload_not_taken`) after restoring the previous files.
+        If the `applied` command does not confirm the reload in time, restore the previous files and raise
+        `RoleRefusedError` with the code `reload_not_taken`.
         """
         assert wanted.params.reload is not None or wanted.texts() == previous.texts()
         wanted.share_files()
@@ -306,7 +316,7 @@ class ProcessRole:
         )
 
     async def _before_start(self) -> None:
-        """Set the limits of a new run, and run `pre_start`. Raises `OSError` on failure."""
+        """Prepare a start of the program: set its resource limits and run `pre_start`. Raises `OSError` on failure."""
         current = self._program
         if self._wanted is machine.Wanted.STOPPED:
             raise OSError("the start of the program was cancelled")
@@ -328,7 +338,9 @@ class ProcessRole:
         self._watch.flush_notifications()
 
     def _on_exit(self, ended: effects.Exit) -> None:
-        """Record an exit as soon as it is seen, before any cleanup."""
+        """Record that the program has exited. This callback runs immediately, before the remaining processes are
+        stopped.
+        """
         self._watch.handle(readiness.Exited(ended.process))
         unrequested = run_record.unasked(self._program.params, ended.status)
         self._record.end(self._stop_reason if self._tree.stop_requested else unrequested, ended.status)
@@ -402,7 +414,9 @@ class ProcessRole:
 
 
 def describe_crash_loop(crashes: int, detail: str, *, daemonized: bool) -> str:
-    """Describe a crash loop. If the program looks like a one-off program, explain how to declare it as one."""
+    """Return the status message for a program that crashes repeatedly. If the program exited with status 0 and may
+    be a one-off program, the message also suggests `ready: {done: true}`.
+    """
     text = f"crashed {crashes} times within {limits.CRASH_WINDOW_S:g} s (last time: {detail})"
     one_off = detail == machine.describe(0) and not daemonized
     return f"{text}; if the program is meant to exit, set `ready: {{done: true}}`" if one_off else text

@@ -79,7 +79,7 @@ Rule D13 uses this table to warn about older servers.
 
 
 def size_bytes(text: str | None) -> int | None:
-    """Parse a size such as `64M`."""
+    """Convert a size such as `64M` to a number of bytes. Return None if `text` is None."""
     return None if text is None else units.size_bytes(text)
 
 
@@ -107,7 +107,7 @@ class Stop(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
 
 
 class File(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A file with its text and further attributes."""
+    """One of a program's files, with its text, mode and owner."""
 
     text: str
     mode: Mode = "0600"
@@ -322,7 +322,9 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
         self._check_newer()
 
     def _check_newer(self) -> None:
-        """Apply the stricter checks for parameters that the first release did not have."""
+        """Validate the parameters that were added after the first release, and raise `ValueError` if one is
+        invalid. These parameters have stricter checks than the original ones.
+        """
         for name in ("check", "applied", "pre_start", "post_stop", *WITH_ACTIVE):
             words = getattr(self, name)
             if words is None:
@@ -368,10 +370,10 @@ QUIET = (
 
 
 def hot(old: role.Params, new: role.Params) -> bool:
-    """Return whether a change can be applied without a restart.
+    """Return whether a program can switch from the `old` to the `new` parameters without a restart.
 
-    That is the case if the change affects only parameters that the program does not see. It is also the case if
-    the program has `reload` and only its files change; secrets count as files.
+    No restart is needed if the change affects only how Tiercast manages the program, such as its health probe. Nor
+    is one needed if the program has a `reload` signal and only its files change. Secrets count as files.
     """
     assert isinstance(old, ProcessParams)
     assert isinstance(new, ProcessParams)
@@ -389,7 +391,9 @@ def changed(old: ProcessParams, new: ProcessParams) -> tuple[str, ...]:
 
 
 def ports(params: role.Params) -> tuple[int, ...]:
-    """Return the probed ports, on which the program is assumed to listen."""
+    """Return the ports in the program's readiness and health probes. The program is assumed to listen on these
+    ports.
+    """
     assert isinstance(params, ProcessParams)
     probes = (params.ready, params.health)
     return tuple(
@@ -418,7 +422,7 @@ def commands(params: ProcessParams) -> Iterator[tuple[str, ...]]:
 
 
 def doubts(params: role.Params) -> tuple[role.Doubt, ...]:
-    """Return the probable mistakes in commands, environment variables and placeholders."""
+    """Return warnings about probable mistakes in a program's commands, environment variables and placeholders."""
     assert isinstance(params, ProcessParams)
     known = (
         params.directory or (params.pre_start and "{state}") or ""
@@ -460,8 +464,10 @@ def _misspelled(params: ProcessParams) -> tuple[role.Doubt, ...]:
 
 
 def _words(params: ProcessParams) -> Iterator[tuple[tuple[str | int, ...], str]]:
-    """Yield the words of commands and the environment values, each with its path. `ProcessParams` itself
-    validates the placeholders of `check` and the other hooks.
+    """Yield each word of the program's main command and probe commands, and each environment value, together with
+    its path in the parameters.
+
+    `check` and the other hooks are omitted, because `ProcessParams` already validates their placeholders.
     """
     yield from ((("command", index), word) for index, word in enumerate(params.command))
     yield from ((("environment", name), text) for name, text in params.environment.items())
@@ -471,7 +477,9 @@ def _words(params: ProcessParams) -> Iterator[tuple[tuple[str | int, ...], str]]
 
 
 def _templates(params: ProcessParams) -> Iterator[tuple[tuple[str | int, ...], str]]:
-    """Yield the texts of the files in which placeholders are replaced, each with its path."""
+    """Yield the path in the parameters and the text of each of the program's files in which placeholders are
+    replaced.
+    """
     for name, file in params.files.items():
         if isinstance(file, str):
             yield ("files", name), file
@@ -480,7 +488,9 @@ def _templates(params: ProcessParams) -> Iterator[tuple[tuple[str | int, ...], s
 
 
 def newer(params: Mapping[str, Any], protocol: int) -> tuple[str, ...]:
-    """Return the parameters that a server of this protocol version would reject."""
+    """Return the names of the parameters in `params` that a server of protocol version `protocol` is too old to
+    accept.
+    """
     given = set()
     for name, value in params.items():
         given.add(name)

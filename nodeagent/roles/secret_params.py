@@ -18,7 +18,7 @@ _VARIABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 
 
 class Secret(role.Secret, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A secret of a program. The program always gets it as a file."""
+    """A secret that a program uses. The program always receives the secret's value as a file."""
 
     environment: Annotated[
         str | None,
@@ -31,7 +31,9 @@ class Secret(role.Secret, frozen=True, forbid_unknown_fields=True, kw_only=True)
 def check(
     secrets: Mapping[str, Secret], environment: Mapping[str, str], commands: Iterable[tuple[str, ...]]
 ) -> None:
-    """Raise `ValueError` if the secrets are invalid, or if a value would appear in a process's arguments."""
+    """Validate a program's `secrets` parameter. Raises `ValueError` if an entry is invalid, or if the value of a
+    secret would appear in a command's arguments.
+    """
     if len(secrets) > limits.SECRETS_PER_ROLE:
         raise ValueError(f"too many secrets: {len(secrets)} (limit {limits.SECRETS_PER_ROLE})")
     variables = set(environment)
@@ -57,8 +59,8 @@ def check(
 def differ_in_files_only(
     old: Mapping[str, Secret], new: Mapping[str, Secret], environment: Mapping[str, str]
 ) -> bool:
-    """Return whether a running program can receive the new secrets without a restart. That is impossible for
-    secrets in the program's environment.
+    """Return whether a change of a program's secrets affects only files, so that the program can reload them
+    without a restart. Changing a secret that is passed in an environment variable always needs a restart.
     """
     inserted = {key for text in environment.values() for key in placeholders.named(text, VALUE)}
     return old.keys() == new.keys() and all(

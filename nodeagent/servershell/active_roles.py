@@ -1,8 +1,9 @@
-"""Write the grants of this server's instances, and read the states that the instances report. A grant tells an
-instance whether to be active, a standby or stopped. Every function blocks for file access.
+"""Tells the program instances on this server whether to be active, a standby or stopped, and reads the states that
+the instances report.
 
-A grant is always on disk before the states are read, so an instance that is reported as stopped cannot start
-because of an older grant.
+Each instruction is a file called a *grant*. Every function in this module blocks on file access. A grant is always
+written to disk before the states are read, so an instance that is reported as stopped cannot start because of an
+older grant.
 """
 
 import contextlib
@@ -37,15 +38,15 @@ class Home(msgspec.Struct, frozen=True):
 
 
 def homes(nodes: Iterable[node.Node]) -> tuple[Home, ...]:
-    """Return the current worker processes."""
+    """Return the name and roles of each worker process, and whether the process is stopped."""
     return tuple(Home(one.name, one.roles, one.process.state is machine.State.STOPPED) for one in nodes)
 
 
 def carry_out(
     layout: settings.Layout, present: Sequence[Home], decisions: activity.Decisions
 ) -> activity.Answer:
-    """Carry out the decisions about active instances that a coordinator of release 0.2.0 has made without a vote.
-    Return the states of those instances.
+    """Apply the decisions of a release 0.2.0 coordinator, which chooses the active instances itself instead of
+    holding a vote. Return the states of the affected instances.
     """
     at_s, instances = active_state.now_s(), []
     for decision in decisions.roles:
@@ -66,7 +67,9 @@ def carry_out(
 
 
 def follow(layout: settings.Layout, active: Iterable[activity.Active], *, complete: bool) -> bool:
-    """Store the active instances that programs on this server refer to. Return False if that fails."""
+    """Record in `active.json` which instances are active, for the programs on this server that refer to them. If
+    `complete` is set, all other entries are removed. Return False if the file cannot be written.
+    """
     entries = {one.set: active_state.Followed(one.server, one.role, one.fence) for one in active}
     try:
         active_state.note_followed(layout.root, entries, complete=complete)
@@ -77,8 +80,8 @@ def follow(layout: settings.Layout, active: Iterable[activity.Active], *, comple
 
 
 def write(layout: settings.Layout, present: Sequence[Home], order: voting.Order) -> bool:
-    """Write the grant file that tells an instance to carry out `order`. Return False if that fails, in which case
-    an older grant may still apply.
+    """Write the file (grant) that tells an instance to switch to the mode in `order`. Return False if the write
+    fails, in which case the instance may still follow an older grant.
     """
     until_s = 0.0 if math.isinf(order.until_s) else order.until_s
     grant = active_state.Grant(
@@ -99,15 +102,17 @@ def write(layout: settings.Layout, present: Sequence[Home], order: voting.Order)
 
 
 def withdraw(layout: settings.Layout, present: Sequence[Home], role: names.RoleName) -> None:
-    """Remove the grant of a role that no longer belongs to a failover set, so that the role runs on its own."""
+    """Delete the file (grant) that sets a role's failover mode, so that the role runs as an ordinary program. Call
+    this function when the role no longer has standbys.
+    """
     for folder in _folders(layout, present, role):
         with contextlib.suppress(OSError):
             (folder / active_state.FOLDER / f"{role}.grant").unlink()
 
 
 def state(layout: settings.Layout, present: Sequence[Home], role: names.RoleName) -> activity.Told:
-    """Return the state of an instance. If several worker processes report a state for the role, return the state
-    that is closest to active.
+    """Return the failover state of a role's instance on this server. If several worker processes report a state for
+    the role, prefer active, then changing, then standby, then stopped.
     """
     states = {state.mode: state for state in active_state.states(layout.nodes, role)}
     was_active = os.path.lexists(layout.state / role / active_state.FENCE)

@@ -1,9 +1,13 @@
-"""Renew the server's certificate at half of its lifetime, when the CA changes, and on request.
+"""Renews the server's certificate at half of its lifetime, when the CA changes, and on request.
 
-The request travels to the coordinator through the current parent. Until the response arrives, the server keeps
-using its current certificate, even if that has expired. A new key is stored durably before it is sent, and a new
-certificate before it is used, so the disk always holds an identity that the system accepts. Every part of a
-response is verified against the locally stored trust.
+The request travels to the coordinator through the server's current parent. Until the response arrives, the server
+keeps using its current certificate, even if that certificate has expired.
+
+Invariants:
+
+- A new key is stored durably before the request for it is sent, and a new certificate is stored durably before it
+  is used. The disk therefore always holds an identity that the system accepts.
+- Every part of a response is verified against the CAs and signing keys that the server already trusts.
 """
 
 from collections.abc import Awaitable, Callable
@@ -38,7 +42,9 @@ is empty on success.
 
 
 class Renewing:
-    """Renews the certificate; without TLS (in tests) it does nothing."""
+    """Renews the server's certificate in the background. If the server runs without TLS, as in tests, nothing is
+    renewed.
+    """
 
     def __init__(
         self,
@@ -76,7 +82,9 @@ class Renewing:
             )  # so that the first ack contains it
 
     def ask_now(self, *, new_key: bool) -> None:
-        """Renew without waiting for half the lifetime."""
+        """Renew the certificate now instead of at half of its lifetime. If `new_key` is set, replace the private
+        key too.
+        """
         self._wanted, self._due_at = True, None
         self._new_key = self._new_key or new_key
         self._wake.set()
@@ -101,7 +109,9 @@ class Renewing:
     # --- when to renew -------------------------------------------------------------------------------------------------
 
     def _show(self, own: credentials.Credentials) -> None:
-        """Use the current trust and certificate for new handshakes, and report them in the status."""
+        """Apply the current trusted CAs and revocations to new TLS handshakes, and update the certificate details
+        in the server's status.
+        """
         trust = self._machine.content.trust.content
         own.trust(trust.roots, trust.revoked)
         self._driver.act(self._machine.shows(self._papers(own), self._ground.clock.monotonic()))
@@ -172,7 +182,9 @@ class Renewing:
         _LOG.info("identity renewed", new_key=not uses, until=int(until), ca=signing.root_id(identity.ca_pem))
 
     def _key(self, old: authority.Identity) -> bytes:
-        """Return the current key, or a new key that has been stored durably."""
+        """Return the private key for the next certificate. If a new key was requested, create the key and store it
+        durably first. Otherwise return the current key.
+        """
         waiting = self._root.read(authority.NEXT_KEY_FILE)
         if waiting is None and self._new_key:
             waiting = certificates.new_key()
@@ -198,8 +210,11 @@ class Renewing:
     def _checked(
         self, answer: certificate_renewal.Renewed, old: authority.Identity, key: bytes
     ) -> authority.Identity:
-        """Verify the response, which a relaying server could have forged. Raises `SignatureError`, `DamagedError`
-        or `IdentityError` if it is not a valid certificate for this server from a trusted CA.
+        """Verify the response to a certificate renewal, and return the server's new identity. The check is needed
+        because a server that relayed the response could have forged it.
+
+        Raises `SignatureError`, `DamagedError` or `IdentityError` unless the response contains a valid certificate
+        for this server from a trusted CA.
         """
         body = self._machine.intake.keyring.renewed(answer.trust).body
         if answer.ca_pem.strip() not in {root.strip() for root in body.roots}:

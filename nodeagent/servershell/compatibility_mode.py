@@ -23,8 +23,8 @@ class Mode:
         self.follow(content, ())
 
     def follow(self, content: mirror.Content, nodes: Iterable[topology.Node]) -> tuple[names.NodeName, ...]:
-        """Record the compatibility mode of the accepted target. Return the worker processes that must restart
-        because the mode has changed.
+        """Update this server's compatibility mode to the one that the coordinator has published in `content`.
+        Return the worker processes that must restart because the mode has changed.
         """
         if content.target is None or self._published == (content.target.content.published_mode,):
             return ()
@@ -48,5 +48,7 @@ class Mode:
         return () if first else tuple(node.name for node in nodes if compatibility.affected(node.roles))
 
     def sharing(self, node: topology.Node) -> list[str]:
-        """Return the roles that run in the folder of this worker process."""
+        """Return the roles of a worker process that use the process's folder as their working directory, as under
+        release 0.1.0. The list is empty unless the compatibility mode is on.
+        """
         return [role.name for role in compatibility.sharing(node.roles)] if self.enabled else []

@@ -1,12 +1,15 @@
-"""The state machine of the server agent. It follows a parent, runs the worker processes of the accepted document,
-forwards the configuration to them, and reports their state.
+"""The state machine of the server agent. The agent receives the configuration from a parent, runs the worker
+processes that the accepted document specifies, forwards the configuration to them, and reports their state.
 
-To apply a revision, the agent stores it, reports `accepted`, stops the worker processes that are no longer
-needed, and then starts the missing ones and sends the new parameters to the rest. Attempts to connect to a parent
-delay none of these steps.
+To apply a revision, the agent stores the revision and reports `accepted`. It then stops the worker processes that
+are no longer needed. Finally, it starts the missing worker processes and sends the new parameters to the others.
+Attempts to connect to a parent delay none of these steps.
 
-The applied version never exceeds the accepted version. A worker process runs either the accepted version or its
-last good parameters, and is never stopped because a parent is unreachable.
+Invariants:
+
+- The applied version never exceeds the accepted version.
+- A worker process runs either the accepted version or its last good parameters.
+- A worker process is never stopped because a parent is unreachable.
 """
 
 from collections.abc import Iterable
@@ -69,8 +72,11 @@ class Shell:
         joined: tuple[hop.Parent, ...],
         floor: names.Version = names.NO_VERSION,
     ) -> None:
-        """Create the state machine. `joined` holds the addresses from the server's identity, which are tried last
-        and by unassigned servers. `floor` is the previously accepted version, in case its document was lost.
+        """Create the state machine of the server agent.
+
+        `shelf` caches the documents by digest. `joined` holds the parent addresses that are stored with the
+        server's identity; an assigned server tries these addresses last. `floor` is the version that the server had
+        accepted before, which is needed if the document of that version was lost.
         """
         self.me = me
         self.crew = node_set.Crew()
@@ -114,18 +120,20 @@ class Shell:
 
     @property
     def expanded(self) -> expansion.Expanded | None:
-        """The document that this server runs."""
+        """The expanded configuration document of the revision that this server runs, or None if the server has no
+        document.
+        """
         digest = self.running.content.digest
         return self.reader.read(digest, self.intake.shelf.get(digest))
 
     @property
     def placed(self) -> bool:
-        """Whether the document that this server runs lists this server."""
+        """Whether this server is listed in the configuration document that it runs."""
         return placement.is_placed(self.admission, self.expanded)
 
     @property
     def deadline(self) -> float:
-        """When the next `Tick` is due."""
+        """The time at which the caller must send the next `Tick` input."""
         others = (
             self.asks.deadline,
             self.running.trial.deadline,
@@ -159,7 +167,9 @@ class Shell:
     # --- inputs ----------------------------------------------------------------------------------------------------
 
     def handle(self, event: Input, now: float) -> tuple[Output, ...]:
-        """Handle one input; see `propagation` for the order of the outputs."""
+        """Handle one input of the server agent's state machine, and return the outputs. The `propagation` package
+        describes the order in which the caller must perform them.
+        """
         self._now = now
         outputs: list[Output] = []
         if isinstance(event, events.NodeInput):
@@ -177,14 +187,18 @@ class Shell:
         return (*outputs, *self._report_ack())
 
     def booted(self, boot: int) -> tuple[Output, ...]:
-        """Use an increased boot counter, and send the server's ack again with the new counter."""
+        """Set the server's boot counter to the higher value `boot`, and send the server's acknowledgement again
+        with that value.
+        """
         self.subscriber.boot = boot
         self._epoch = names.Epoch(boot, self._epoch.seq)
         self._reported = None
         return self._report_ack()
 
     def shows(self, papers: status.Papers, now: float) -> tuple[Output, ...]:
-        """Note that the certificate in use has changed or expired."""
+        """Record the details of the certificate that the server now uses, and send a new acknowledgement if the
+        details change it.
+        """
         self._papers, self._now = papers, now
         return self._report_ack()
 
@@ -193,26 +207,26 @@ class Shell:
         return tuple(self._through(self.subscriber.redial(now), now))
 
     def imported(self, outputs: Iterable[intake.Output], now: float) -> tuple[Output, ...]:
-        """Handle an imported bundle. `outputs` are the results of passing the bundle to the `intake` state
-        machine.
+        """Handle a revision that was imported from a bundle file. `outputs` are the outputs that the `intake` state
+        machine produced when it verified the bundle.
         """
         return (*self._through(outputs, now), *self._report_ack())
 
     def takes(self, objects_: tuple[bytes, ...], now: float) -> tuple[Output, ...]:
-        """Process the signed objects that the coordinator has sent with a response, as if a parent had offered
-        them.
+        """Verify and store signed objects, such as a membership record, that the coordinator has included in a
+        response. The objects are handled as if a parent had sent them.
         """
         return tuple(self._through(self.intake.offered(_NO_LINK, messages.Offer(objects_, None)), now))
 
     def answer(
         self, link: names.LinkId, ask_id: int, code: str, data: bytes, now: float
     ) -> tuple[Output, ...]:
-        """Respond to a request that was output as `Asked`."""
+        """Send the response to a request that the state machine passed to the caller in an `Asked` output."""
         return tuple(self._through(self.asks.answer(link, ask_id, code, data), now))
 
     def ask(self, number: int, verb: str, data: bytes, now: float) -> tuple[Output, ...]:
-        """Send a request to the coordinator in this server's name. `number` must be positive, and the response is
-        output as `Answered`.
+        """Send a request to the coordinator on behalf of this server. The response arrives later as an `Answered`
+        output with the same `number`, which must be positive.
         """
         owner = requests.Owner(None, number)
         return tuple(self._through(self.asks.ask(owner, self.subscriber.link, verb, "", data, now), now))
@@ -265,8 +279,8 @@ class Shell:
         return self._side(event.link) is not self.subscriber
 
     def _known(self, link: names.LinkId) -> bool:
-        """Return whether both ends of the connection have exchanged their greetings. No request is accepted until
-        they have.
+        """Return whether the connection has completed its initial exchange of greetings. Requests are accepted only
+        on such connections.
         """
         return link in self.below.children or link in self.peers.children or link == self.subscriber.link
 
@@ -329,8 +343,8 @@ class Shell:
                     item.link, item.ack = None, None
 
     def _node_of(self, child: publisher.Child | None) -> node.Node | None:
-        """Return the worker process behind a connection. A worker process's ack is valid only while its newest
-        connection is open.
+        """Return the worker process at the other end of a connection, or None if the peer is not a known worker
+        process. The acknowledgement of a worker process is valid only while its newest connection is open.
         """
         if child is None or child.hello.kind is not messages.ChildKind.NODE:
             return None
@@ -339,7 +353,9 @@ class Shell:
     # --- configuration ---------------------------------------------------------------------------------------------
 
     def _changed(self, now: float) -> list[Output]:
-        """React to a newly stored target, trust or membership record."""
+        """Update the running revision, the worker processes and the list of parents after a new signed object has
+        been stored, such as the active revision, the trusted keys or a membership record.
+        """
         if self._refused is not None and self._refused[0] <= self.content.version:
             self._refused = None
         self.crew.trust = self.content.trust.raw
@@ -391,8 +407,8 @@ class Shell:
                 return list(self.crew.heard(event, now))
 
     def _retry(self, now: float) -> list[Output]:
-        """Retry what has failed, both here and in every connected worker process, because each remembers its own
-        failures.
+        """Retry everything that was rejected or has failed. The request is also forwarded to every connected worker
+        process, because each process tracks its own failures.
         """
         self.intake.again()
         self.crew.rest(on=False)
@@ -441,8 +457,10 @@ class Shell:
                 return self._answered(request, "not_allowed", b"", now)
 
     def _ordered(self, asked: requests.Asked, fate: permissions.Fate, now: float) -> list[Output]:
-        """Verify a signed order. A restart is forwarded to the role's worker process, which supplies the
-        response.
+        """Handle a request to restart a role, or the coordinator's message about which instances are active.
+
+        Unless the request comes from a local user, the coordinator's signature is verified first. A restart is
+        forwarded to the role's worker process, which sends the response.
         """
         proof = (asked.data, self.intake.keyring, self.me.server_id, self._epoch.boot)
         try:
@@ -471,15 +489,18 @@ class Shell:
         return self._through(self.asks.answer(request.link, request.id, code, data), now)
 
     def _overtake(self, data: bytes) -> list[Output]:
-        """Raise this server's boot counter, because other servers have seen a higher value from this server and
-        would ignore its acks.
+        """Raise this server's boot counter above the value in `data`. The parent requests this when it has already
+        seen a higher counter from this server, because the server's acknowledgements would otherwise be ignored as
+        outdated.
         """
         if not data.isdigit() or len(data) > _BOOT_DIGITS or int(data) < self._epoch.boot:
             return []
         return self._raise_boot(int(data))
 
     def _raise_boot(self, known: int) -> list[Output]:
-        """Raise the boot counter by a limited amount, so that a malicious parent cannot exhaust it."""
+        """Request that the server's boot counter be raised above `known`. Each increase is limited, so that a
+        malicious parent cannot use up the counter's range.
+        """
         known = min(known, self._epoch.boot + limits.BOOTS_AT_ONCE)
         return [events.RaiseBoot(known)] if known < limits.BOOTS else []
 

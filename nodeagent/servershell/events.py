@@ -9,7 +9,7 @@ from coordinator.propagation.protocol import activity, effective
 
 
 class NodeAdopted(msgspec.Struct, frozen=True):
-    """A worker process that an earlier agent started is still running."""
+    """An input that reports a worker process that is still running from before the server agent restarted."""
 
     name: names.NodeName
     process: effects.ProcessId
@@ -37,7 +37,9 @@ class NodeExited(msgspec.Struct, frozen=True):
 
 
 class Begin(msgspec.Struct, frozen=True):
-    """The agent has adopted the running worker processes, and can apply the stored configuration."""
+    """An input that reports that the server agent has adopted the running worker processes, and can now apply the
+    stored configuration.
+    """
 
 
 class Retry(msgspec.Struct, frozen=True):
@@ -45,11 +47,13 @@ class Retry(msgspec.Struct, frozen=True):
 
 
 class StopNodes(msgspec.Struct, frozen=True):
-    """Stop every worker process, and then the agent."""
+    """A request to stop every worker process, and then the server agent."""
 
 
 class Rest(msgspec.Struct, frozen=True):
-    """Stop every worker process and keep them stopped until `Retry`."""
+    """A request to stop every worker process while the server agent keeps running. The processes stay stopped until
+    a `Retry` request.
+    """
 
 
 class Refresh(msgspec.Struct, frozen=True):
@@ -77,7 +81,7 @@ class Download(msgspec.Struct, frozen=True):
 
 
 class Downloads(msgspec.Struct, frozen=True):
-    """The progress of all roles that lack an artifact."""
+    """The download progress of every role that is waiting for an artifact."""
 
     roles: Mapping[names.RoleName, Download]
 
@@ -138,21 +142,23 @@ class NodeGone(msgspec.Struct, frozen=True):
 
 
 class RaiseBoot(msgspec.Struct, frozen=True):
-    """Increase the boot counter above `known`, store it durably, and call `booted` with the new value."""
+    """An output that tells the caller to increase the server's boot counter above `known`, store it durably, and
+    call `Shell.booted` with the new value.
+    """
 
     known: int
 
 
 class TrialBegan(msgspec.Struct, frozen=True):
-    """The server has begun to run an unconfirmed revision. Store the time, so that the timer survives a restart
-    of the agent.
+    """An output that tells the caller to store the time at which the server began to run an unconfirmed revision,
+    so that the auto-revert timer survives a restart of the server agent.
     """
 
     version: names.Version
 
 
 class ReadClock(msgspec.Struct, frozen=True):
-    """Read the wall clock, and respond with `WallClock`."""
+    """An output that tells the caller to read the wall clock and respond with a `WallClock` input."""
 
 
 class Keep(msgspec.Struct, frozen=True):
@@ -172,8 +178,8 @@ class Renew(msgspec.Struct, frozen=True):
 
 
 class Decided(msgspec.Struct, frozen=True):
-    """An output with the coordinator's verified message about active instances. The caller must handle the
-    message, and respond to request `id` on the connection `link`.
+    """An output with the coordinator's message about which program instances are active. The signature has been
+    verified. The caller must handle the message, and respond to request `id` on the connection `link`.
     """
 
     link: names.LinkId

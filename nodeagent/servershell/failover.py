@@ -1,9 +1,12 @@
-"""Exchange failover reports with other servers. A *set* consists of the active instance of a program and its
-standbys.
+"""Exchanges failover reports with other servers, so that the servers can vote on which instance of a program is
+active.
 
-A server that runs an instance connects to every server that the set lists as a contact, which keeps it in touch
-with the other voters. If a server's programs refer to a set on the same site, the server polls the servers of
-that set, so that it learns of a failover while the coordinator is unreachable.
+A *failover set* consists of the active instance of a program and its standbys.
+
+- A server that runs an instance connects to every server that the set lists as a contact, in order to reach the
+  other voters.
+- If a server's programs refer to a set on the same site, the server polls the servers of that set. The server
+  therefore learns of a failover even while the coordinator is unreachable.
 """
 
 from collections.abc import Container, Iterable
@@ -33,7 +36,9 @@ _LOG = logs.Log("servershell.failover")
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True):
-    """A message to another server, which responds with its own reports about the failover sets that `sets` lists."""
+    """A message with which one server sends its failover reports to another, and asks for the recipient's reports.
+    `sets` names the failover sets (programs with standbys) that the reports are about.
+    """
 
     sets: tuple[str, ...]
     reports: bytes
@@ -57,7 +62,9 @@ class Failover:
         self._following = anyio.Lock()
 
     def notify(self) -> None:
-        """Act without delay, because the document, a vote or a request has changed."""
+        """Wake the failover task immediately, because the document or a vote has changed or a promotion was
+        requested.
+        """
         self._wake.set()
 
     async def run(self) -> None:
@@ -76,7 +83,9 @@ class Failover:
                     await self._wake.wait()
 
     async def respond_to_coordinator(self, decisions: activity.Decisions) -> activity.Answer:
-        """Handle a message whose signature has been verified."""
+        """Handle the coordinator's message about which instances are active, and return this server's response. The
+        caller must already have verified the message's signature.
+        """
         own = self._machine.admission
         if decisions.reports is None or own is None:
             answer = await self.votes.from_older_coordinator(decisions)
@@ -95,8 +104,8 @@ class Failover:
         return msgspec.structs.replace(answer, follows=await self._follow(decisions.followed, complete=True))
 
     async def respond_to_server(self, sender: names.ServerId, data: bytes) -> bytes:
-        """Handle the request of an authenticated server. Raises `ProtocolError` if the request cannot be read,
-        and `IdentityError` if the sender is not acceptable.
+        """Process the failover reports that an authenticated server has sent, and return this server's reports.
+        Raises `ProtocolError` if the request cannot be read, and `IdentityError` if the sender has been revoked.
         """
         self._check(sender)
         try:
@@ -140,9 +149,11 @@ class Failover:
             tasks.start_soon(self._keep_connected, contact)
 
     def _find_followed(self) -> None:
-        """Find the servers to poll for the failover sets that this server's programs refer to.
+        """Find the servers to poll in order to learn which instance is active, for each program with standbys that
+        this server's roles refer to.
 
-        The document does not contain server ids, so any server of this system may respond at these addresses.
+        The document contains the addresses of those servers but not their ids, so a response is accepted from any
+        server of this system.
         """
         expanded = self._machine.expanded
         if expanded is None or expanded is self._followed_for:

@@ -1,5 +1,5 @@
-"""Connects the server agent to its courier, which stands in for the coordinator at a site that receives its
-revisions as bundle files.
+"""Lets the server agent receive revisions from bundle files at a site that has no connection to the coordinator. A
+`courier.Courier` serves the imported bundle in place of the coordinator.
 """
 
 import pathlib
@@ -15,7 +15,7 @@ NAME = "server.agent"  # no role can have this name
 
 
 class Imported:
-    """The bundle that was last imported on this server."""
+    """Gives the server agent access to the bundle file that was last imported on this server."""
 
     def __init__(
         self,
@@ -33,8 +33,8 @@ class Imported:
         self.courier = courier.Courier(directory, receiver)
 
     async def ask(self, verb: str, request: bytes) -> tuple[str, bytes]:
-        """Send a request to the coordinator. If the coordinator cannot be reached, use the response in the bundle
-        if there is one.
+        """Send a request to the coordinator, and return the error code and the response. If the request fails and
+        the imported bundle contains a response to it, return that response instead.
         """
         code, response = await self._ask_parent(verb, request)
         bundled = self.courier.answer(verb, request) if code else None

@@ -1,6 +1,7 @@
 """Answers the coordinator's requests about the jobs of this server.
 
-Invariant: a run is requested only for a job that the accepted document places here, and only by a signed order.
+A job is started only if the accepted document places the job on this server, and only if the coordinator has signed
+the request.
 """
 
 import pathlib

@@ -21,8 +21,10 @@ _LOG = logs.Log("servershell")
 
 
 def addresses(expanded: expansion.Expanded | None, server: names.ServerName) -> tuple[str, ...]:
-    """Return the current address of the control interface, followed by former addresses that other servers may
-    still use. An unassigned server has none.
+    """Return the addresses at which a server must listen for other servers.
+
+    The current address of its control interface comes first, followed by former addresses that other servers may
+    still use. The result is empty for an unassigned server.
     """
     if expanded is None or topology.place(expanded.document, server) is None:
         return ()
@@ -31,15 +33,15 @@ def addresses(expanded: expansion.Expanded | None, server: names.ServerName) -> 
 
 
 class Listeners:
-    """The listeners of one server agent."""
+    """Keeps the server agent listening for other servers at the addresses that the document specifies."""
 
     def __init__(
         self,
         listen: Callable[[str], Awaitable[former_addresses.Listener]],
         wanted: Callable[[], tuple[str, ...]],
     ) -> None:
-        """Create the set of listeners. `listen` opens a listener at an address or raises `TiercastError`.
-        `wanted` returns the result of `addresses`.
+        """Create the set of listeners. `listen` opens a listener at an address, or raises `TiercastError`. `wanted`
+        returns the addresses to listen at, with the server's current address first.
         """
         self._listen = listen
         self._wanted = wanted
@@ -48,7 +50,7 @@ class Listeners:
         self._changed = anyio.Event()
 
     def notify(self) -> None:
-        """Note that the wanted addresses may have changed."""
+        """Wake the listener task, because the server's addresses may have changed."""
         self._changed.set()
 
     async def run(self, *, task_status: anyio.abc.TaskStatus[None] = anyio.TASK_STATUS_IGNORED) -> None:
@@ -63,10 +65,11 @@ class Listeners:
             settled = await self._follow()
 
     async def _follow(self) -> bool:
-        """Listen at exactly the wanted addresses, and return whether the current address is in use.
+        """Open and close listeners to match the wanted addresses. Return whether the server now listens at its
+        current address.
 
-        An address that remains wanted keeps its connections. A former address, which the machine may no longer
-        have, is tried once for each change of the addresses.
+        A listener whose address is still wanted keeps its connections. The machine may no longer have a former
+        address, so such an address is tried only once after each change of the list.
         """
         self._changed = anyio.Event()
         wanted = self._wanted()

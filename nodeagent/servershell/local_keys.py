@@ -27,7 +27,7 @@ _AFTER_EVERY_KEY = b"\xff" * limits.STORE_KEY_BYTES
 
 
 class Selection(msgspec.Struct, frozen=True):
-    """The keys that a program asks for."""
+    """The published key, or the prefix of keys, that a local program wants to read or watch."""
 
     key: bytes
     prefix: bool
@@ -41,12 +41,14 @@ class Selection(msgspec.Struct, frozen=True):
 
     @property
     def bounds(self) -> tuple[bytes, bytes]:
-        """Return the first selected key, and the first key after the selection."""
+        """Return the selected keys as a range. The first key is inclusive, and the second key is exclusive."""
         return self.key, self.key + (_AFTER_EVERY_KEY if self.prefix else b"\0")
 
 
 class Reader:
-    """Reads and watches a replica. `published` returns the prefixes that the server's document publishes."""
+    """Reads and watches the server's local copy of the published keys. `published` returns the key prefixes that
+    the document publishes to this server.
+    """
 
     def __init__(self, copy: replica.Replica, published: Callable[[], tuple[bytes, ...]]) -> None:
         self._copy = copy
@@ -98,7 +100,9 @@ class Reader:
             await changed.wait()
 
     async def _ready(self, selection: Selection) -> snapshot.Snapshot:
-        """Return the current snapshot, after waiting for one that covers the selection."""
+        """Wait until the server's copy of the published keys includes the selected keys, and return a snapshot of
+        that copy.
+        """
         while True:
             if not selection.overlaps(selection.allowed()):
                 raise errors.NotAllowedError(
@@ -142,7 +146,9 @@ class Keys(Protocol):
 
 
 class LocalKeys:
-    """The published keys of one server."""
+    """Keeps one server's copy of the published keys up to date, and determines which local users may read which
+    prefixes.
+    """
 
     def __init__(self, layout: settings.Layout, shell: core.Shell, ground: driver.DriverEnv) -> None:
         self._shell = shell
@@ -186,8 +192,8 @@ class LocalKeys:
         )
 
     def granted(self, uid: int) -> tuple[bytes, ...]:
-        """Return the key prefixes that a local user may read, which are those that the roles on this server list
-        for that user.
+        """Return the key prefixes that the local user `uid` may read. These are the prefixes in the `keys`
+        parameter of the roles on this server that run as that user.
         """
         if uid not in self._granted:
             own, expanded = self._shell.admission, self._shell.expanded
@@ -204,7 +210,9 @@ class LocalKeys:
 
 
 async def _build(keys: int, build: Callable[[], _T]) -> _T:
-    """Build a response with this many keys, in a thread if that would block the event loop for long."""
+    """Call `build` to create a response that contains `keys` keys. A large response is built in a thread, so that
+    it does not block the event loop.
+    """
     return build() if keys <= INLINE_KEYS else await anyio.to_thread.run_sync(build)
 
 

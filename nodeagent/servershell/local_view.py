@@ -40,7 +40,9 @@ class Outlook(msgspec.Struct, frozen=True):
 def of(
     own: objects.Admission | None, content: mirror.Content, expanded: expansion.Expanded | None
 ) -> Outlook:
-    """Build the view from the objects that the server stores."""
+    """Build the summary of the configuration that local programs read: this server's revision, site, address and
+    roles. `own` is the server's membership record.
+    """
     version = content.version
     if own is None:
         return Outlook(version.generation, version.revision, content.digest, "", "", "parked", "", {})
@@ -67,8 +69,8 @@ def of(
 
 
 def line(outlook: Outlook, document: bytes | None) -> bytes:
-    """Encode the view as one line of JSON. If `document` is given in canonical JSON, the line also contains the
-    whole configuration.
+    """Encode the server's view of the configuration as one line of JSON. If `document` is given, it must be
+    canonical JSON, and is added as the field `document`.
     """
     plain = msgspec.json.encode(outlook)
     if document is None:

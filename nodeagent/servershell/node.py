@@ -1,7 +1,8 @@
-"""One worker process as the server agent sees it: the process, its last ack, and whether it uses its last good
-parameters.
+"""Tracks one worker process for the server agent: the process's state, its last acknowledgement, and whether it has
+fallen back to its last good parameters.
 
-The wanted state and the running state are kept separately. An ack is discarded when its process exits.
+The wanted state and the running state are stored separately. An acknowledgement is discarded when the process that
+sent it exits.
 """
 
 from coordinator import limits, names
@@ -46,16 +47,20 @@ class Node:
 
     @property
     def deadline(self) -> float | None:
-        """The next time at which `look` must be called or the supervision of the process has a deadline."""
+        """The next time at which `look` must be called, either to check that the worker process is responsive or
+        because a supervision timer expires. None if no timer is running.
+        """
         if self._unheard_since is None:
             return self.process.deadline
         silent = self._unheard_since + limits.READY_TIMEOUT_S
         return silent if self.process.deadline is None else min(self.process.deadline, silent)
 
     def look(self, now: float, stood_still_s: float) -> tuple[machine.Input, ...]:
-        """Check the worker process, and return the resulting inputs for the state machine that supervises it.
+        """Check whether the worker process is responsive, and return the resulting inputs for the state machine
+        that supervises the process.
 
-        `stood_still_s` is how long the server agent itself was not running.
+        `stood_still_s` is how long the server agent itself was suspended. That time does not count against the
+        worker process.
         """
         if self.process.state is not machine.State.RUNNING or self.link is not None:
             self._unheard_since = None
@@ -70,13 +75,17 @@ class Node:
         return (machine.Tick(),)
 
     def linked(self, link: names.LinkId, ack: messages.AckState | None) -> None:
-        """Note that the process has connected."""
+        """Record that the worker process has connected to the server agent, and store the acknowledgement that it
+        sent.
+        """
         self.link, self.silent, self._unheard_since = link, "", None
         self.update_ack(ack)
 
     def update_ack(self, ack: messages.AckState | None) -> None:
-        """Store the ack of the roles. The ack is ignored if it comes from an older release that does not support
-        the roles' parameters or references.
+        """Store the worker process's latest acknowledgement.
+
+        If the process runs an older release that does not support its roles' parameters or references, discard the
+        acknowledgement and mark the process for replacement.
         """
         strange = ack is not None and any(
             role.outcome is messages.Outcome.REFUSED and role.code in UNKNOWN for role in ack.roles
@@ -93,8 +102,8 @@ class Node:
             self.outdated = True
 
     def _leaves_references(self, ack: messages.AckState | None) -> bool:
-        """Return whether the process that sent this ack is too old to resolve the references to other roles in
-        its parameters.
+        """Return whether the worker process's roles refer to other roles, although `ack` shows that the process
+        runs a release that cannot resolve such references.
         """
         if ack is None or ack.speaks >= references.PROTOCOL or self.planned is None:
             return False
@@ -102,8 +111,8 @@ class Node:
 
     @property
     def older(self) -> bool:
-        """Whether the worker process is of an older release, which can run only the active revision and not, for
-        example, that of a staged rollout.
+        """Whether the worker process runs an older release that supports only the active revision. Such a process
+        cannot run another revision, for example that of a staged rollout.
         """
         return self.ack is not None and self.ack.speaks < effective.SINCE
 
@@ -140,7 +149,9 @@ class Node:
         self.renewed = True
 
     def reached(self, version: names.Version) -> messages.Level:
-        """Return the level that the process reports for `version`."""
+        """Return the worker process's progress with `version`, such as `applied` or `ready`. The result is
+        `accepted` if the process has not reported on that version.
+        """
         if self.ack is None or self.ack.version != version:
             return messages.Level.ACCEPTED
         return self.ack.level

@@ -1,12 +1,18 @@
-"""The folder of a worker process, `nodes/<node>/`. Tiercast's own files are deleted with the worker process; all
-others are kept.
+"""Manages the folder of a worker process, `nodes/<node>/`, and migrates the program data that release 0.1.0 kept
+there.
 
-Release 0.1.0 ran programs in this folder. Their files move to `state/<role>/`, except in the compatibility mode,
-where programs that share a worker process still run here. A program runs in this folder exactly if
-`files/<role>/` exists in it. Links in the folder let a server that is downgraded to 0.1.0 find the data.
+When a worker process is removed, Tiercast's own files in its folder are deleted, and all other files are kept.
 
-Invariants: a program finds the data that it used last, whichever version runs. Only files that Tiercast wrote are
-deleted. A file that cannot be moved stays where it is.
+Release 0.1.0 ran programs in this folder, so their files are moved to `state/<role>/`. The exception is the
+compatibility mode, in which programs that share a worker process still run in this folder. A program runs in the
+folder if and only if the folder contains `files/<role>/`. Links in the folder let a server find the moved data
+after a downgrade to 0.1.0.
+
+Invariants:
+
+- A program finds the data that it used last, whichever version of Tiercast runs it.
+- Only files that Tiercast wrote are deleted.
+- A file that cannot be moved stays where it is.
 """
 
 import contextlib
@@ -42,7 +48,7 @@ data of another worker process.
 
 
 class _Good(msgspec.Struct):
-    """The file names in the last good parameters of a worker process."""
+    """The part of a role's stored last good parameters that is needed to find the names of the role's files."""
 
     params: dict[str, msgspec.Raw]
 
@@ -76,7 +82,9 @@ def prepare(
 
 
 def _working_in(directory: pathlib.Path) -> list[str]:
-    """Return the programs that run in this folder. A name that contains a dot is not a role name."""
+    """Return the roles whose programs use a worker process's folder as their working directory. These roles have a
+    subdirectory in `files/`. Entries whose names contain a dot are not roles.
+    """
     return sorted(
         path.name for path in directory.glob(f"{FILES}/*") if path.is_dir() and "." not in path.name
     )
@@ -110,13 +118,14 @@ def _delete_own_files(directory: pathlib.Path) -> None:
 
 
 def _is_taken(path: pathlib.Path) -> bool:
-    """Return whether the path is a link that `take_along` left."""
+    """Return whether a path in a worker process's folder is a symbolic link to program data in `state/`."""
     return path.is_symlink() and path.readlink().is_relative_to(path.parents[2] / "state")
 
 
 def take_along(directory: pathlib.Path, state: pathlib.Path) -> None:
-    """Move the programs' files to `state/` while the worker process is stopped. See `shared_data` for files that
-    several roles use.
+    """Move program data from a worker process's folder, where release 0.1.0 kept it, to the roles' directories in
+    `state/`. The worker process must be stopped. `shared_data` explains what happens to files that several roles
+    use.
     """
     with _MOVING:
         roles = _working_in(directory)
@@ -147,8 +156,8 @@ def take_along(directory: pathlib.Path, state: pathlib.Path) -> None:
 
 
 def _take_data(path: pathlib.Path, places: list[pathlib.Path]) -> None:
-    """Move a file to the first of `places`, and create links to it at the other places. An older file of the same
-    name is renamed and kept.
+    """Move a program's data file to the first path in `places`, and create links to it at the other paths and at
+    its old path. A file that already exists at one of `places` is renamed and kept.
     """
     kept, *others = places
     for link in others:
@@ -160,8 +169,8 @@ def _take_data(path: pathlib.Path, places: list[pathlib.Path]) -> None:
 
 
 def _share_links(directory: pathlib.Path, state: pathlib.Path, roles: list[str]) -> None:
-    """Give every role a copy of the links in the worker process's folder, so that the role still finds the same
-    files in its state directory.
+    """Copy the links to already moved data from a worker process's folder into the state directory of each of
+    `roles`. Each role then finds the same files in its state directory as it did in the shared folder.
     """
     for path in filter(_is_taken, directory.iterdir()):
         for link in (state / role / path.name for role in roles):
@@ -170,8 +179,8 @@ def _share_links(directory: pathlib.Path, state: pathlib.Path, roles: list[str])
 
 
 def leave_links(nodes: pathlib.Path, state: pathlib.Path) -> None:
-    """Link the programs' files in `state/` into the worker's folder, in case the next agent on this server is of
-    release 0.1.0.
+    """Create links in each worker process's folder to its programs' data in `state/`, so that the programs find
+    their data if the server is downgraded to release 0.1.0.
     """
     for directory in nodes.glob("*@*"):
         with contextlib.suppress(OSError):  # a full disk must not hinder the end of a ServerShell
@@ -204,7 +213,7 @@ def _free_name(path: pathlib.Path) -> pathlib.Path:
 
 
 def _move(source: pathlib.Path, target: pathlib.Path) -> None:
-    """Move a file. If a file already exists at `target`, that file was in use earlier and is kept under an unused
+    """Move a file from `source` to `target`. If an older file exists at `target`, keep that file under a numbered
     name.
     """
     aside = _free_name(target)
@@ -216,7 +225,9 @@ def _move(source: pathlib.Path, target: pathlib.Path) -> None:
 
 
 def _take_files(directory: pathlib.Path, state: pathlib.Path, role: str) -> None:
-    """Move the files that the document lists for a role, and those that the program made beside them."""
+    """Move a role's `files` directory from a worker process's folder to the role's state directory. Files that the
+    program has created in that directory are moved too.
+    """
     source, target = directory / FILES / role, state / role / FILES / role
     record = target.with_name(f".{role}.json")
     former, listed = _recorded(record), _listed(directory, role)
@@ -245,7 +256,9 @@ def _listed(directory: pathlib.Path, role: str) -> Collection[str]:
 
 
 def _recorded(record: pathlib.Path) -> dict[str, str]:
-    """Return the digests of the files that Tiercast wrote in `state/`."""
+    """Read the file that lists the digest of each file that Tiercast wrote for a role in `state/`. Return the
+    digests by file name, or an empty dictionary if the file cannot be read.
+    """
     try:
         return msgspec.json.decode(record.read_bytes(), type=dict[str, str])
     except (OSError, msgspec.DecodeError):

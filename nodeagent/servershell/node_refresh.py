@@ -1,9 +1,9 @@
-"""Restart a server's worker processes one after the other, so that they run the same version as the agent. The
+"""Restarts a server's worker processes one at a time, so that they run the same version as the server agent. The
 module is pure.
 
-Worker processes keep running while the agent restarts, and therefore during an upgrade. A refresh stops at most
-one of them at a time, and stops the next one only when the previous one is ready again. It ends if a process does
-not become ready. Processes that run a coordinator are restarted last.
+A refresh is needed after an upgrade, because worker processes keep running while the agent restarts. The next
+worker process is stopped only when the previous one is ready again. If a process does not become ready, the refresh
+ends. Processes that run a coordinator are restarted last.
 """
 
 from collections.abc import Iterable, Mapping
@@ -16,15 +16,15 @@ from nodeagent.supervision import machine
 
 
 def is_outdated(item: node.Node) -> bool:
-    """Return whether the worker process runs another version. A process that reports no version runs an older
-    one.
+    """Return whether a worker process runs a different version of Tiercast than the server agent. A process whose
+    acknowledgement contains no version counts as outdated.
     """
     return item.ack is not None and item.ack.program != program.VERSION
 
 
 def is_ours(item: node.Node) -> bool:
-    """Return whether the worker process runs only Tiercast's own roles. Users' roles are restarted only on
-    request.
+    """Return whether a worker process runs only Tiercast's own roles. A refresh skips worker processes with users'
+    roles, unless the user passes `--all`.
     """
     return item.planned is not None and all(role.type in model.CORE_TYPES for role in item.planned.roles)
 
@@ -34,7 +34,9 @@ def _leads(item: node.Node) -> bool:
 
 
 class Refresh:
-    """The state of one refresh. It does nothing until `begin` is called."""
+    """Tracks a rolling restart of a server's worker processes. Nothing is restarted until `begin` or `add` is
+    called.
+    """
 
     def __init__(self) -> None:
         self._waiting: list[names.NodeName] = []
@@ -42,16 +44,18 @@ class Refresh:
         self._stopping = False
 
     def begin(self, nodes: Mapping[names.NodeName, node.Node], *, everything: bool) -> None:
-        """Begin a refresh. With `everything`, it includes the worker processes that run users' roles."""
+        """Begin a rolling restart of the worker processes that run another version than the server agent. Processes
+        that run users' roles are included only if `everything` is set.
+        """
         result = [item for item in nodes.values() if is_outdated(item) and (everything or is_ours(item))]
         self._waiting = [item.name for item in sorted(result, key=lambda item: (_leads(item), item.name))]
 
     def add(self, node_names: Iterable[names.NodeName]) -> None:
-        """Restart these worker processes too, whichever version they run."""
+        """Add worker processes to the rolling restart, regardless of the version that they run."""
         self._waiting += [name for name in node_names if name not in self._waiting]
 
     def held(self, nodes: Mapping[names.NodeName, node.Node]) -> names.NodeName | None:
-        """Return the worker process that must be stopped now, if there is one."""
+        """Advance the rolling restart, and return the name of the worker process that must be stopped now, or None."""
         if self._now is None and self._waiting:
             self._now, self._stopping = self._waiting.pop(0), True
         item = None if self._now is None else nodes.get(self._now)
@@ -66,7 +70,9 @@ class Refresh:
         return None
 
     def _look(self, item: node.Node) -> None:
-        """Check a worker process that is restarting."""
+        """Check whether the restarted worker process is ready, so that the next process can be restarted. If the
+        process has failed, cancel the remaining restarts.
+        """
         if item.ack is not None and item.ack.level is messages.Level.READY:
             self._now = None
         elif item.given_up or (item.ack is not None and item.ack.outcome is not messages.Outcome.OK):

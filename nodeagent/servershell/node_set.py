@@ -1,8 +1,8 @@
-"""Compare the worker processes that the document wants with those that are running, and take one step at a time.
-The module is pure.
+"""Starts and stops worker processes, one step at a time, until they match the configuration document. The module is
+pure.
 
-`core` passes in the plan and the events. A worker process is stopped only if it is known to be unwanted or if the
-server is stopping, and no process starts while an unwanted one is still running.
+`core` passes in the wanted processes and the process events. A worker process is stopped only if it is known to be
+unwanted or if the server is stopping. No process starts while an unwanted process is still running.
 """
 
 from collections.abc import Iterable
@@ -18,8 +18,8 @@ Output = events.SpawnNode | events.SignalNode | events.NodeGone | events.AllStop
 
 
 class Steered(msgspec.Struct, frozen=True):
-    """The outputs of one step. `settled` means that no unwanted process is running, so the wanted ones may
-    receive their configuration.
+    """The result of one step in starting and stopping worker processes. `settled` means that no unwanted process is
+    running any more, so the wanted processes may receive their configuration.
     """
 
     outputs: tuple[Output, ...]
@@ -73,7 +73,7 @@ class Crew:
         event: events.NodeAdopted | events.NodeStarted | events.NodeNotStarted | events.NodeExited,
         now: float,
     ) -> list[Output]:
-        """Handle an event of a worker process."""
+        """Handle the report that a worker process was adopted, has started, could not be started or has exited."""
         match event:
             case events.NodeAdopted(name, process):
                 item = self.nodes.setdefault(name, node.Node(name))
@@ -91,8 +91,8 @@ class Crew:
         self._stopping = True
 
     def rest(self, *, on: bool) -> None:
-        """Stop every worker process and keep it stopped while the agent continues. `on=False` lets them start
-        again.
+        """If `on` is true, stop every worker process and keep them stopped while the server agent keeps running. If
+        `on` is false, let the processes start again.
         """
         self._resting = on
 
@@ -180,7 +180,9 @@ class Crew:
         return sorted(free)
 
     def _replace(self, name: names.NodeName, now: float) -> list[Output]:
-        """Stop the worker process and start one of this release."""
+        """Restart a worker process that runs an older release, so that it runs the same release as the server
+        agent.
+        """
         self.nodes[name].adopted = self.nodes[name].outdated = False
         self.nodes[name].ack = None
         outputs: list[Output] = []
@@ -189,7 +191,9 @@ class Crew:
         return outputs
 
     def _settled(self, outputs: list[Output], wanted: frozenset[names.NodeName]) -> Steered:
-        """Complete a step in which no unwanted worker process is running."""
+        """Finish a step after all unwanted worker processes have stopped. If the server is stopping, report that
+        the agent may exit. Otherwise forget the unwanted processes, so that their directories are deleted.
+        """
         if self._stopping:
             self._stopping = False
             self.began = False

@@ -19,7 +19,9 @@ _CERTIFICATE = "server_certificate_end_timestamp_seconds"
 
 
 class Machine(msgspec.Struct, frozen=True):
-    """Values that are read from the machine. A value is None if it cannot be read."""
+    """The CPU time, memory use and free disk space that the server agent has measured. `free_bytes` is None if it
+    cannot be read.
+    """
 
     cpu_s: float
     free_bytes: int | None
@@ -28,7 +30,9 @@ class Machine(msgspec.Struct, frozen=True):
 
 
 def look(layout: settings.Layout, nodes: tuple[status.NodeStatus, ...]) -> Machine:
-    """Measure the agent, its worker processes, and the disk that holds its directory."""
+    """Measure the server agent's CPU time, the memory of the agent and its worker processes, and the free space for
+    the server's directory.
+    """
     used = resource.getrusage(resource.RUSAGE_SELF)
     pids = [procfs.OWN, *(node.pid for node in nodes if node.pid)]
     memory = {pid: size for pid in pids if (size := procfs.memory_bytes(pid, _PAGE_BYTES)) is not None}

@@ -1,5 +1,5 @@
-"""The table of which kind of peer may send which request to the server agent. The default is to deny. The module
-is pure.
+"""Defines which requests the server agent accepts from each kind of peer. A request that is not listed is denied.
+The module is pure.
 """
 
 import enum
@@ -24,7 +24,7 @@ class Asker(enum.Enum):
 
 
 class Fate(enum.Enum):
-    """How a request is handled."""
+    """The way in which the server agent handles a request, such as answering, forwarding or denying it."""
 
     STATUS = "status"
     RAISE_BOOT = "raise boot"
@@ -42,7 +42,7 @@ class Fate(enum.Enum):
     DECIDE = "decide"
     """The request is a message about active instances, which is handled only if the coordinator has signed it."""
     RESTART = "restart"
-    """A local user restarts a role."""
+    """The request comes from a local user and restarts a role, so it needs no signature."""
     REFUSE = "refuse"
 
 
@@ -87,5 +87,7 @@ _TABLE: dict[Asker, dict[str, Fate]] = {
 
 
 def judge(request: requests.Asked, asker: Asker) -> Fate:
-    """Look up how to handle a request from this kind of peer."""
+    """Return how the server agent must handle a request, given the kind of peer that sent it. Requests that the
+    peer may not send are denied.
+    """
     return _TABLE.get(asker, {}).get(request.verb, Fate.REFUSE)

@@ -1,4 +1,5 @@
-"""Read this server's place from the accepted document: its worker processes and its parents. The module is pure.
+"""Determines from the accepted document which worker processes this server runs and which parents it connects to.
+The module is pure.
 
 A server that the document does not list runs no worker process, but still has parents to connect to.
 """
@@ -9,10 +10,10 @@ from coordinator.propagation.protocol import events, objects
 
 
 def is_placed(own: objects.Admission | None, expanded: expansion.Expanded | None) -> bool:
-    """Return whether the document lists this server and the server is still assigned.
+    """Return whether the document lists this server and its membership record does not mark it as unassigned.
 
-    An unassigned server receives no newer document. If its disk was restored from a backup, its own document may
-    still list it.
+    Both checks are needed, because an unassigned server receives no newer document. If its disk was restored from a
+    backup, the restored document may still list the server.
     """
     if own is None or expanded is None or own.state is objects.AdmissionState.PARKED:
         return False
@@ -51,8 +52,8 @@ def parents(
 def referrals(
     own: objects.Admission | None, expanded: expansion.Expanded | None
 ) -> tuple[objects.ParentAddress, ...]:
-    """Return where a connecting server can get its next membership record: from the coordinator, or from a relay
-    of this site.
+    """Return the addresses to which this server refers a connecting server that needs a newer membership record:
+    the coordinators, and the relays of this site.
     """
     if own is None or expanded is None:
         return ()

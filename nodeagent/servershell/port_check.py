@@ -1,8 +1,8 @@
-"""Report which ports of this machine are in use, and by which program, before the coordinator lets a role start
-here.
+"""Reports which ports of this machine are in use, and by which program. The coordinator asks for this report before
+it lets a role start on the server.
 
-Call it in a thread, because it reads /proc and briefly binds ports. Without root, the names of other users'
-programs are unknown.
+Call `answer` in a thread, because it reads /proc and briefly binds ports. Unless the server agent runs as root, it
+cannot name the programs of other users.
 """
 
 import contextlib
@@ -18,7 +18,9 @@ _LISTENS = "0A"  # the state of a listening socket in /proc/net/tcp
 
 
 def answer(request: bytes) -> tuple[str, bytes]:
-    """Return the code and the JSON response for a request of the coordinator."""
+    """Handle the coordinator's request to check a list of ports. Return an error code, which is empty on success,
+    and the ports that are in use as JSON.
+    """
     try:
         asked = msgspec.json.decode(request, type=port_messages.Asked)
     except (msgspec.DecodeError, UnicodeDecodeError):

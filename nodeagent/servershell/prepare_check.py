@@ -1,8 +1,9 @@
-"""Find the parts of a prepared configuration that cannot work on this machine: ports, addresses, parameters,
-commands and directories.
+"""Finds the parts of a prepared revision that cannot work on this machine: ports, addresses, parameters, commands
+and directories.
 
-Call it in a thread, because it reads files and briefly binds ports. It starts nothing and checks only new and
-changed roles. Resources that this server's current configuration uses are never reported as conflicts.
+Call these functions in a thread, because they read files and briefly bind ports. They start no program, and check
+only new and changed roles. A resource that this server's current configuration uses is never reported as a
+conflict.
 """
 
 import socket
@@ -29,8 +30,10 @@ Trouble = prepared_body.Trouble
 def look(
     server: names.ServerName, body: bytes, now: expansion.Expanded | None, catalogue: role.Catalogue
 ) -> tuple[Trouble, ...]:
-    """Call `troubles` for a stored document. The document was parsed here before, so its limits are not checked
-    again.
+    """Decode the prepared document `body`, and return the problems that its roles would have on this server. `now`
+    is the currently accepted document.
+
+    The server has already parsed `body` once, so the document's limits are not checked again.
     """
     new = authorization.Reader().read(encoding.digest_of(body), body)
     assert new is not None
@@ -43,7 +46,9 @@ def troubles(
     now: expansion.Expanded | None,
     catalogue: role.Catalogue,
 ) -> tuple[Trouble, ...]:
-    """Check every role that `new` runs on this server; `now` is the accepted document."""
+    """Return the problems that the new and changed roles of the document `new` would have on this server. `now` is
+    the currently accepted document.
+    """
     before = (
         {} if now is None else {item.name: item for item in now.by_server.get(server, ()) if item.running}
     )
@@ -100,8 +105,11 @@ def _places(placed: expansion.PlacedRole, catalogue: role.Catalogue) -> list[tup
 
 
 def unbindable(address: str, port: int, *, for_program: bool = False) -> str | None:
-    """Return why a program could not listen at this address and port, or None if it could. The port is released
-    immediately.
+    """Try to listen at an address and port, and release the port immediately. Return the reason for a failure, or
+    None on success.
+
+    If `for_program` is set, a permission error counts as success, because the program may have privileges that the
+    server agent lacks.
     """
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     try:

@@ -37,7 +37,9 @@ class AskedExits(msgspec.Struct, frozen=True):
 
 
 class Programs:
-    """The programs of one server. `nodes` holds the server's current worker processes."""
+    """Answers requests for the logs and exits of one server's programs. `nodes` returns the server's current worker
+    processes.
+    """
 
     def __init__(
         self, layout: settings.Layout, nodes: Callable[[], Mapping[names.NodeName, node.Node]]
@@ -93,7 +95,9 @@ class Programs:
         return msgspec.json.encode(await self.histories())
 
     async def histories(self) -> Mapping[str, exits.History]:
-        """Return the last exit of every role that has a program, without its output."""
+        """Return the history of every role that has a program, reduced to the restart counts, the start time and
+        the last exit. The program's output is omitted.
+        """
         roles = [role for one in self._nodes().values() for role in one.roles][:ROLES]
         return await anyio.to_thread.run_sync(_brief, self._logs, roles)
 

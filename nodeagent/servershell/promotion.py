@@ -1,4 +1,6 @@
-"""Handle `tiercast server promote`: make an instance on this server active without a majority of the voters."""
+"""Handles `tiercast server promote`, which makes a standby on this server active without the usual majority vote of
+the servers.
+"""
 
 import msgspec
 
@@ -11,7 +13,9 @@ from nodeagent.servershell import votes
 
 
 class Request(msgspec.Struct, frozen=True):
-    """A request to promote an instance. Without `fence`, it only asks what a promotion would do."""
+    """A request to make a standby on this server active. If `fence` is None, the request is a dry run that only
+    reports what a promotion would do.
+    """
 
     role: str
     fence: int | None = None
@@ -33,8 +37,11 @@ class Response(msgspec.Struct, frozen=True):
 
 
 def respond(own: votes.Votes, request: Request, now: float) -> Response:
-    """Check a request to promote an instance. If the administrator has confirmed the request, pass it to the
-    `Participant` that casts this server's vote on the instance.
+    """Handle a request to make a standby on this server active, and return the result or the reason for a
+    rejection.
+
+    If the administrator has confirmed the request, the promotion is forced in this server's next failover vote.
+    Otherwise the response only warns of possible data loss.
     """
     local = {one.role: each for each in own.participants.values() for one in each.local_instances()}
     participant = local.get(names.RoleName(request.role))

@@ -1,9 +1,10 @@
-"""Decide which worker processes to start and to stop, by comparing the accepted document with the observed
+"""Decides which worker processes to start and to stop, by comparing the accepted document with the observed
 processes. The module is pure.
 
-Unwanted processes stop first, because a role that has moved between processes must not run twice. Only then do
-the missing ones start and the others receive their parameters. Repeating the actions until there are none leaves
-exactly the wanted processes running, and a process whose name has not changed is never stopped.
+Unwanted processes stop first, because a role that has moved to another process must not run twice. After that, the
+missing processes start and the other processes receive their parameters. If the caller repeats the returned actions
+until there are none, exactly the wanted processes are running. A process whose name has not changed is never
+stopped.
 """
 
 from collections.abc import Mapping
@@ -16,7 +17,7 @@ from nodeagent.supervision import machine
 
 
 class Actions(msgspec.Struct, frozen=True):
-    """The next actions: first stop worker processes, and then start others if `settled` is set."""
+    """The worker processes to stop and to start next. `start` is empty until all unwanted processes have stopped."""
 
     stop: tuple[names.NodeName, ...]
     start: tuple[names.NodeName, ...]
@@ -29,7 +30,9 @@ class Actions(msgspec.Struct, frozen=True):
 def reconcile(
     wanted: AbstractSet[names.NodeName], observed: Mapping[names.NodeName, machine.State]
 ) -> Actions:
-    """Return the next actions. `observed` has the supervision state of every known worker process."""
+    """Return the worker processes to stop and to start next, so that the `wanted` processes end up running.
+    `observed` holds the current state of every known worker process.
+    """
     unwanted = [name for name in sorted(observed) if name not in wanted]
     running = [name for name in unwanted if observed[name] is not machine.State.STOPPED]
     missing = [

@@ -24,7 +24,9 @@ _LOG = logs.Log("servershell")
 
 
 class Stage(msgspec.Struct, frozen=True):
-    """The directories and dependencies that the checks use."""
+    """The server name, directories, role types and launcher that are needed to run the `check` commands of a
+    prepared revision.
+    """
 
     server: names.ServerName
     layout: settings.Layout
@@ -35,8 +37,10 @@ class Stage(msgspec.Struct, frozen=True):
 async def troubles(
     stage: Stage, body: bytes, now: expansion.Expanded | None, known: frozenset[str]
 ) -> tuple[prepared_body.Trouble, ...]:
-    """Run the checks of the roles that change, and return their problems. Roles with a `known` problem are
-    skipped.
+    """Run the `check` commands of the roles that the prepared document `body` changes, and return the failures.
+
+    `now` is the currently accepted document. The roles in `known` are skipped, because a problem with them has
+    already been found.
     """
     new = authorization.Reader().read(encoding.digest_of(body), body)
     assert new is not None

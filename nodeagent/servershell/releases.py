@@ -1,8 +1,8 @@
-"""Fetches the artifacts that this server's roles use, reports the progress, and removes unused versions.
+"""Downloads the artifacts that this server's roles use, reports the progress, and removes unused versions.
 
-An artifact is flagged as verified only while a running, active or prepared revision uses it. A role host starts a
-role with new parameters only after all their artifacts have that flag. A retained version is therefore verified
-again before a rollback uses it.
+An artifact is marked as verified only while a running, active or prepared revision uses it. The role host starts a
+role with new parameters only after all of the role's artifacts are marked as verified. An older version that was
+kept on disk is therefore verified again before a rollback uses it.
 """
 
 import contextlib
@@ -35,7 +35,7 @@ _LOG = logs.Log("artifacts")
 
 
 class Releases:
-    """The artifacts of one server."""
+    """Downloads, verifies and removes the artifacts of one server."""
 
     _depot: depot.Depot
 
@@ -56,7 +56,7 @@ class Releases:
         self._reported: Mapping[names.RoleName, events.Download] = {}
 
     def notify(self) -> None:
-        """Take note that the configuration has changed."""
+        """Wake the download task, because the configuration has changed and may need other artifacts."""
         self._wake.set()
 
     async def run(self) -> None:
@@ -77,7 +77,9 @@ class Releases:
                     await self._wake.wait()
 
     async def of_prepared(self, status: prepared_body.Told) -> prepared_body.Told | None:
-        """Return the status of the prepared revision while its artifacts are incomplete, and None afterwards."""
+        """Return `status` with the download progress added if the server still lacks artifacts for the prepared
+        revision. Return None if all artifacts are present.
+        """
         pending = self._pending(await self._references(names.Digest(status.digest)))
         if not pending:
             return None
@@ -117,8 +119,8 @@ class Releases:
             await self._tidy(wanted)
 
     async def _references(self, digest: names.Digest) -> ByRole:
-        """Return the artifact references of this server's roles in a document, if the document is stored on this
-        server.
+        """Return the artifacts that each role of this server uses in the document with this `digest`. The result is
+        empty if the server does not have that document.
         """
         body, own = self._shell.intake.shelf.get(digest), self._shell.admission
         if body is None or own is None or not artifact_references.may_be_in(body):
@@ -173,8 +175,8 @@ class Releases:
         )
 
     def _pending(self, roles: ByRole) -> dict[names.RoleName, events.Download]:
-        """Return the download progress of each role that lacks an artifact. If a role lacks several artifacts, a
-        failed download is reported in preference to a slow one.
+        """Return the download progress of each role that lacks an artifact. If a role lacks several artifacts and
+        one download has failed, the failed download is the one reported.
         """
         result = {}
         for role, references in sorted(roles.items()):
@@ -230,8 +232,9 @@ class Releases:
     def _kept(
         self, ready: Mapping[str, tuple[str, ...]], roles: set[str], runs: Mapping[str, tuple[str, ...]]
     ) -> set[str]:
-        """Update the history, and return the digests of the artifacts that are in use or that a rollback or a
-        fallback may need.
+        """Return the digests of the artifacts that must not be deleted, because a role uses them or may need them
+        for a rollback or for its last good parameters. Also update the stored history of which artifacts each role
+        has run.
         """
         folder, history = disk.DirectoryDisk(self._store.root), dict[str, retention.Ran]()
         with contextlib.suppress(msgspec.DecodeError):

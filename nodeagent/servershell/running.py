@@ -1,8 +1,11 @@
-"""Choose which revision of the accepted target this server and its worker processes run. The module is pure.
+"""Chooses which revision this server and its worker processes run. The module is pure.
 
-`effective.running` makes the choice, which takes effect as soon as the revision's document is stored here. If the
-target has a maintenance window, `deferral` decides when a newer revision starts, and until then the worker
-processes keep the target that they have. A server and its worker processes always run the same revision.
+The coordinator's signed *target* names the active revision, and may name another revision for some servers.
+`effective.running` selects this server's revision, which takes effect as soon as the server has stored its
+document.
+
+If the target has a maintenance window, `deferral` decides when a newer revision starts. Until then, the worker
+processes keep their current configuration. A server and its worker processes always run the same revision.
 """
 
 from collections.abc import Callable
@@ -18,10 +21,14 @@ from nodeagent.servershell import deferral, trial
 
 
 class Running:
-    """The revision that this server runs."""
+    """Tracks which revision this server runs. That revision can differ from the active one during a staged rollout,
+    after an auto-revert, or before a maintenance window.
+    """
 
     def __init__(self, server: names.ServerId, accepted: intake.Intake, floor: names.Version) -> None:
-        """Create the object. `floor` is the version that the server had accepted before this agent started."""
+        """Create the tracker of the running revision. `floor` is the version that the server had accepted before
+        the server agent started.
+        """
         self._floor = floor
         self._server = server
         self._intake = accepted
@@ -52,13 +59,18 @@ class Running:
         )
 
     def resume(self, began: effective.Began, machine: str) -> None:
-        """Resume the timer of an unconfirmed revision that an earlier agent has stored."""
+        """Resume the auto-revert timer of an unconfirmed revision after a restart of the server agent. `began` is
+        the stored start time, and `machine` is the id of the current boot.
+        """
         target = self._intake.content.target
         self.trial.resume(None if target is None else target.content, began, machine)
 
     def restore(self, kept: effective.Kept, stored_body: Callable[[names.Digest], bytes | None]) -> None:
-        """Continue with the revision that an earlier agent ran under a maintenance window. If that revision is
-        outdated or cannot be read, the server runs the revision of its target.
+        """After a restart of the server agent, continue with the revision that the server was running while it
+        waited for a maintenance window.
+
+        `kept` is the stored record of that revision. If the record is outdated or cannot be read, the server runs
+        the revision that the coordinator specifies.
         """
         accepted = self._intake.content
         if accepted.target is None or accepted.target.content.window is None:
@@ -74,10 +86,11 @@ class Running:
             self.content, self._kept, self._intake.in_use = content, kept, content.digest
 
     def to_keep(self) -> effective.Kept | None:
-        """Return the record of the running revision if it must be stored now, and otherwise None.
+        """Return a record of the running revision for the caller to store, or None if nothing needs to be stored.
+        The record lets a restarted server agent keep running that revision until the maintenance window opens.
 
-        Call this before a new target is stored, and before the server switches to the revision that `choose` has
-        selected.
+        Call this method before a new signed target is stored, and before the server switches to the revision that
+        `choose` has selected.
         """
         accepted, content = self._intake.content.target, self.content
         newest = self._intake.storing_target or (None if accepted is None else accepted.content)
@@ -109,7 +122,9 @@ class Running:
         return begins
 
     def _wanted(self, own: objects.Admission | None) -> mirror.Content:
-        """Return the content with the revision that the target names for this server."""
+        """Return the configuration that this server should run, regardless of maintenance windows. Its revision can
+        differ from the active revision during a staged rollout or after an auto-revert.
+        """
         content = self._intake.content
         target = None if content.target is None else content.target.content
         if target is None or (target.early is None and target.unconfirmed is None):
@@ -122,8 +137,8 @@ class Running:
         return content.running(pointer if here else None)
 
     def _schedule(self, own: objects.Admission | None, wanted: mirror.Content) -> deferral.Schedule | None:
-        """Return when the wanted revision may start, or None if it starts now. Returning to an earlier revision never
-        waits.
+        """Return when the maintenance window allows the `wanted` revision to start, or None if the revision may
+        start now. A switch to an earlier revision never waits.
         """
         window = None if wanted.target is None else wanted.target.content.window
         if window is None or own is None or own.state is not objects.AdmissionState.PLACED:
@@ -146,7 +161,9 @@ class Running:
 
     @property
     def reverted(self) -> str:
-        """Why the previous revision is running again, or an empty string if it is not."""
+        """A message that explains why the server has reverted an unconfirmed revision, or an empty string if the
+        server has not reverted one.
+        """
         target = self.content.target
         unconfirmed = None if target is None else target.content.unconfirmed
         if target is None or unconfirmed is None or self.content.runs != unconfirmed.previous:

@@ -1,8 +1,12 @@
 """Decides which secrets a server fetches and which it deletes. This is a pure state machine.
 
-Invariants: a secret that a current revision needs, or that a role may fall back to, is never deleted. Every other one
-is deleted after `GRACE_S`. A needed secret is requested until it arrives, and one that keeps failing does not hold up
-the others.
+Invariants:
+
+- A secret is never deleted while a current revision needs it, or while a role may fall back to parameters that need
+  it.
+- Every other secret is deleted after `GRACE_S` seconds.
+- A needed secret is requested until it arrives. A secret whose requests keep failing does not delay the other
+  secrets.
 """
 
 from collections.abc import Collection
@@ -27,7 +31,9 @@ class Actions(msgspec.Struct, frozen=True):
 
 
 class Needs:
-    """The retry delays of missing secrets, and the age of unneeded ones."""
+    """Decides which secrets to fetch and delete. It tracks when to request each missing secret again, and how long
+    each stored secret has been unneeded.
+    """
 
     def __init__(self) -> None:
         self._wanted: frozenset[secret_references.Reference] = frozenset()
@@ -69,8 +75,8 @@ class Needs:
         return Actions(None, delete, min(deadlines, default=None))
 
     def failed(self, pin: str, jitter: float, now: float) -> int:
-        """Delay the next request for a secret by the backoff multiplied by `jitter`. Return the number of
-        failures.
+        """Record that fetching the secret version `pin` has failed, and return the number of failures so far. The
+        next attempt is delayed by an exponential backoff multiplied by `jitter`.
         """
         attempts = self._failures.get(pin, (0, now))[0]
         self._failures[pin] = (

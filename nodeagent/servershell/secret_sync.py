@@ -1,7 +1,12 @@
-"""Keeps a server's encrypted copies of secrets in line with its revisions. `secret_needs` makes the decisions.
+"""Fetches the secrets that a server's revisions need, stores them encrypted, and deletes those that are no longer
+needed. `secret_needs` makes the decisions.
 
-The server needs the secrets of every revision that it may have to run: the active one, a prepared one, the one to
-which an unconfirmed revision reverts, and the one that it keeps until its maintenance window opens.
+The server needs the secrets of every revision that it may have to run:
+
+- the active revision,
+- a prepared revision,
+- the revision to which an unconfirmed revision reverts,
+- the revision that the server keeps running until its maintenance window opens.
 """
 
 import contextlib
@@ -34,7 +39,7 @@ References = frozenset[secret_references.Reference]
 
 
 class _LastGood(msgspec.Struct):
-    """The part of a worker's record of last good parameters that matters here."""
+    """A role's stored last good parameters, which are read to find the secrets that the role needs for a fallback."""
 
     params: Mapping[str, Any]
 
@@ -53,7 +58,7 @@ class SecretSync:
         self._lacks_body = False
 
     def notify(self) -> None:
-        """Take note that the server's revisions may have changed."""
+        """Wake the task that fetches secrets, because the server's revisions may have changed."""
         self._wake.set()
 
     async def run(self) -> None:
@@ -70,7 +75,9 @@ class SecretSync:
                 await self._wake.wait()
 
     async def _step(self, own: credentials.Credentials) -> float | None:
-        """Carry out one decision, and return the seconds until the next one."""
+        """Delete the unneeded secrets, and request the next missing secret. Return the number of seconds until the
+        next step, or None to wait for a notification.
+        """
         wanted = await self._wanted()
         longest_s = BODY_POLL_S if self._lacks_body else VERIFY_S if wanted else None
         if wanted is None or not (wanted or self._may_have_secrets):
@@ -124,8 +131,9 @@ class SecretSync:
         )
 
     def _inspect(self, wanted: References, role_names: frozenset[str]) -> tuple[frozenset[str], set[str]]:
-        """Return the pins (version and digest) of the usable copies, and the pins in the last good parameters of
-        the server's roles.
+        """Return two sets of secret versions, each version identified by its number and digest. The first set has
+        the versions of which the server has a usable copy. The second set has the versions that the roles' last
+        good parameters use.
         """
         stored = self._cache.pins() - {one.pin for one in wanted if self._cache.read(one.pin) is None}
         fallback: set[str] = set()
@@ -137,7 +145,9 @@ class SecretSync:
         return stored, fallback
 
     def _remove_decrypted(self, role_names: frozenset[str]) -> None:
-        """Delete the files that a killed worker has left behind for a role that is gone."""
+        """Delete the decrypted secrets of roles that no longer run on this server. Such files remain if a worker
+        process was killed.
+        """
         root = self._layout.root
         for name in memory_directory.roles(root) - role_names:
             if not any(orphans.find(node, name) for node in self._layout.nodes.iterdir()):

@@ -92,9 +92,10 @@ def open_book(layout: settings.Layout) -> ledger.Ledger:
 
 
 def load(place: Place, book: ledger.Ledger) -> tuple[mirror.Content, encoding.BodyCache, names.Version]:
-    """Load and verify the stored configuration; a part that cannot be verified or read is ignored, and fetched again.
+    """Load and verify the configuration in the server's local cache. A part that cannot be verified or read is
+    ignored, and is fetched again later.
 
-    The third value is the lowest version that may be accepted.
+    Return the signed objects, the cached documents, and the lowest version that the server may accept.
     """
     stored = book.load()
     keyring = signing.Keyring.trusting(place.trust, place.identity.cluster)
@@ -119,7 +120,9 @@ def load(place: Place, book: ledger.Ledger) -> tuple[mirror.Content, encoding.Bo
 
 
 class ServerShell:
-    """The root process of a server."""
+    """The server agent, which is the root process of a server. It receives the configuration and supervises the
+    worker processes.
+    """
 
     def __init__(self, place: Place, book: ledger.Ledger) -> None:
         """Set up the agent inside the running event loop."""
@@ -179,10 +182,11 @@ class ServerShell:
         self._orders: dict[names.NodeName, anyio.Lock] = {}
 
     async def run(self, ready: Callable[[], None]) -> None:
-        """Run until all workers have been stopped on request, or until cancelled, which leaves the workers
-        running.
+        """Run the server agent until a stop request has stopped all worker processes, or until the task is
+        cancelled. Cancelling leaves the worker processes running.
 
-        Raises the error that stops the driver.
+        `ready` is called when the start is complete. If the driver of the agent's connections fails, the driver's
+        error is raised.
         """
         await self.driver.listen_unix(self._layout.socket(SOCKET))
         try:
@@ -261,7 +265,9 @@ class ServerShell:
         self.driver.act(self.machine.answer(request.link, request.id, "", answer, now_s))
 
     async def _report_programs(self, request: requests.Asked) -> None:
-        """Send the logs or exits of programs, or carry out an order about the coordinator's store."""
+        """Respond to a request for the logs or exits of programs, or to the coordinator's instruction to copy or
+        delete its store on this server.
+        """
         answers = self._store_orders.answer if request.verb == requests.STORE else self._programs.answer
         code, answer = await answers(request)
         now_s = self._place.ground.clock.monotonic()
@@ -278,7 +284,7 @@ class ServerShell:
         self.driver.act(self.machine.answer(request.link, request.id, code, answer, now_s))
 
     async def _trace(self, request: requests.Asked) -> None:
-        """Respond with the time that a revision took on this server."""
+        """Respond to a request for the time that this server took to store a revision and make its roles ready."""
         code, answer = self._timed.watch.answer(request.data)
         now = self._place.ground.clock.monotonic()
         self.driver.act(self.machine.answer(request.link, request.id, code, answer, now))
@@ -290,7 +296,9 @@ class ServerShell:
         self.driver.act(self.machine.answer(request.link, request.id, code, answer, now_s))
 
     async def _measure(self, request: requests.Asked) -> None:
-        """Send this server's metrics, or the counts that the coordinator aggregates."""
+        """Respond to a request for this server's metrics, or for the restart counts and certificate expiry that the
+        coordinator aggregates over all servers.
+        """
         clock = self._place.ground.clock
         histories = await self._programs.histories()
         now = self.machine.status(clock.monotonic())
@@ -302,14 +310,16 @@ class ServerShell:
         self.driver.act(self.machine.answer(request.link, request.id, "", answer, clock.monotonic()))
 
     async def _respond(self, request: requests.Asked | events.Decided) -> None:
-        """Respond to a request that needs access to this machine."""
+        """Pass a request to its handler if the state machine cannot answer the request itself, because the answer
+        needs I/O on this machine.
+        """
         if isinstance(request, events.Decided):
             await self._decide(request)
         else:
             await self._looks.get(request.verb, self._report_programs)(request)
 
     async def _decide(self, decided: events.Decided) -> None:
-        """Respond to the coordinator's message about active instances."""
+        """Respond to the coordinator's message about which instance of each program with standbys is active."""
         answer = await self._failover.respond_to_coordinator(decided.decisions)
         data, now_s = msgspec.msgpack.encode(answer), self._place.ground.clock.monotonic()
         self.driver.act(self.machine.answer(decided.link, decided.id, "", data, now_s))
@@ -357,7 +367,9 @@ class ServerShell:
         return self._layout.nodes / name
 
     def _adopt(self) -> tuple[pathlib.Path, ...]:
-        """Adopt the running workers that an earlier agent started, and return the directories to clean up."""
+        """Resume supervising the worker processes that are still running from before the server agent restarted.
+        Return the directories of the worker processes that have exited, for the caller to clean up.
+        """
         self._layout.nodes.mkdir(mode=0o700, exist_ok=True)
         gone = []
         for directory in sorted(self._layout.nodes.iterdir()):
@@ -372,7 +384,9 @@ class ServerShell:
         return tuple(gone)
 
     def _order(self, name: names.NodeName) -> anyio.Lock:
-        """Return a worker's lock, which is granted in the order in which it is requested."""
+        """Return the lock that serializes the start, cleanup and removal of one worker process. Tasks acquire the
+        lock in the order in which they request it.
+        """
         return self._orders.setdefault(name, anyio.Lock())
 
     def _perform(self, output: object) -> None:
@@ -406,7 +420,9 @@ class ServerShell:
                 self._serve_window(output)
 
     def _serve_window(self, output: object) -> None:
-        """Read the clock or store the running revision, for a revision that waits for a maintenance window."""
+        """Perform an output of the state machine that concerns maintenance windows: read the wall clock, or store
+        which revision the server is running.
+        """
         if isinstance(output, events.ReadClock):
             self.driver.feed(events.WallClock(self._place.ground.clock.wall()))
             return
@@ -417,9 +433,9 @@ class ServerShell:
             _LOG.error("could not store which revision is running", reason=redaction.reason(problem))
 
     def _store(self, output: events.RaiseBoot | events.TrialBegan) -> None:
-        """Store a raised boot counter, or the start time of an unconfirmed revision.
+        """Write the server's increased boot counter, or the start time of an unconfirmed revision, to disk.
 
-        If the start time cannot be stored, a restart of the agent reverts the revision.
+        If the start time cannot be written, the unconfirmed revision is reverted when the server agent restarts.
         """
         if isinstance(output, events.RaiseBoot):
             self.driver.act(self.machine.booted(self._book.raise_boot(output.known + 1)))
@@ -455,7 +471,9 @@ class ServerShell:
         self.driver.feed(events.RestartNodes(nodes))
 
     async def _prepare_folder(self, name: names.NodeName) -> None:
-        """Prepare a worker's folder. Raises `OSError` on failure."""
+        """Before a worker process starts, move the data of its roles to the directories in which the roles expect
+        it. Raises `OSError` on failure.
+        """
         planned = {node.name: node for node in self._planned()}
         if (node := planned.get(name)) is not None:
             roles = [placed.name for placed in node.roles]
@@ -466,8 +484,10 @@ class ServerShell:
             )
 
     async def _spawn(self, wanted: events.SpawnNode, version: names.Version) -> None:
-        """Start a worker. `version` is the version that was accepted when the start was decided, to which
-        `given_up` refers.
+        """Start a worker process after the earlier operations on that process have finished.
+
+        `version` is the version that the server was running when it decided to start the process. If
+        `wanted.given_up` is set, the process uses its last good parameters instead of that version.
         """
         async with self._order(wanted.name):
             await self._start(wanted, version)
@@ -518,8 +538,8 @@ class ServerShell:
         )
 
     def _record(self, directory: pathlib.Path, process: effects.ProcessId) -> None:
-        """Record a process on disk. If that raises `OSError`, the process is killed, because it could not be
-        found again.
+        """Write the identity of a new worker process to its directory, so that a restarted server agent can adopt
+        the process. If the write fails, kill the process and raise the `OSError`.
         """
         fresh = directory / f"{PROCESS_FILE}.new"
         try:

@@ -1,9 +1,10 @@
-"""Carry out the coordinator's signed orders about its store: copy the store to this server, or delete the local
-copy.
+"""Carries out the coordinator's signed instructions (orders) to copy its store to this server, or to delete this
+server's copy.
 
-A separate process (`coordinator.runtime.store.receive`) makes the copy. That process survives a restart of the
-agent, which finds it again. An order is valid once, and only for this run of the agent. Nothing is deleted while
-a `mic` role is running or placed on this server.
+- A separate process (`coordinator.runtime.store.receive`) makes the copy. That process survives a restart of the
+  server agent.
+- Each order can be used only once, and becomes invalid when the server agent restarts.
+- Nothing is deleted while a coordinator (role type `mic`) is running or placed on this server.
 """
 
 import contextlib
@@ -38,14 +39,18 @@ _LOG = logs.Log("servershell")
 
 
 class _Written(msgspec.Struct, frozen=True):
-    """The content of the order's file."""
+    """The content of the file `store.order`, which gives the copying process the addresses from the coordinator's
+    instruction to copy the store.
+    """
 
     address: str
     parents: tuple[tuple[str, int], ...]
 
 
 class StoreOrders:
-    """Carries out the store orders of one server."""
+    """Copies the coordinator's store to this server, or deletes the local copy, when the coordinator sends a signed
+    instruction.
+    """
 
     def __init__(
         self, layout: settings.Layout, shell: core.Shell, launcher: effects.Launcher, clock: effects.Clock
@@ -58,7 +63,11 @@ class StoreOrders:
         self._turn = anyio.Lock()
 
     async def answer(self, asked: requests.Asked) -> tuple[str, bytes]:
-        """Carry out an order. Return a code, and the reason why the copy is not complete yet."""
+        """Verify and carry out the coordinator's instruction to copy or delete the store.
+
+        Return an error code, which is empty on success, and a message. The message describes the error, or says why
+        the copy is not complete yet.
+        """
         shell = self._shell
         try:
             boot = shell.status(self._clock.monotonic()).boot
@@ -85,7 +94,9 @@ class StoreOrders:
         return any(one.type == core_params.MIC for one in (*placed, *(r for p in running for r in p.roles)))
 
     def _process(self) -> effects.ProcessId | None:
-        """Return the process that is making the copy, if there is one."""
+        """Return the running process that is copying the coordinator's store to this server, or None if there is
+        none.
+        """
         try:
             data = (self._layout.root / PROCESS).read_bytes()
             process = msgspec.json.decode(data, type=effects.ProcessId)
@@ -94,7 +105,9 @@ class StoreOrders:
         return process if self._launcher.alive(process) else None
 
     def _copy(self, order: orders.StoreOrder) -> bytes:
-        """Start the copy unless it is running, and return its last status message. Raises `OSError` on failure."""
+        """Start copying the coordinator's store to this server, unless the same copy is already in progress. Return
+        the last status message of the copying process. Raises `OSError` on failure.
+        """
         root, running = self._layout.root, self._process()
         written = msgspec.json.encode(_Written(order.address, order.parents))
         if running is not None and (root / ORDER).read_bytes() == written:
@@ -108,10 +121,11 @@ class StoreOrders:
         return said
 
     async def keep(self) -> None:
-        """Resume a copy whose process has exited, for example in a reboot.
+        """Restart the process that copies the coordinator's store whenever it has exited, for example because of a
+        reboot.
 
-        Once the old store members have stopped, no coordinator can repeat the order, and the next coordinator is
-        waiting for this copy.
+        The server cannot wait for a new instruction. Once the old store members have stopped, no coordinator is
+        running, and the next coordinator needs this copy in order to start.
         """
         while True:
             async with self._turn:

@@ -10,11 +10,13 @@ from coordinator.propagation.protocol import events, messages
 
 
 class Timed(stopwatch.Timed):
-    """Wraps the agent's state machine for its driver, and records the times."""
+    """Wraps the server agent's state machine, and records how long each revision takes to be stored and to become
+    ready.
+    """
 
     def _ready(self, event: object, outputs: tuple[object, ...]) -> Iterator[tuple[names.Version, str]]:
-        """Yield the roles that have become ready according to their worker process's ack. Also yield the server
-        itself when its own ack reports that it is ready.
+        """Yield the version and the name of each role that the input `event` reports as ready. If `outputs` report
+        the whole server as ready, also yield the version with an empty name.
         """
         ack = stopwatch.ack_in(event)
         for role in () if ack is None else ack.roles:

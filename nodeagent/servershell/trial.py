@@ -1,11 +1,11 @@
-"""The timer of an unconfirmed revision on this server. The module is pure.
+"""The timer that reverts an unconfirmed revision on this server. The module is pure.
 
-The timer starts when the server accepts the revision. The timer uses the monotonic clock, so changes of the wall clock
-have no effect, and it survives restarts of the agent, because `effective.Began` is durable. After a reboot, the timer
-counts as expired, because the elapsed time is unknown.
+The timer starts when the server accepts the revision. It uses the monotonic clock, so changes of the wall clock
+have no effect. The start time is stored on disk (`effective.Began`), so the timer survives a restart of the server
+agent. After a reboot, the timer counts as expired, because the elapsed time is unknown.
 
-An unconfirmed revision runs for at most `Unconfirmed.seconds` on a server, and does not run again until a target
-confirms it.
+An unconfirmed revision runs for at most `Unconfirmed.seconds` on a server, and does not run again until the
+coordinator reports that it has been confirmed.
 """
 
 from coordinator import names
@@ -14,11 +14,11 @@ from coordinator.propagation.protocol import effective, objects
 
 
 class Trial:
-    """The timer of the newest unconfirmed revision."""
+    """The timer that reverts the newest unconfirmed revision if nobody confirms the revision in time."""
 
     def __init__(self, target: mirror.SignedTarget | None) -> None:
-        """Create the timer for the stored `target`. The timer counts as expired unless `resume` shows when it
-        started.
+        """Create the auto-revert timer from the coordinator's signed `target`, as stored on this server. If the
+        target has an unconfirmed revision, the timer counts as expired until `resume` supplies its start time.
         """
         self._version = names.NO_VERSION
         self._until: float | None = None
@@ -36,7 +36,10 @@ class Trial:
         return self._until
 
     def resume(self, target: objects.Target | None, began: effective.Began, machine: str) -> None:
-        """Resume the timer that an earlier agent started since the last boot."""
+        """Resume the auto-revert timer after a restart of the server agent, from the stored start time `began`.
+        `machine` is the id of the current boot. If the machine has rebooted since the timer started, the timer
+        stays expired.
+        """
         known = target is not None and target.unconfirmed is not None and began.version == target.version
         if known and began.machine == machine:
             assert target is not None
@@ -45,8 +48,9 @@ class Trial:
             self.expired = self.restarted = False
 
     def follow(self, target: objects.Target, now: float) -> bool:
-        """Update the timer for a newly accepted target. Return whether a timer has started, in which case the
-        caller must store the start time.
+        """Start or cancel the auto-revert timer, depending on whether the newly accepted `target` has an
+        unconfirmed revision. Return whether a timer has started, in which case the caller must store the start
+        time.
         """
         unconfirmed = target.unconfirmed
         if unconfirmed is not None and target.version == self._version:
@@ -57,7 +61,7 @@ class Trial:
         return unconfirmed is not None
 
     def expires(self, now: float) -> bool:
-        """Return True once, at the moment when the timer expires."""
+        """Return whether the auto-revert timer has just expired. The method returns True only once for each timer."""
         if self._until is None or now < self._until:
             return False
         self._until, self.expired = None, True

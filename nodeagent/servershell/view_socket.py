@@ -1,10 +1,14 @@
-"""The socket `run/view.sock`, through which local programs read their server's configuration and the published keys.
+"""Serves the socket `run/view.sock`, through which local programs read their server's configuration and the
+published keys.
 
-A request is one line of JSON, such as `{"watch": "view"}`. The response is one line with the current state and, for a
-watch, another line after each change. Neither needs a network or a parent.
+A request is one line of JSON, such as `{"watch": "view"}`. The response is one line with the current state. For a
+watch, another line follows after each change. The socket works even if the server has no network connection.
 
-Invariants: a slow reader skips to the newest state and never has a queue. Only root and the server agent's user may
-read the configuration. Other users connect to `keys.sock`, and read only the prefixes that their roles list.
+Invariants:
+
+- Updates are never queued. A slow reader skips to the newest state.
+- Only root and the server agent's user may read the configuration.
+- Other users connect to `keys.sock`, and may read only the key prefixes that their roles list.
 """
 
 import contextlib
@@ -59,7 +63,7 @@ class Refused(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Window:
-    """Serves the view to local programs."""
+    """Serves this server's configuration and the published keys to local programs over a Unix socket."""
 
     def __init__(self, look: Look, keys: local_keys.Keys | None = None) -> None:
         self._keys = keys
@@ -70,8 +74,8 @@ class Window:
         self._open = 0
 
     def notify(self) -> None:
-        """Check whether the view has changed, and notify all clients if it has. The call is cheap if nothing has
-        changed or no client is connected.
+        """Send the server's configuration to all watching clients if it has changed. The call is cheap if nothing
+        has changed or no client is connected.
         """
         if self._open and self._refresh():
             self._news.set()
@@ -93,12 +97,14 @@ class Window:
     async def serve(
         self, path: str, *, task_status: anyio.abc.TaskStatus[None] = anyio.TASK_STATUS_IGNORED
     ) -> None:
-        """Serve until cancelled. Raises `OSError` if the path cannot be used."""
+        """Accept local clients on the Unix socket at `path` until cancelled. Raises `OSError` if the path cannot be
+        used.
+        """
         await unix_socket.serve(path, self._attend, task_status=task_status)
 
     async def serve_other_users(self, path: str) -> None:
-        """Wait until a role needs the socket that every user can open, and then serve that socket. An error is
-        only logged.
+        """Serve the published keys on a socket that every user can open. The socket is created only once a role on
+        this server has a `keys` parameter. If the socket cannot be created, the error is logged and not raised.
         """
         assert self._keys is not None
         await self._keys.listed.wait()
@@ -198,7 +204,7 @@ async def _refuse(stream: anyio.abc.SocketStream, error: errors.TiercastError) -
 
 
 async def _while_connected(stream: anyio.abc.SocketStream, follow: Callable[[], Awaitable[None]]) -> None:
-    """Run a watch until it fails or the client disconnects."""
+    """Run `follow`, which streams changes to a client, until it fails or the client disconnects."""
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(_until_gone, stream, tasks.cancel_scope)
         with contextlib.suppress(*_GONE):

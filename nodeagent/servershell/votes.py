@@ -1,9 +1,13 @@
-"""Lets this server vote on which instances are active, stores its votes in a file, and writes the resulting
-grants.
+"""Lets this server vote on which instance of each program with standbys is active. The module stores the server's
+votes, and tells the local instances the result.
 
-The server has one participant for each *set* (an active instance and its standbys) in which it takes part. No
-report leaves this module, and no grant is written, before the votes behind it are durable. A server that cannot
-write its votes or grants sends no reports, so the other voters treat it as offline.
+A *failover set* is an active instance and its standbys. The server has one `Participant` for each set in which it
+takes part. A *grant* is the file that tells an instance which mode to run in.
+
+Invariants:
+
+- A report is sent and a grant is written only after the votes on which they are based are stored durably.
+- A server that cannot write its votes or grants sends no reports, so the other voters treat the server as offline.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -38,7 +42,9 @@ class Stored(msgspec.Struct, frozen=True):
 
 
 class Votes:
-    """Holds this server's participant in the vote of each failover set, by the name of the set."""
+    """Casts and stores this server's votes on which instance is active, for each failover set (a program with
+    standbys) in which the server takes part.
+    """
 
     def __init__(
         self,
@@ -66,8 +72,9 @@ class Votes:
         self._lock = anyio.Lock()
 
     def from_coordinator(self, me: names.ServerName, reports: Iterable[records.Report]) -> None:
-        """Process the coordinator's failover reports. Only the coordinator can make this server take part in the
-        vote of a failover set.
+        """Process the coordinator's failover reports. If a report names a new failover set (a program with
+        standbys) that includes this server, the server starts to vote in that set. Reports from other servers never
+        have that effect.
         """
         now = active_state.now_s()
         if me != self._server:
@@ -87,8 +94,8 @@ class Votes:
                 participant.receive(records.COORDINATOR, report, now)
 
     def from_server(self, sender: names.ServerId, reports: Iterable[records.Report]) -> bool:
-        """Process another server's failover reports, but only for the failover sets that list that server as a
-        contact. Return whether a vote has changed.
+        """Process the failover reports of the server `sender`, and return whether one of this server's votes has
+        changed. A report is ignored unless its failover set lists the sender as a contact.
         """
         changed = False
         for report in reports:
@@ -101,11 +108,12 @@ class Votes:
         return changed
 
     async def from_older_coordinator(self, decisions: activity.Decisions) -> activity.Answer:
-        """Carry out the decisions of a coordinator of release 0.2.0, except for the failover sets that the site
-        controls itself.
+        """Apply the decisions of a release 0.2.0 coordinator, which chooses the active instances itself instead of
+        holding a vote.
 
-        Control of such a set returns to the coordinator as soon as the coordinator and the site agree on which
-        instance is active.
+        If the servers of a site choose a program's active instance by their own vote, the coordinator's decision
+        for that program is ignored. Control returns to the coordinator as soon as the coordinator and the site
+        agree on which instance is active.
         """
         async with self._lock:
             obeyed = tuple(self._obeyed(decision) for decision in decisions.roles)
@@ -130,8 +138,8 @@ class Votes:
         return decision
 
     async def advance(self) -> None:
-        """Take the next step in the vote of every failover set, pass the resulting orders to the instances, and
-        read the states of the instances.
+        """Advance the vote on the active instance of every program with standbys. Then tell the local instances
+        which mode to run in, and read the states that they report.
         """
         async with self._lock:
             now, work = active_state.now_s(), {}

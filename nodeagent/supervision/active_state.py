@@ -1,12 +1,13 @@
-"""The files through which the server agent and a role host agree on whether a program instance is active or a
-standby.
+"""Reads and writes the files through which the server agent tells a program instance to be active or a standby, and
+through which the instance reports its mode.
 
-The agent writes `nodes/<node>/active/<role>.grant`, which says what the instance must do, and the role host
-writes `<role>.state`, which says what the instance does. Neither needs the other to be running. The server's
-`active.json` names the active instances that its other programs refer to.
+- The server agent writes `nodes/<node>/active/<role>.grant`, which says what the instance must do.
+- The role host writes `<role>.state`, which says what the instance is doing.
+- The server's `active.json` names the active instances that the server's other programs refer to.
 
-Times are those of CLOCK_BOOTTIME, which advances while the machine is suspended. A state is valid only while the
-process that wrote it is running, and a grant with a finite lease is valid only until the machine restarts.
+The server agent and the role host each work while the other is not running. All times come from CLOCK_BOOTTIME,
+which advances while the machine is suspended. A state is valid only while the process that wrote it is running. A
+grant with a finite lease is valid only until the machine restarts.
 """
 
 import enum
@@ -45,7 +46,9 @@ class Mode(enum.StrEnum):
 
 
 class Grant(msgspec.Struct, frozen=True):
-    """What one instance on this server must do."""
+    """The server agent's instruction to one program instance: whether to be active, a standby or stopped, and until
+    when its lease lasts.
+    """
 
     mode: Mode
     active: str = ""
@@ -61,7 +64,9 @@ class Grant(msgspec.Struct, frozen=True):
 
 
 class State(msgspec.Struct, frozen=True):
-    """The state that a role reports for its program."""
+    """The failover state that a role reports to the server agent, such as whether its program is active and whether
+    a standby is in sync.
+    """
 
     mode: Mode
     node: effects.ProcessId
@@ -69,7 +74,7 @@ class State(msgspec.Struct, frozen=True):
     """When a standby was last synced, or 0 if it never was."""
     detail: str = ""
     follows: str = ""
-    """The address that a standby follows."""
+    """The address of the active instance from which this standby replicates."""
     crashed: bool = False
     stop_problem: str = ""
     position: int | None = None
@@ -80,8 +85,8 @@ class State(msgspec.Struct, frozen=True):
 
 
 class Followed(msgspec.Struct, frozen=True):
-    """An entry of `active.json`, which names the active instance of one failover set. Role hosts read only which
-    instance that is.
+    """An entry of `active.json`, which names the active instance of one program with standbys. Role hosts use only
+    the server and the role, and ignore the fencing number.
     """
 
     server: names.ServerName
@@ -102,12 +107,17 @@ def own_process() -> effects.ProcessId:
 
 
 def write_grant(node: pathlib.Path, role: str, grant: Grant, *, durable: bool = True) -> None:
-    """Write a grant. The instance also acts on the grant after the machine restarts. Raises `OSError` on failure."""
+    """Write the file (grant) that tells a role's instance whether to be active, a standby or stopped. The instance
+    also reads the file after the machine restarts. Raises `OSError` on failure.
+    """
     _write(node, f"{role}.grant", msgspec.json.encode(grant), durable=durable)
 
 
 def read_grant(node: pathlib.Path, role: str) -> Grant | None:
-    """Return the grant, or None if none was written for this worker process. Raises `OSError` on failure."""
+    """Return the server agent's instruction (grant) for a role in the worker process's directory `node`, or None if
+    the agent has written none. A damaged file counts as an instruction to stop. Raises `OSError` if the file cannot
+    be read.
+    """
     try:
         return msgspec.json.decode((node / FOLDER / f"{role}.grant").read_bytes(), type=Grant)
     except FileNotFoundError:
@@ -117,12 +127,16 @@ def read_grant(node: pathlib.Path, role: str) -> Grant | None:
 
 
 def write_state(node: pathlib.Path, role: str, state: State) -> None:
-    """Write the state of a role's instance. The write is not durable. Raises `OSError` on failure."""
+    """Write the file in which a role's instance reports its failover state to the server agent. The file is not
+    synced to disk. Raises `OSError` on failure.
+    """
     _write(node, f"{role}.state", msgspec.json.encode(state), durable=False)
 
 
 def states(nodes: pathlib.Path, role: str) -> Iterator[State]:
-    """Yield the states that running worker processes have written for the role."""
+    """Yield the failover states that running worker processes have reported for the role. Files of processes that
+    have exited are ignored.
+    """
     for path in nodes.glob(f"*/{FOLDER}/{role}.state"):
         try:
             state = msgspec.json.decode(path.read_bytes(), type=State)
@@ -133,17 +147,18 @@ def states(nodes: pathlib.Path, role: str) -> Iterator[State]:
 
 
 def write_followed(server: pathlib.Path, active: Mapping[str, standby.Instance | Followed]) -> None:
-    """Replace `active.json` durably, because a server that restarts while offline relies on it. Raises `OSError`
-    on failure.
+    """Replace `active.json`, the server's list of active instances. The write is durable, because a server that
+    restarts while offline relies on the file. Raises `OSError` on failure.
     """
     replace_file(server, FOLLOWED, msgspec.json.encode(active), durable=True)
 
 
 def note_followed(server: pathlib.Path, active: Mapping[str, Followed], *, complete: bool) -> None:
-    """Update `active.json` durably. Raises `OSError` on failure.
+    """Merge the entries of `active` into `active.json`, the server's list of active instances. Raises `OSError` on
+    failure.
 
-    An entry is not replaced by one with a lower fencing number, except by 0, which is what older coordinators
-    send. If `complete` is set, the entries of all other sets are removed.
+    An existing entry is kept if the new entry has a lower fencing number, unless the new number is 0, which older
+    coordinators send. If `complete` is set, the entries that are not in `active` are removed.
     """
     try:
         old = msgspec.json.decode((server / FOLLOWED).read_bytes(), type=dict[str, Followed])

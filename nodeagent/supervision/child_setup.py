@@ -31,8 +31,10 @@ def heed_signals() -> None:
 
 
 def prepare(bounds: effects.Bounds, starter: int | None) -> Callable[[], None] | None:
-    """Return the function to call in the child, or None if there is nothing to set up. If `starter` is given, the
-    child receives SIGTERM when that process exits.
+    """Return the function that sets a new process's user, cgroup and limits between fork and exec, or None if there
+    is nothing to set.
+
+    If `starter` is given, the new process receives SIGTERM when the process with that pid exits.
     """
     if starter is None and bounds == effects.Bounds():
         return None
@@ -56,9 +58,10 @@ def prepare(bounds: effects.Bounds, starter: int | None) -> Callable[[], None] |
 
 
 def permits(bounds: effects.Bounds) -> bool:
-    """Return whether a child of this process may set these limits and this priority.
+    """Return whether a child of this process may set the resource limits and the priority in `bounds`.
 
-    The answer depends on capabilities and user namespaces, so a short-lived child process simply tries it.
+    The answer depends on capabilities and user namespaces, so the function starts a short-lived child process that
+    tries to set them.
     """
 
     def attempt() -> None:

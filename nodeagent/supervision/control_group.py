@@ -1,13 +1,16 @@
-"""Gives each role a cgroup v2 if the machine permits it. The cgroup enforces the role's memory and CPU limits, and it
-still contains processes that have left their session, parent and environment.
+"""Gives each role its own cgroup (v2) if the machine permits it.
 
-Under systemd, the cgroups are created in the companion unit `<unit>-programs.service` if it is running, and otherwise in
-the server agent's own delegated unit. Without systemd, they are created below the cgroup of this process. Cgroups that
-another program manages are never changed.
+The cgroup enforces the role's memory and CPU limits. It also identifies the role's processes even if they have
+changed their session, parent and environment.
 
-The companion unit exists because a limit needs its controller enabled in every cgroup above it, and the kernel refuses
-to start a process in a cgroup that has controllers enabled. Recent versions of systemd start a unit's main process in
-the unit's own cgroup, so the server agent could not restart while a program with a limit was running in its unit.
+Under systemd, the cgroups are created in a second unit, the *companion unit* `<unit>-programs.service`. If that
+unit is not running, they are created in the server agent's own delegated unit. Without systemd, they are created
+below the cgroup of this process. Cgroups that another program manages are never changed.
+
+The companion unit lets the server agent restart while a program with a limit is running. A limit needs its
+controller to be enabled in every cgroup above it, and the kernel refuses to start a process in a cgroup that has
+controllers enabled. Recent versions of systemd start a unit's main process in the unit's own cgroup, so a limit
+inside the agent's unit would prevent the agent from starting.
 """
 
 import contextlib
@@ -33,7 +36,9 @@ PERIOD_US = 100_000
 
 
 def programs_unit(unit: str) -> str:
-    """Return the name of the companion unit of the server agent's unit."""
+    """Return the name of the systemd unit that holds the cgroups of a server's programs, given the name of the
+    server agent's `unit`.
+    """
     return unit.removesuffix(".service") + PROGRAMS_UNIT_SUFFIX
 
 
@@ -75,7 +80,9 @@ def _own_group() -> pathlib.Path | None:
 
 
 def obstacle(controller: str) -> str:
-    """Return why the roles' cgroups cannot use this controller, or an empty string if they can. Changes nothing."""
+    """Return the reason why the cgroup controller `controller` (`cpu` or `memory`) cannot limit the roles of this
+    server, or an empty string if it can. The function changes nothing.
+    """
     above = root()
     if above is None or not os.access(above, os.W_OK):
         return "the server agent may not create cgroups (cgroup v2 is required)"
@@ -157,7 +164,7 @@ def members(directory: pathlib.Path, role: str | None) -> frozenset[int]:
 
 
 def remove(directory: pathlib.Path, role: str | None) -> None:
-    """Delete the cgroups that are empty."""
+    """Delete the empty cgroups of the worker process in `directory`, or only those of `role` if a role is given."""
     groups = list(_groups(directory, role))
     for group in (*groups, *(path.parent for path in groups[-1:] if role is not None)):
         with contextlib.suppress(OSError):

@@ -54,7 +54,7 @@ class Exit(msgspec.Struct, frozen=True):
 
 
 class History(msgspec.Struct, frozen=True):
-    """The history of one program on this server."""
+    """The restart counts, latest exits and current start time of one program on this server."""
 
     began: float = 0.0
     """When the current run began, as Unix time, or 0 if that is unknown."""
@@ -76,7 +76,9 @@ def read(log: str) -> History:
 
 
 def begun(known: History, now: float) -> History:
-    """Return the history with the start of a run added."""
+    """Return a program's history updated for a start at the time `now`. If no exit was recorded for the previous
+    run, that exit is recorded as lost.
+    """
     if known.began:
         known = ended(known, Exit(now, LOST))
     restarts = dict(known.restarts)
@@ -86,7 +88,7 @@ def begun(known: History, now: float) -> History:
 
 
 def ended(known: History, last: Exit) -> History:
-    """Return the history with the end of the current run added."""
+    """Return a program's history updated with the exit `last`, including how long the program had been running."""
     ran_s = max(0.0, last.at - known.began) if known.began and last.why != LOST else 0.0
     last = msgspec.structs.replace(last, ran_s=ran_s)
     return History(0.0, known.restarts, (*known.exits, last)[-KEPT:])
@@ -103,7 +105,9 @@ def of_status(status: int | None) -> tuple[int | None, str]:
 
 
 def write(log: str, history: History) -> None:
-    """Store the history. If the disk is full, nothing is stored."""
+    """Store a program's history of exits next to its log. If the write fails, for example on a full disk, the error
+    is ignored.
+    """
     path = place(log)
     fresh = path.with_name(f"{path.name}.new")
     with contextlib.suppress(OSError):

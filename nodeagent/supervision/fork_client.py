@@ -30,8 +30,8 @@ class ForkClient:
     """Starts the worker processes of one server. The fork server is started when it is first needed."""
 
     def __init__(self, processes: launcher.LinuxLauncher, directory: pathlib.Path) -> None:
-        """The fork server runs in the server's `directory`. The worker processes are
-        signalled and awaited through `processes`.
+        """Create the client of a fork server that will run in the server's `directory`. The launcher `processes` is
+        used to signal the worker processes and to wait for them.
         """
         self._processes = processes
         self._directory = directory
@@ -58,11 +58,10 @@ class ForkClient:
             return self._processes.spawn(command)
 
     async def close_when_idle(self, idle_s: float = IDLE_S) -> None:
-        """Wait until no worker process has been requested for `idle_s`, and then stop the fork server to free its
-        memory.
+        """Stop the fork server to free its memory, once no worker process has been requested for `idle_s` seconds.
 
-        This happens only once. A fork server that is needed later keeps running, because worker processes that are
-        added one by one would otherwise share nothing.
+        The fork server is stopped only once. If it is started again later, it keeps running, because worker
+        processes share memory only if they were forked from the same fork server.
         """
         while True:
             self._requested = anyio.Event()

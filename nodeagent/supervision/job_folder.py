@@ -1,9 +1,12 @@
-"""The directory `jobs/<role>/`, through which a job's worker process, the server agent and local commands cooperate.
+"""Manages the directory `jobs/<role>/`, through which a job's worker process, the server agent and local commands
+communicate.
 
-Only the worker process writes the record and the output. The others add a file to `requests/` and wake the worker process
-through a named pipe, which has a reader exactly while the job's role is running.
+Only the worker process writes the job's history (`Record`) and output. To request a run, the server agent or a
+local command adds a file to `requests/` and wakes the worker process through a named pipe. The pipe has a reader
+only while the job's role is running.
 
-Invariant: a request is recorded as handled before its run starts and before its file is removed, so it runs at most once.
+Invariant: a request is recorded as handled before its run starts and before its file is removed, so each request
+causes at most one run.
 """
 
 import contextlib
@@ -23,13 +26,15 @@ _RECORD, _WAKE, _REQUESTS, _OUTPUT = "record.json", "wake", "requests/", "output
 
 
 class Record(msgspec.Struct, frozen=True):
-    """What a job remembers across restarts."""
+    """The state of a job that is stored across restarts: its latest runs, and the scheduled times and requests that
+    it has already handled.
+    """
 
     status: job_messages.Status = job_messages.Status()
     schedule: str = ""
     """Identifies the job's schedule at the time when `covered` was recorded."""
     covered: float = 0.0
-    """Every scheduled time up to this one has been run or skipped."""
+    """The time up to which every scheduled run of the job has been started or skipped."""
     handled: tuple[str, ...] = ()
     """The ids of the latest requests that were started."""
 
@@ -43,7 +48,9 @@ class Request(msgspec.Struct, frozen=True, order=True):
 
 
 class Folder:
-    """The directory of one job. Methods that write raise `OSError`."""
+    """The directory that holds one job's history, output and run requests. Methods that write raise `OSError` on
+    failure.
+    """
 
     def __init__(self, server_directory: pathlib.Path, role: str) -> None:
         self._path = server_directory / DIRECTORY / role
@@ -59,14 +66,14 @@ class Folder:
             return b""
 
     def record(self) -> Record:
-        """Return the stored record, or an empty one if it is missing or damaged."""
+        """Return the job's stored history, or an empty `Record` if the file is missing or damaged."""
         try:
             return msgspec.json.decode(self._read(_RECORD), type=Record)
         except (msgspec.DecodeError, UnicodeDecodeError):
             return Record()
 
     def requests(self) -> list[Request]:
-        """Return the waiting requests, oldest first."""
+        """Return the queued requests to run the job, oldest first."""
         requests = []
         for path in (self._path / _REQUESTS).glob("*.json"):
             with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError):
@@ -76,7 +83,9 @@ class Folder:
     # --- for the worker process ------------------------------------------------------------------------------------
 
     def save(self, record: Record) -> None:
-        """Store the record durably, and remove the requests and the output that it makes obsolete."""
+        """Store the job's history durably. Then delete the files of the requests that have been handled, and the
+        output of the runs that the history no longer lists.
+        """
         files = self._disk
         files.write(_RECORD, msgspec.json.encode(record))
         kept = {_OUTPUT + run.id for run in record.status.runs}
@@ -89,7 +98,7 @@ class Folder:
 
     @contextlib.contextmanager
     def listening(self) -> Iterator[int]:
-        """Provide a descriptor that becomes readable when a request has been added."""
+        """Yield a file descriptor that becomes readable when someone requests a run of the job."""
         self._disk.root.mkdir(mode=0o700, exist_ok=True)
         with contextlib.suppress(FileExistsError):
             os.mkfifo(self._path / _WAKE, 0o600)
@@ -102,7 +111,9 @@ class Folder:
     # --- for the server agent and local commands -------------------------------------------------------------------
 
     def _signal(self, data: bytes) -> bool:
-        """Write to the named pipe, and return whether the job's role is running."""
+        """Write `data` to the named pipe that wakes the job's worker process. Return whether the pipe has a reader,
+        which means that the job's role is running.
+        """
         try:
             pipe = os.open(self._path / _WAKE, os.O_WRONLY | os.O_NONBLOCK | os.O_CLOEXEC)
         except OSError as error:
@@ -115,7 +126,9 @@ class Folder:
         return True
 
     def submit(self, request: Request) -> str:
-        """Add a request unless it is already known. Returns an error code of `job_messages`, or an empty string."""
+        """Queue a request to run the job, unless the same request is already queued or has been handled. Return an
+        error code from `job_messages`, or an empty string on success.
+        """
         waiting = [waiting.id for waiting in self.requests()]
         if request.id in waiting or request.id in self.record().handled:
             return ""
@@ -128,7 +141,9 @@ class Folder:
         return ""
 
     def status(self) -> job_messages.Status:
-        """Return the job's state. If its role is not running, nothing is running or scheduled."""
+        """Return the job's latest runs and its next scheduled time. If the job's role is not running, an unfinished
+        run is shown as interrupted, and there is no next time.
+        """
         running = self._signal(b"")
         status = self.record().status
         return status if running else msgspec.structs.replace(interrupted(status), next_run=0.0)
@@ -143,7 +158,7 @@ class Folder:
 
 
 def interrupted(status: job_messages.Status) -> job_messages.Status:
-    """Return the status. If the end of a run was never recorded, that run is shown as interrupted."""
+    """Return a copy of a job's status in which every run that is still marked as running is marked as interrupted."""
     detail = "the machine or the worker process stopped during the run"
     runs = tuple(
         msgspec.structs.replace(run, result=job_messages.INTERRUPTED, detail=detail)

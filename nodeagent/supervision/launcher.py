@@ -1,13 +1,14 @@
-"""The real `effects.Launcher`: starts programs in their own sessions, signals them and waits for them to exit.
+"""Starts programs in their own sessions, signals them and waits for them to exit. Implements `effects.Launcher` for
+Linux.
 
-A process is identified by its pid, start time and boot id. Signals are sent through a pidfd after all three have
-been compared, so a reused pid is never signalled. Waiting uses a pidfd too, needs neither threads nor SIGCHLD,
-and therefore also works for adopted processes. The launcher reaps only its own children, so it does not disturb
-other users of subprocesses in the same interpreter.
+A process is identified by its pid, start time and boot id. A signal is sent through a pidfd, and only if all three
+values match, so another process that has reused the pid is never signalled. Waiting uses a pidfd too and needs
+neither threads nor SIGCHLD, so it also works for adopted processes. The launcher reaps only its own children, so it
+does not disturb other code that uses subprocesses.
 
-Worker processes outlive the server agent, whose successor adopts them. Programs must not outlive their worker
-process, so that launcher is `bound`: the kernel signals each child when its parent exits (PR_SET_PDEATHSIG), and
-`orphans` finds the deeper descendants.
+Worker processes outlive the server agent, and the next agent adopts them. Programs, in contrast, must not outlive
+their worker process. A worker process therefore creates its launcher with `bound=True`, which makes the kernel
+signal each child when its parent exits (PR_SET_PDEATHSIG). `orphans` finds the deeper descendants.
 """
 
 import errno
@@ -50,8 +51,8 @@ class LinuxLauncher:
         return self.add_child(child.pid, command)
 
     def add_child(self, pid: int, command: effects.Command) -> effects.ProcessId:
-        """Take charge of a child of this process that runs `command`, so that `wait` reports its exit status. Raises
-        `ChildProcessError` if the process is not a child.
+        """Register a child process that was started outside the launcher with `command`, so that `wait` can report
+        its exit status. Raises `ChildProcessError` if `pid` is not a child of this process.
         """
         stat = procfs.stat(pid)
         if stat is None or stat.parent != os.getpid():
@@ -78,7 +79,7 @@ class LinuxLauncher:
             )
 
     def alive(self, process: effects.ProcessId) -> bool:
-        """Return whether this process is still running. A later process with the same pid does not count."""
+        """Return whether `process` is still running. A later process that has reused its pid does not count."""
         stat = process_tree.find(process)
         return stat is not None and stat.running
 
@@ -120,8 +121,8 @@ class LinuxLauncher:
 def session_of(process: effects.ProcessId) -> tuple[effects.ProcessId, ...]:
     """Return the processes in the session that `process` leads or used to lead.
 
-    The kernel does not reuse a pid while the pid still identifies a session. So if another process now has that
-    pid, the session is empty. If no process has that pid, every process with that session id belongs to the
+    The kernel does not reuse a pid while that pid is still the id of a session. If an unrelated process now has the
+    leader's pid, the session must therefore be empty. Otherwise every process with that session id belongs to the
     original session.
     """
     leader = procfs.stat(process.pid)

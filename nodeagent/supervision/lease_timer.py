@@ -1,8 +1,8 @@
-"""Have the kernel kill an active program when its lease expires, even if no process of Tiercast is being scheduled.
+"""Makes the kernel kill an active program when its lease expires, even if no Tiercast process gets any CPU time.
 
-A POSIX timer sends SIGKILL to this worker process, which also works while the process is stopped. The worker process holds
-both ends of a pipe. When it dies, the kernel closes one end and sends the signal that was configured for the other end
-(fcntl(2), F_SETSIG) to the program's process group. That signal is SIGKILL too.
+A POSIX timer sends SIGKILL to the worker process, which works even while that process is suspended. The worker
+process holds both ends of a pipe, and each end is configured to send SIGKILL to the program's process group
+(fcntl(2), F_SETSIG). When the worker process dies, the kernel closes one end, and the other end sends that signal.
 """
 
 import contextlib
@@ -20,7 +20,7 @@ _TIMER_ABSTIME = 1
 
 
 class LeaseTimer:
-    """The kernel's deadline for one program."""
+    """A kernel timer that kills one program, and its worker process, when the program's lease expires."""
 
     def __init__(self) -> None:
         self._timer: ctypes.c_void_p | None = None
@@ -28,10 +28,10 @@ class LeaseTimer:
         self._armed: tuple[float, int] = (math.inf, 0)
 
     def set(self, until_s: float, group: int) -> None:
-        """Kill the process group at `until_s` of CLOCK_BOOTTIME. `group` is 0 while no program runs. Raises
-        `OSError` on failure.
+        """Arm the timer to kill the process group `group` when CLOCK_BOOTTIME reaches `until_s`. Pass 0 as `group`
+        while no program is running. Raises `OSError` on failure.
 
-        An infinite `until_s` cancels the deadline.
+        If `until_s` is infinite, the timer is cancelled.
         """
         if (until_s, group) == self._armed:
             return
@@ -55,7 +55,7 @@ class LeaseTimer:
         self._armed = (until_s, group)
 
     def cancel(self) -> None:
-        """Remove the deadline without killing anything."""
+        """Disarm the lease timer without killing the program."""
         if self._timer is not None:
             _call("timer_delete", self._timer)
         for descriptor in self._pipe:

@@ -1,8 +1,10 @@
-"""The index next to a program's log. It records when each chunk of output arrived and where each run begins.
+"""The index file of a program's log, which records when each chunk of output arrived and where each run of the
+program begins.
 
-The log itself contains only the program's output. `<log>.times` consists of 16-byte entries. The first holds the
-log's `position` in the program's whole output and its creation time (`birth`). One entry for each chunk follows.
-Bytes without an entry, such as those of another writer, have no timestamp.
+The log itself contains only the program's output. The index, `<log>.times`, consists of 16-byte entries. The first
+entry holds the offset of this log file in the program's whole output (`position`), and the log's creation time
+(`birth`). Each further entry describes one chunk. Bytes without an entry, such as those from another writer, have
+no timestamp.
 """
 
 import bisect
@@ -21,7 +23,9 @@ _AT_ONCE = 4096 * ENTRY.size
 
 
 class Piece(msgspec.Struct, frozen=True, gc=False):
-    """A chunk of bytes that arrived together. An empty chunk marks the beginning of a run."""
+    """An index entry for a chunk of program output that arrived at one time. An entry of size 0 marks a start of
+    the program.
+    """
 
     start: int
     """The offset of the chunk in its log file."""
@@ -41,7 +45,7 @@ def beside(log: pathlib.Path) -> pathlib.Path:
 
 
 class Index(Sequence[Piece]):
-    """An open index, read on demand; an incomplete last entry is ignored."""
+    """The open index file of a program's log. Entries are read on demand, and an incomplete last entry is ignored."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
@@ -69,7 +73,9 @@ class Index(Sequence[Piece]):
         return Piece(*ENTRY.unpack(data)) if len(data) == ENTRY.size else Piece(0, 0, 0)
 
     def when(self, offset: int) -> int | None:
-        """Return when the byte at this offset arrived, in milliseconds since 1970, or None if that is unknown."""
+        """Return when the byte at `offset` in the log was written, in milliseconds since 1970, or None if that is
+        unknown.
+        """
         for number in range(
             self._near, min(self._near + 2, self._count)
         ):  # usually called for consecutive lines
@@ -81,12 +87,14 @@ class Index(Sequence[Piece]):
         return piece.wall_ms if piece.covers(offset) else None
 
     def since(self, wall_ms: int) -> int | None:
-        """Return the offset of the first chunk that arrived at or after this time, or None if there is none."""
+        """Return the log offset of the first output that arrived at or after the time `wall_ms`, or None if there
+        is no such output.
+        """
         after = bisect.bisect_left(self, wall_ms, key=lambda piece: piece.wall_ms)
         return self[after].start if after < self._count else None
 
     def beginnings(self) -> Iterator[int]:
-        """Yield the offsets at which runs begin, the latest first."""
+        """Yield the log offset at which each run of the program begins, starting with the latest run."""
         end = self._count * ENTRY.size
         while end > 0:
             start = max(0, end - _AT_ONCE)

@@ -1,7 +1,8 @@
-"""Reads a program's log in pages, starting from a time, from the last lines or from the previous run.
+"""Reads a program's log in pages. Reading can start at a given time, at the last lines or at the previous run.
 
-The size of a page is limited, whatever the program wrote. A reader that follows `next` gets each line once, and
-`lost` is set if lines were deleted in between. API tokens and join tokens are redacted.
+The size of a page is limited, regardless of what the program wrote. A client that passes each page's `next` cursor
+to the following request gets every line once. If lines were deleted between two requests, the page has `lost` set.
+API tokens and join tokens are redacted.
 """
 
 import contextlib
@@ -23,8 +24,8 @@ _UNCUT = 200  # longer than any text that is redacted
 
 
 class Wanted(msgspec.Struct, frozen=True, kw_only=True):
-    """The part of the log to read. To continue, set `after` to the `next` of the previous page. The other fields
-    select where the first page begins.
+    """Selects which part of a log to read. To read the following page, set `after` to the `next` cursor of the
+    previous page. The other fields select where the first page begins.
     """
 
     tail: int = -1
@@ -106,12 +107,12 @@ class _Log:
         return self.end
 
     def beginnings(self) -> Iterator[int]:
-        """Yield the positions at which runs begin, the latest first."""
+        """Yield the log position at which each run of the program begins, starting with the latest run."""
         for part in reversed(self.parts):
             yield from (part.position + start for start in part.index.beginnings())
 
     def last_lines(self, count: int, end: int) -> int:
-        """Return the position of the last `count` lines before `end`."""
+        """Return the log position at which the last `count` lines before the position `end` begin."""
         position, left = end, count + (self.read(end - 1, 1) == b"\n")
         while position > self.begin and left > 0:
             start = max(self.begin, position - BLOCK_BYTES)
@@ -126,7 +127,9 @@ class _Log:
 
 
 def _parts(path: pathlib.Path, open_files: contextlib.ExitStack) -> tuple[_Part, ...]:
-    """Open the log files. The rotated file is left out if the current file does not continue it."""
+    """Open a program's rotated and current log files, in that order. The rotated file is omitted if it does not end
+    where the current file begins.
+    """
     newer = None
     for _ in range(_TRIES):
         try:
@@ -145,8 +148,8 @@ def _parts(path: pathlib.Path, open_files: contextlib.ExitStack) -> tuple[_Part,
 
 
 def read(path: pathlib.Path, wanted: Wanted) -> Page:
-    """Return one page. Raises `FileNotFoundError` if the log does not exist, or `LookupError` if there is no
-    previous run.
+    """Return one page of the log at `path`. Raises `FileNotFoundError` if the log does not exist, or `LookupError`
+    if `wanted` asks for the previous run and there is none.
     """
     with contextlib.ExitStack() as open_files:
         log = _Log(path, open_files)
@@ -155,7 +158,9 @@ def read(path: pathlib.Path, wanted: Wanted) -> Page:
 
 
 def _span(log: _Log, wanted: Wanted) -> tuple[int, int | None, bool]:
-    """Return the start, the end (None for the end of the log), and whether earlier lines were deleted."""
+    """Return the part of the log that `wanted` selects: its start position, its end position (None for the end of
+    the log), and whether earlier lines have been deleted.
+    """
     if wanted.after:
         return _resumed(log, wanted.after)
     start, end, lost = log.begin, None, False
@@ -201,8 +206,9 @@ def _page(log: _Log, wanted: Wanted, span: tuple[int, int | None, bool]) -> Page
 
 
 def _cut(data: bytes, *, full: bool) -> int:
-    """Return the end of the last complete line. If one line fills the page, return a position that does not split
-    a secret.
+    """Return how many bytes of `data` to put into a page, so that the page ends with a complete line. If a single
+    line fills the whole page (`full`), cut the line at a space if possible, so that no secret is split and escapes
+    redaction.
     """
     ended = data.rfind(b"\n") + 1
     if ended or not full:
@@ -217,7 +223,7 @@ def _line(wall_ms: int | None, raw: bytes) -> Line:
 
 
 def _own_time(text: str) -> float | None:
-    """Return the timestamp of a line of Tiercast's own logs."""
+    """Return the timestamp in a line of Tiercast's own JSON logs, or None for any other line."""
     if text.startswith('{"time":"'):
         with contextlib.suppress(ValueError):
             return dt.datetime.fromisoformat(text[9:33]).timestamp()

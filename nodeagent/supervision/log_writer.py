@@ -35,7 +35,9 @@ class Writer:
         """The number of bytes written since the latest run began."""
 
     def write(self, data: bytes, wall_ms: int) -> None:
-        """Write as much as the disk can store."""
+        """Append program output to the log. Bytes that cannot be written, for example on a full disk, are dropped,
+        and a later line in the log reports their number.
+        """
         try:
             self._ready(len(data), wall_ms)
         except OSError:
@@ -50,7 +52,9 @@ class Writer:
         self.said_bytes += len(data)
 
     def begin(self, wall_ms: int) -> None:
-        """Mark the beginning of a run, on a new line."""
+        """Record in the log's index that a new run of the program begins. If the log ends with an incomplete line,
+        add a line break first.
+        """
         self.said_bytes = 0
         with contextlib.suppress(OSError):
             self._ready(1, wall_ms)
@@ -59,7 +63,7 @@ class Writer:
             self._note(log_index.ENTRY.pack(self._end, 0, wall_ms))
 
     def close(self) -> None:
-        """Close the files until the next `write`."""
+        """Close the log and its index. The next write opens both files again."""
         for descriptor in (self._text, self._times):
             if descriptor != -1:
                 os.close(descriptor)
@@ -82,10 +86,10 @@ class Writer:
         self._entries += os.write(self._times, entry)
 
     def _ready(self, more: int, wall_ms: int) -> None:
-        """Open the log and its index, and rotate them if the next write would exceed the size limit. Files that
-        no longer have the right name are opened again.
+        """Prepare the log and its index for a write of `more` bytes. Raises `OSError` on failure.
 
-        Raises `OSError` on failure.
+        Open the files if they are closed, or if the log has been renamed or deleted. Rotate the files if the write
+        would exceed the size limit.
         """
         if self._text != -1 and not 0 <= wall_ms - self._looked_ms < LOOK_MS:
             self._looked_ms = wall_ms
@@ -118,7 +122,9 @@ class Writer:
             os.ftruncate(self._times, self._entries - torn)
 
     def _renew(self, position: int, birth: int) -> None:
-        """Create an empty index with this `position` and `birth`."""
+        """Replace the log's index with an empty one. `position` is the offset of the log file in the program's
+        whole output, and `birth` is the log's creation time.
+        """
         os.ftruncate(self._times, 0)
         self._position, self._birth, self._entries = position, birth, 0
         self._note(log_index.HEAD.pack(position, birth))

@@ -1,11 +1,12 @@
-"""The pure state machine that supervises one process. It keeps the wanted and the observed state apart.
+"""The pure state machine that supervises one process. It tracks the wanted state and the observed state separately.
 
-The caller performs the outputs in order and reports the results: exactly one `Started` or `SpawnFailed` for each
-`Spawn`, and one `Exited` when a process has exited.
+The caller performs the outputs in order and reports the results. It sends exactly one `Started` or `SpawnFailed`
+for each `Spawn`, and one `Exited` when a process has exited.
 
-At most one process runs at a time, and the caller decides when it is ready. A process that does not stop in time
-is killed with its whole group, and the group never outlives its leader. Any exit that was not requested is a
-crash. The third crash within a minute is reported as a crash loop, once per episode.
+- At most one process runs at a time. The caller decides when that process is ready.
+- A process that does not stop in time is killed with its whole process group. The group never outlives its leader.
+- Any exit that was not requested is a crash.
+- The third crash within a minute is reported as a crash loop. Each crash loop is reported only once.
 """
 
 import enum
@@ -22,7 +23,7 @@ KILL_AGAIN_S = 1.0  # a group that forks while it is killed needs another round
 
 
 class Wanted(enum.StrEnum):
-    """The state that the caller wants."""
+    """Whether the caller wants the supervised process to be running or stopped."""
 
     STOPPED = "stopped"
     RUNNING = "running"
@@ -42,7 +43,7 @@ class State(enum.StrEnum):
 
 
 class Restart(enum.StrEnum):
-    """The policy after an exit that was not requested."""
+    """The restart policy, which determines whether a process is restarted after it exits on its own."""
 
     ALWAYS = "always"
     ON_FAILURE = "on-failure"
@@ -50,7 +51,9 @@ class Restart(enum.StrEnum):
 
 
 class Event(enum.Enum):
-    """The kind of an input, which selects a column of the transition table."""
+    """The kind of an input to the supervision state machine. Together with the current state, it selects an action
+    in `TABLE`.
+    """
 
     WANT_RUN = enum.auto()
     WANT_STOP = enum.auto()
@@ -64,7 +67,7 @@ class Event(enum.Enum):
 
 
 class Action(enum.Enum):
-    """An action that the transition table can specify."""
+    """An action that the supervision state machine takes in response to an input. `TABLE` selects the action."""
 
     IGNORE = enum.auto()
     SPAWN = enum.auto()
@@ -130,15 +133,17 @@ class Exited(msgspec.Struct, frozen=True):
 
 
 class Adopted(msgspec.Struct, frozen=True):
-    """A process that an earlier instance of the caller started is still running. It counts as wanted until the
-    next `Want`.
+    """An input that reports a process that is still running from before the supervisor restarted. The process is
+    kept running until a `Want` input says otherwise.
     """
 
     process: effects.ProcessId
 
 
 class Renewed(msgspec.Struct, frozen=True):
-    """The parameters have changed. Earlier crashes no longer count, and a delayed restart happens immediately."""
+    """An input that reports that the process's parameters have changed. Earlier crashes no longer count, and a
+    restart that is being delayed happens immediately.
+    """
 
 
 class Frozen(msgspec.Struct, frozen=True):
@@ -157,7 +162,7 @@ class Spawn(msgspec.Struct, frozen=True):
 
 
 class Signal(msgspec.Struct, frozen=True):
-    """Signal the process, or its whole group."""
+    """An output that tells the caller to send a signal to the process, or to its whole process group."""
 
     process: effects.ProcessId
     signal: int
@@ -165,7 +170,7 @@ class Signal(msgspec.Struct, frozen=True):
 
 
 class ReportUp(msgspec.Struct, frozen=True):
-    """The process is running. Whether it is ready is determined elsewhere."""
+    """An output that reports that the process is running. The output does not mean that the process is ready."""
 
     process: effects.ProcessId
 
@@ -287,8 +292,8 @@ class Machine:
         return (Signal(self.process, self.policy.stop_signal, group=False),)
 
     def _kill(self, action: Action, now: float) -> tuple[Output, ...]:
-        """Kill the process group. For a frozen process the state stays `running`, so that the exit counts as a
-        crash.
+        """Kill the process group. If the process is killed for being unresponsive, the state stays `running`, so
+        that the exit counts as a crash.
         """
         assert self.process is not None
         if action is Action.KILL:

@@ -37,7 +37,9 @@ def find(server_directory: pathlib.Path) -> pathlib.Path:
 
 
 def make(directory: pathlib.Path) -> None:
-    """Create a directory that others can only pass through. Raises `OSError` if it is not this user's."""
+    """Create a directory that other users can traverse but not list. Raises `OSError` if the directory already
+    exists and belongs to another user.
+    """
     directory.mkdir(mode=0o700, exist_ok=True)
     if not _is_own(directory):
         raise PermissionError(f"the directory for decrypted secrets, {directory}, belongs to another user")
@@ -45,18 +47,20 @@ def make(directory: pathlib.Path) -> None:
 
 
 def roles(server_directory: pathlib.Path) -> frozenset[str]:
-    """Return the roles that have decrypted files."""
+    """Return the names of the roles that have decrypted secrets on this server."""
     return frozenset(path.name for root in _existing(server_directory) for path in root.glob("*"))
 
 
 def remove(server_directory: pathlib.Path, role_name: str) -> None:
-    """Delete the decrypted files of a role."""
+    """Delete the files that hold a role's decrypted secrets."""
     for root in _existing(server_directory):
         shutil.rmtree(root / role_name, ignore_errors=True)
 
 
 def remove_all(server_directory: pathlib.Path) -> None:
-    """Delete the directory itself. No program of the server may be running."""
+    """Delete the server's whole directory of decrypted secrets. Call this function only when none of the server's
+    programs is running.
+    """
     for root in _existing(server_directory):
         shutil.rmtree(root, ignore_errors=True)
 

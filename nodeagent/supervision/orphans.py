@@ -1,13 +1,17 @@
 """Finds and stops the processes that a worker process or one of its programs has left behind.
 
-Several traces are combined, because each has a gap. The record on disk (pid, start time and boot id) identifies a
-program's whole session, even if the program overwrites its environment. A marker variable in the environment
-identifies every process that inherited it, even a daemon that has left its session. The worker process has the
-marker variable too, without a role, so it is found even if it was not recorded in time. A process with neither
-trace is found through its cgroup, through its parent, or because the worker process is its subreaper.
+No single method finds every process, so several methods are combined:
+
+- A record on disk (pid, start time and boot id) identifies a program's whole session, even if the program
+  overwrites its environment.
+- A marker variable in the environment identifies every process that inherited the variable, even a daemon that has
+  left its session. The worker process has the variable too, so it is found even if it was not recorded in time.
+- Any other process is found through its cgroup, through its parent, or because the worker process has adopted it as
+  a subreaper.
 
 The server agent calls `end` before it starts a worker process and after that process has exited. A worker process
-calls `end` before it starts a program. Only processes with a trace of the given directory are signalled.
+calls `end` before it starts a program. Only processes that belong to the worker process in the given directory are
+signalled.
 """
 
 import contextlib
@@ -35,15 +39,17 @@ GONE_WITHIN_S = 0.5  # per round; the longest time that the caller waits
 
 
 def mark(directory: pathlib.Path, role: str = "") -> dict[str, str]:
-    """Return the environment variables that mark the processes of a role or, without a role, the worker process
-    itself.
+    """Return the environment variables by which the processes of a role can be found later. Without `role`, return
+    the variables for the worker process itself.
     """
     place = {MARK: str(directory.resolve())}
     return {**place, ROLE_MARK: role} if role else place
 
 
 def record(directory: pathlib.Path, role: str, process: effects.ProcessId) -> None:
-    """Replace the record of a role's program."""
+    """Store the identity of a role's main process in the worker process's `directory`, so that leftover processes
+    of its session can be found later.
+    """
     path = _record_path(directory, role)
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     fresh = path.with_suffix(".new")
@@ -52,7 +58,9 @@ def record(directory: pathlib.Path, role: str, process: effects.ProcessId) -> No
 
 
 def recorded(directory: pathlib.Path, role: str | None = None) -> tuple[effects.ProcessId, ...]:
-    """Return the recorded processes of one role or of all roles. Unreadable records are ignored."""
+    """Return the main processes that `record` has stored for one role, or for all roles if `role` is None.
+    Unreadable files are ignored.
+    """
     result = []
     for path in sorted((directory / RECORDS).glob("*.json")):
         if role is None or path == _record_path(directory, role):
@@ -62,10 +70,10 @@ def recorded(directory: pathlib.Path, role: str | None = None) -> tuple[effects.
 
 
 def find(directory: pathlib.Path, role: str | None = None) -> tuple[effects.ProcessId, ...]:
-    """Return all running processes of the worker process in `directory`, or of one of its roles.
+    """Return all running processes that belong to the worker process in `directory`, or only those of `role` if a
+    role is given.
 
-    Processes without a role's marker variable come first, so that the worker process is stopped before it can
-    start more programs.
+    The worker process itself comes first, so that the caller stops it before it can start more programs.
     """
     result: set[effects.ProcessId] = set()
     starters: set[effects.ProcessId] = set()
@@ -98,9 +106,11 @@ def find(directory: pathlib.Path, role: str | None = None) -> tuple[effects.Proc
 def _escaped(
     directory: pathlib.Path, role: str | None, unmarked: list[procfs.Stat]
 ) -> Iterator[effects.ProcessId]:
-    """Yield the orphans without marker variables that this worker process has adopted as their subreaper.
+    """Yield the orphaned processes that this worker process has adopted as a subreaper, and whose environment does
+    not show which role they belong to.
 
-    These orphans are attributed to a role only if no other role of the worker process has a program.
+    If `role` is given, the orphans are yielded only if no other role of the worker process has a program that could
+    have started them.
     """
     if not reaping.is_subreaper_of(directory) or not unmarked:
         return
@@ -117,10 +127,11 @@ async def ask(
     within_s: float,
     request: set[effects.ProcessId] | None = None,
 ) -> None:
-    """Signal every process once, including those that start in the meantime, and return when all have exited or
-    the time is up.
+    """Send `signal` once to every process of a worker process or of one of its roles, including processes that
+    start during the call. Return when all of them have exited, or after `within_s` seconds.
 
-    `request` collects the processes that have received the signal.
+    `request` is the set of processes that have already received the signal. The function skips those processes, and
+    adds the ones that it signals.
     """
     known = set() if request is None else request
     until, pauses = anyio.current_time() + within_s, backoff.delays_s(ASK_FIRST_S, ASK_SLOWEST_S)

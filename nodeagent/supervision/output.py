@@ -1,12 +1,12 @@
-"""Copies the output of programs to their logs. Each program writes to a pipe that a thread of its worker process
-reads.
+"""Copies the output of programs to their logs. Each program writes to a pipe, and a thread of its worker process
+reads the pipe.
 
-A pipe is used because a script may reopen `/dev/stderr`, which would truncate a file. A program never waits for
-the disk longer than one write takes and never receives SIGPIPE. Everything that it printed before its exit is in
-the log once `catch_up` returns.
+Programs do not write to the log file directly, because a script that reopens `/dev/stderr` would truncate the file.
+A program never waits for the disk longer than one write takes, and never receives SIGPIPE. Once `catch_up` returns,
+the log contains everything that the program printed before its exit.
 
-Worker processes outlive the server agent, so they write to their log files directly, and `rotate` copies and
-truncates those files.
+Worker processes themselves write to their log files directly, because they must outlive the server agent. `rotate`
+copies and truncates those files.
 """
 
 import contextlib
@@ -33,7 +33,7 @@ _LOG = logs.Log("output")
 
 
 class _Log:
-    """One log, and the pipes that lead to it."""
+    """One program's log file, and the pipes whose output is copied to that file."""
 
     def __init__(self, path: pathlib.Path) -> None:
         self.lock = threading.Lock()
@@ -46,8 +46,8 @@ class _Log:
         """
 
     def take(self, pipe: int) -> bool | None:
-        """Copy one chunk of output. Return None if no data is available, and False if all writers have closed the
-        pipe. The caller holds the lock.
+        """Copy one chunk of output from a pipe to the log. Return True if data was read, None if no data is
+        available, and False if all writers have closed the pipe. The caller must hold the log's lock.
         """
         try:
             data = os.read(pipe, PIPE_BYTES)
@@ -64,12 +64,16 @@ class _Log:
         return bool(data)
 
     def held(self) -> bool:
-        """Take the lock and return True, or return False if a blocked disk keeps the lock held for too long."""
+        """Acquire the log's lock and return True. Return False after a timeout, which happens if the thread that
+        holds the lock is blocked on the disk.
+        """
         return self.lock.acquire(timeout=DISK_S)
 
 
 class _Reader:
-    """All logs of this process."""
+    """Copies the output of all programs of this worker process from their pipes to their logs, in one background
+    thread.
+    """
 
     def __init__(self) -> None:
         self._logs: dict[str, _Log] = {}
@@ -94,7 +98,9 @@ class _Reader:
         self._poll.register(pipe, select.EPOLLIN)
 
     def _run(self, poll: select.epoll) -> None:
-        """Copy output forever. Only this thread closes pipes, so a reused descriptor is never read."""
+        """Copy output from the pipes to the logs, forever. Only this thread closes the pipes, so it never reads
+        from a descriptor that was closed and then reused.
+        """
         while True:
             for pipe, _ in poll.poll():
                 log = self._by_pipe[pipe]
@@ -114,7 +120,9 @@ _READER = _Reader()
 
 @contextlib.contextmanager
 def piped(command: effects.Command) -> Iterator[int]:
-    """Provide the descriptor to which a program writes its output. Raises `OSError` on failure."""
+    """Yield the file descriptor to which a program writes its output. Normally the descriptor is a pipe whose
+    content is copied to the program's log. Raises `OSError` on failure.
+    """
     place = pathlib.Path(command.log_path)
     is_file = place.is_file() or not place.exists()
     yield from _lent(command, _pipe(command.log_path) if is_file else _opened(command.log_path))
@@ -122,7 +130,9 @@ def piped(command: effects.Command) -> Iterator[int]:
 
 @contextlib.contextmanager
 def appended(command: effects.Command) -> Iterator[int]:
-    """Provide the log file itself, for a program that outlives this process. Raises `OSError` on failure."""
+    """Yield a file descriptor that appends directly to a command's log file. Use it instead of a pipe for a child
+    process that must outlive this process. Raises `OSError` on failure.
+    """
     rotate(pathlib.Path(command.log_path), limits.LOG_ROTATE_BYTES)
     yield from _lent(command, _opened(command.log_path))
 
@@ -141,8 +151,8 @@ def _lent(command: effects.Command, descriptor: int) -> Iterator[int]:
 
 
 def _pipe(path: str) -> int:
-    """Create a pipe to the log, and return the program's end. That end is also readable, so a write never fails
-    for lack of a reader.
+    """Create a pipe whose content is copied to the log at `path`, and return the descriptor that the program writes
+    to. The descriptor is also open for reading, so a write never fails for lack of a reader.
     """
     reading, writing = os.pipe2(os.O_CLOEXEC)
     try:
@@ -160,7 +170,7 @@ def _pipe(path: str) -> int:
 
 
 def begin(path: str) -> None:
-    """Mark the beginning of a run in this log."""
+    """Record in the log at `path` that a new run of the program begins."""
     log = _READER.of(path)
     if log.held():
         try:
@@ -172,7 +182,9 @@ def begin(path: str) -> None:
 
 
 def catch_up(path: str) -> None:
-    """Return once all earlier output has been written to the log."""
+    """Write the output that is still in a program's pipes to the log at `path`, and return when it has been
+    written.
+    """
     log = _READER.known(path)
     if log is not None and log.held():
         try:
@@ -211,7 +223,9 @@ def last_line(path: pathlib.Path, size_bytes: int) -> str:
 
 
 def of_latest_run(path: str, size_bytes: int) -> tuple[bytes, int]:
-    """Return the end of what the latest run has printed, and the size of its whole output."""
+    """Return the last `size_bytes` bytes that the program's latest run has printed, and the total number of bytes
+    that the run has printed.
+    """
     printed_bytes = _READER.of(path).writer.said_bytes
     reported = min(printed_bytes, size_bytes)
     place = pathlib.Path(path)
@@ -222,7 +236,7 @@ def of_latest_run(path: str, size_bytes: int) -> tuple[bytes, int]:
 
 
 def last_words(path: str, size_bytes: int) -> list[str]:
-    """Return the last complete lines of the latest run."""
+    """Return the complete lines within the last `size_bytes` bytes that the program's latest run has printed."""
     end, printed_bytes = of_latest_run(path, size_bytes)
     lines = _lines(end)
     return lines[1:] if printed_bytes >= size_bytes and len(lines) > 1 else lines

@@ -1,8 +1,9 @@
 """Changes the command line and the environment that /proc shows for this process.
 
-A forked process shows those of its parent. The kernel reads both from the memory in which the last `exec` placed
-them (fields 48 to 51 in proc_pid_stat(5)), so they can be overwritten without privileges but cannot grow. The rest
-of each area is filled with zero bytes, which `ps` does not display.
+Without this change, a forked process shows the command line and environment of its parent. The kernel reads both
+from the memory in which the last `exec` placed them (fields 48 to 51 in proc_pid_stat(5)). That memory can be
+overwritten without privileges, but cannot grow. The unused rest is filled with zero bytes, which `ps` does not
+display.
 """
 
 import ctypes
@@ -14,7 +15,9 @@ _FIRST_FIELD, _FIELDS_BEFORE_STATE = 47, 2
 
 
 def replace(argv: Sequence[str], environment: Mapping[str, str]) -> None:
-    """Replace the command line and the whole environment. Raises `OSError` if either does not fit."""
+    """Replace this process's command line and whole environment, as /proc shows them. Raises `OSError` if either is
+    longer than the one that it replaces.
+    """
     with open("/proc/self/stat", "rb", buffering=0) as file:  # noqa: PTH123 pathlib would unshare more memory
         fields = file.readall().rpartition(b")")[2].split()[_FIRST_FIELD - _FIELDS_BEFORE_STATE :]
     argv_start, argv_end, environment_start, environment_end = map(int, fields[:4])

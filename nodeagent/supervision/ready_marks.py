@@ -20,7 +20,9 @@ PROGRESS = ".progress"
 
 
 class Progress(msgspec.Struct, frozen=True):
-    """How far a worker process has come with a revision."""
+    """The revision that a worker process is applying, and which of its roles are still changing. Other worker
+    processes read this to honour `start_after`.
+    """
 
     version: names.Version
     start_after: Mapping[str, tuple[str, ...]] = {}
@@ -30,7 +32,7 @@ class Progress(msgspec.Struct, frozen=True):
 
 
 class Marks:
-    """Writes the marker files of the worker process in which it is created."""
+    """Writes the marker files that tell other worker processes which roles of this process are ready."""
 
     def __init__(self, directory: pathlib.Path) -> None:
         self._folder = directory / FOLDER
@@ -42,10 +44,11 @@ class Marks:
         self._own = msgspec.json.encode(effects.ProcessId(stat.pid, stat.start_ticks, procfs.boot_id()))
 
     def show(self, roles: Iterable[str], progress: Progress) -> None:
-        """Mark exactly these roles as ready. If the disk is full, some marker files are missing.
+        """Write a marker file for each of the ready `roles`, remove the marker files of all other roles, and write
+        `progress`. If the disk is full, some marker files are missing.
 
-        Outdated marker files are removed before the progress is written, so that none of them counts for the new
-        revision.
+        Outdated marker files are removed before `progress` is written, so that no role appears to be ready in the
+        new revision by mistake.
         """
         ready = frozenset(roles)
         if ready == self._ready and progress == self._progress:

@@ -1,8 +1,11 @@
-"""Reaps orphans. A worker process adopts the leftover processes of its programs (PR_SET_CHILD_SUBREAPER), and the
-first process of a container adopts all orphans in the container.
+"""Reaps orphaned processes, so that they do not remain as zombies.
 
-A child that other code in this process has started is reaped immediately by that code. This module therefore
-reaps only children that are certain to be adopted, and children that have remained zombies for a whole round.
+A worker process adopts the leftover processes of its programs (PR_SET_CHILD_SUBREAPER), and the first process of a
+container adopts all orphans in the container.
+
+This module must not reap a child that other code in this process has started, because that code waits for the child
+itself. The module therefore reaps only children that are certain to be adopted, and children that are still zombies
+in two consecutive periodic checks.
 """
 
 import contextlib
@@ -18,7 +21,9 @@ _own: list[pathlib.Path] = []
 
 
 def become_subreaper(directory: pathlib.Path) -> None:
-    """Adopt all orphans below the calling worker process, whose directory is `directory`."""
+    """Make the calling worker process the parent of its orphaned descendants. `directory` is the worker process's
+    directory.
+    """
     if process_tree.adopt_orphans():
         _own.append(directory.resolve())
 
@@ -36,10 +41,12 @@ async def run() -> None:
 
 
 def reap_adopted() -> None:
-    """Immediately reap the zombies that this process has certainly not started itself.
+    """Immediately reap the zombies that are certain to be adopted orphans, and not children that this process
+    started.
 
-    A program with a PID file, such as PostgreSQL, refuses to start while the zombie of its previous run exists. A child
-    that this process has started is either in this process's session or leads its own session.
+    The reaping cannot wait, because a program with a PID file, such as PostgreSQL, refuses to start while the
+    zombie of its previous run exists. A zombie counts as adopted if it neither leads its own session nor is in this
+    process's session.
     """
     for pid in process_tree.exited_children():
         with contextlib.suppress(ChildProcessError, ProcessLookupError):
@@ -48,7 +55,9 @@ def reap_adopted() -> None:
 
 
 def reap(waited: frozenset[int]) -> frozenset[int]:
-    """Reap the zombies that were already seen in the previous round, and return those that are new in this round."""
+    """Reap the zombie children that the previous periodic check had already found (`waited`). Return the new
+    zombies, which the caller passes as `waited` to the next check.
+    """
     result = process_tree.exited_children()
     for pid in result & waited:
         with contextlib.suppress(ChildProcessError):

@@ -21,7 +21,7 @@ _PIN = re.compile(role.SECRET_PIN)
 
 
 class Cache:
-    """The secrets of the server that has this directory."""
+    """Reads and writes the encrypted copies of secrets in one server's directory."""
 
     def __init__(self, server_directory: str | pathlib.Path) -> None:
         self._root = pathlib.Path(server_directory)
@@ -37,7 +37,9 @@ class Cache:
             return frozenset()
 
     def read(self, pin: str) -> bytes | None:
-        """Return a value, or None if its copy is missing or damaged."""
+        """Return the decrypted value of the secret version `pin`, or None if the server's copy is missing or
+        damaged.
+        """
         with contextlib.suppress(OSError, errors.DamagedError):
             data = self._disk.read(DIRECTORY + pin) if _PIN.fullmatch(pin) else None
             if data is not None:
@@ -47,7 +49,9 @@ class Cache:
         return None
 
     def write(self, pin: str, payload: bytes) -> None:
-        """Store a verified payload durably. Raises `OSError` or `NoSpaceError` if the file cannot be written."""
+        """Encrypt the `payload` of the secret version `pin` and store it durably. The caller must have verified the
+        payload. Raises `OSError` or `NoSpaceError` if the file cannot be written.
+        """
         key = self._disk.read(KEY_FILE)
         if key is None or len(key) != secret_values.KEY_BYTES:
             key = os.urandom(secret_values.KEY_BYTES)
@@ -62,8 +66,8 @@ class Cache:
         return all(self.read(reference.pin) is not None for reference in references)
 
     def reveal(self, log_path: str, secret: role.Secret) -> bytes:
-        """Return a secret's value for the role that has this log, and mask the value in that role's output.
-        Raises `RoleRefusedError` if the server has no copy of the secret.
+        """Return the value of a secret, and from now on mask that value in the output that is written to the log at
+        `log_path`. Raises `RoleRefusedError` if the server has no copy of the secret.
         """
         value = self.read(secret.pin)
         if value is None:

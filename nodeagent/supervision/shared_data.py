@@ -1,7 +1,9 @@
-"""Data that several roles share, because they had one working directory under release 0.1.0.
+"""Manages the data files that several roles share because the roles had the same working directory under release
+0.1.0.
 
-The files are in the state folder of one role, and the state folder of every other role has a link of the same name. Before the
-owner's folder is deleted, `hand_over` moves each linked file to another role. Shared data is thus deleted only with its last user.
+Each shared file is in the state directory of one role, its owner. The state directory of every other role has a
+symbolic link of the same name. Before the owner's directory is deleted, `hand_over` moves each linked file to
+another role. A shared file is therefore deleted only together with the last role that uses it.
 """
 
 import os
@@ -18,7 +20,9 @@ def link_target(path: pathlib.Path) -> pathlib.Path | None:
 
 
 def borrowed(state: pathlib.Path, owner: str) -> dict[str, list[pathlib.Path]]:
-    """Return the names in the owner's folder that other roles link to, each with those links."""
+    """Find the files in the state directory of the role `owner` that other roles use through symbolic links. Return
+    the links by file name.
+    """
     folder = (state / owner).resolve()
     links: dict[str, list[pathlib.Path]] = {}
     for path in sorted(state.glob("*/*")):
@@ -28,8 +32,11 @@ def borrowed(state: pathlib.Path, owner: str) -> dict[str, list[pathlib.Path]]:
 
 
 def hand_over(state: pathlib.Path, owner: str, running: Collection[str]) -> None:
-    """Move the files that other roles use out of the owner's folder, preferably into the folder of a role in
-    `running`. Raises `OSError` on failure.
+    """Move each file that other roles link to out of the state directory of the role `owner`, so that the directory
+    can be deleted.
+
+    The file moves to one of the roles that link to it, preferably to a role in `running`. Raises `OSError` on
+    failure.
     """
     for name, links in borrowed(state, owner).items():
         source = state / owner / name

@@ -34,7 +34,7 @@ class Spec(msgspec.Struct, frozen=True):
 
 
 def write(spec: Spec) -> pathlib.Path:
-    """Replace the file atomically, and return its path."""
+    """Write a worker process's start-up settings to their file atomically, and return the file's path."""
     path = pathlib.Path(spec.node_directory) / FILE
     fresh = path.with_suffix(".new")
     fresh.touch(mode=0o600)
@@ -43,7 +43,7 @@ def write(spec: Spec) -> pathlib.Path:
 
 
 def read(path: str) -> Spec:
-    """Read the settings from their file. Raises `OSError` if the file cannot be read, and `msgspec.DecodeError`
-    if it is malformed.
+    """Read a worker process's start-up settings from the file at `path`. Raises `OSError` if the file cannot be
+    read, and `msgspec.DecodeError` if it is malformed.
     """
     return msgspec.json.decode(pathlib.Path(path).read_bytes(), type=Spec)

@@ -7,16 +7,19 @@ _Name = TypeVar("_Name", bound=str)
 
 
 def start_after(role_type: str, params: Mapping[str, object]) -> tuple[str, ...]:
-    """Return the `start_after` of a role from its parameters, which need not be valid."""
+    """Return the roles that a role's `start_after` parameter lists. `params` need not have been validated;
+    malformed values are ignored.
+    """
     value = params.get("start_after") if role_type == "process" else None
     return tuple(name for name in value if isinstance(name, str)) if isinstance(value, list | tuple) else ()
 
 
 def first(stopping: Mapping[_Name, Collection[str]]) -> frozenset[_Name]:
-    """Return the roles or worker processes that may stop now. `stopping` maps each one that has not exited yet to
-    its dependencies.
+    """Return the roles or worker processes that may stop now, because no other one that is stopping depends on
+    them.
 
-    If all of them depend on each other in a cycle, all of them may stop.
+    `stopping` maps the name of each role or process that must stop to the names that it depends on. If the
+    dependencies form a cycle so that none could stop first, all of them may stop.
     """
     needed = {other for name, dependencies in stopping.items() for other in dependencies if other != name}
     return frozenset(name for name in stopping if name not in needed) or frozenset(stopping)

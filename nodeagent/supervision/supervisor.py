@@ -19,20 +19,26 @@ Notice = machine.ReportUp | machine.ReportDown | machine.CrashLooping | machine.
 
 
 def _nothing() -> None:
-    """Do nothing. This is the default for `sweep`."""
+    """Do nothing. This function is the default for the `sweep` callback of `Keeper`, which cleans up after a
+    process has exited.
+    """
 
 
 def _untold(_ended: effects.Exit) -> None:
-    """Do nothing. This is the default for `ended`."""
+    """Do nothing. This function is the default for the `ended` callback of `Keeper`, which is called when a process
+    exits.
+    """
 
 
 async def _at_once() -> None:
-    """Do nothing. This is the default for `prepare`."""
+    """Do nothing. This function is the default for the `prepare` callback of `Keeper`, which runs before a process
+    starts.
+    """
 
 
 class Keeper:
-    """Keeps one process in the wanted state while `run` is running. `want` and `adopt` may be called before
-    `run`.
+    """Supervises one process: starts, stops and restarts the process so that it stays in the wanted state.
+    Supervision lasts as long as the `run` method does, but `want` and `adopt` may be called earlier.
     """
 
     def __init__(  # noqa: PLR0913 its means and its callbacks, each by name
@@ -47,9 +53,11 @@ class Keeper:
         prepare: Callable[[], Awaitable[None]] = _at_once,
         ended: Callable[[effects.Exit], None] = _untold,
     ) -> None:
-        """Create the supervisor. Before every start, `prepare` (which may raise `OSError`) and then `command` are
-        called. After every exit, `ended` is called immediately, then `sweep`; the state machine learns of the
-        exit only after `sweep` has returned.
+        """Create the supervisor of one process.
+
+        Before every start, the supervisor calls `prepare`, which may raise `OSError`, and then calls `command` to
+        get the command to run. After every exit, it calls `ended` immediately, and then `sweep` to clean up. The
+        state machine learns of the exit only after `sweep` has returned.
         """
         self._launcher = launcher
         self._clock = clock
@@ -72,11 +80,11 @@ class Keeper:
 
     @property
     def process(self) -> effects.ProcessId | None:
-        """The running process."""
+        """The supervised process, or None if it is not running."""
         return self._machine.process
 
     def want(self, wanted: machine.Wanted) -> None:
-        """Set the wanted state without waiting for it."""
+        """Request that the process be running or stopped. The method returns without waiting for the change."""
         self._put(machine.Want(wanted))
 
     def set_stop_timeout(self, timeout_s: float) -> None:
@@ -93,7 +101,9 @@ class Keeper:
             self._launcher.kill(self._machine.process, signal, group=False)
 
     async def until(self, *states: machine.State) -> machine.State:
-        """Return once all earlier inputs are handled and one of these states is reached, or `run` has ended."""
+        """Wait until all earlier requests have been handled and the process is in one of `states`, or until the
+        supervisor has ended. Return the process's state.
+        """
         while not self.over and (self._inbox or self._machine.state not in states):
             if self._moved is None:
                 self._moved = anyio.Event()
@@ -101,7 +111,7 @@ class Keeper:
         return self._machine.state
 
     async def run(self) -> None:
-        """Run until cancelled. Cancelling leaves the process as it is."""
+        """Supervise the process until the task is cancelled. Cancelling the task does not stop the process."""
         try:
             async with anyio.create_task_group() as tasks:
                 await self._work(tasks)

@@ -31,11 +31,13 @@ class Execution:
         self._process: effects.ProcessId | None = None
 
     def interrupt(self) -> None:
-        """Stop the run early."""
+        """Stop the job's current run before it has finished."""
         self._scope.cancel()
 
     async def perform(self, run: job_messages.Run) -> tuple[job_messages.Run, bytes]:
-        """Run the program, and return the finished run with the end of its output."""
+        """Run the job's program once. Return `run` updated with the result, and the last part of the program's
+        output.
+        """
         began, log = self._context.clock.monotonic(), self._context.log_path
         output.begin(log)
         result, status, detail = job_messages.INTERRUPTED, None, "the role was stopped during the run"
@@ -81,7 +83,9 @@ class Execution:
         return ended.status
 
     async def _clean_up(self) -> None:
-        """Stop whatever is still running: first with the stop signal, and after `stop.timeout` with SIGKILL."""
+        """Stop the processes that remain from the job's run, first with the stop signal and after `stop.timeout`
+        with SIGKILL. Then run `post_stop`.
+        """
         launcher, params = self._context.launcher, self._program.params
         if self._process is not None:
             self._tree.begin_stop(self._process)

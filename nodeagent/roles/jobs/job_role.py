@@ -27,7 +27,7 @@ _LOG = logs.Log("job")
 
 
 class JobRole:
-    """Runs one job of the document."""
+    """The implementation of the role type `job`, which runs one program on a schedule or on request."""
 
     _context: role.Context
     _params: job_params.JobParams
@@ -46,8 +46,8 @@ class JobRole:
         self._cannot_save = ""
 
     async def start(self, params: job_params.JobParams, context: role.Context) -> None:
-        """Check and install the program, and start waiting for its runs. Raises `RoleRefusedError` if the program
-        cannot run on this server.
+        """Check and install the job's program, and start waiting for scheduled times and run requests. Raises
+        `RoleRefusedError` if the program cannot run on this server.
         """
         self._context, self._params, self._program = context, params, program.Program(params, context)
         self._folder = job_folder.Folder(pathlib.Path(context.server_directory), context.role)
@@ -124,7 +124,7 @@ class JobRole:
                 await anyio.wait_readable(pipe)
 
     async def _run_next(self) -> bool:
-        """Perform the run that is due, and return whether there was one."""
+        """Run the job if a scheduled or requested run is due, and return whether one was due."""
         if self._stopping:
             return False
         clock = self._context.clock

@@ -70,12 +70,14 @@ class JobParams(process_params.ProcessParams, frozen=True, forbid_unknown_fields
 
 
 def hot(_old: role.Params, _new: role.Params) -> bool:
-    """Return True: a change applies to the next run and never interrupts the current one."""
+    """Return True, because changing a job's parameters never needs a restart. The change applies to the next run
+    and does not interrupt the current run.
+    """
     return True
 
 
 def newer(_params: Mapping[str, Any], protocol: int) -> tuple[str, ...]:
-    """Return the parameters that a server of this protocol version cannot read. If the server cannot run jobs at
-    all, the result is `command`, which stands for the whole role.
+    """Return the names of the job's parameters that a server of protocol version `protocol` cannot read. If such a
+    server cannot run jobs at all, return `command` to mark the whole role as unsupported.
     """
     return ("command",) if protocol < PROTOCOL else ()

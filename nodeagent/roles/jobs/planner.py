@@ -1,8 +1,12 @@
-"""Decides when a job runs. The module is pure: the caller supplies the time, and stores `record` before it starts
-a run.
+"""Decides when a job runs. The module is pure: the caller supplies the time, and stores `Planner.record` before it
+starts a run.
 
-Invariants: runs never overlap; a request runs at most once; a scheduled time runs at most once unless the clock
-is set back by more than `CLOCK_STEP_S`; any number of missed times cause at most one run.
+Invariants:
+
+- Runs never overlap.
+- A request causes at most one run.
+- A scheduled time causes at most one run, unless the clock is set back by more than `CLOCK_STEP_S`.
+- However many scheduled times were missed, they cause at most one run together.
 """
 
 from collections.abc import Sequence
@@ -48,8 +52,10 @@ class Planner:
     def start_next(
         self, now: float, requests: Sequence[job_folder.Request], fresh_id: str
     ) -> job_messages.Run | None:
-        """Record and return the run that must start now, if any. Call this during a run too, so that scheduled
-        times that fall within the run are skipped.
+        """Return the run of the job that must start now and record it as started, or return None if no run is due.
+
+        `fresh_id` becomes the id of a scheduled run. Call this method while a run is in progress too, so that the
+        scheduled times that fall within that run are skipped.
         """
         trigger, run_id = self._due(now), fresh_id
         if self.is_running:
@@ -73,8 +79,8 @@ class Planner:
             self._update(last_success=now)
 
     def _due(self, now: float) -> str:
-        """Record all scheduled times up to now as handled. If one of those times must cause a run, return the
-        trigger of that run.
+        """Mark all of the job's scheduled times up to `now` as handled. If a run must start for one of those times,
+        return the run's trigger (schedule or catch-up), and otherwise an empty string.
         """
         tolerated_s, self._tolerated_s = self._tolerated_s, CLOCK_STEP_S
         if self._schedule is None:
@@ -96,11 +102,12 @@ class Planner:
         return trigger
 
     def _covered(self, now: float) -> float:
-        """Return the time up to which all scheduled times have been handled. Times that were recorded while the
-        clock was far ahead are ignored.
+        """Return the time up to which the job's schedule has already been handled, so that no scheduled time causes
+        two runs.
 
-        The start times of earlier runs count too, because a machine that boots with its clock in 1970 gets the
-        right time only later.
+        Recorded times that lie far in the future come from a wrong clock and are ignored. The start times of
+        earlier runs are considered too, because a machine may boot with its clock set to 1970 and get the right
+        time only later.
         """
         scheduled = {job_messages.SCHEDULE, job_messages.CATCH_UP}
         latest = now + CLOCK_STEP_S

@@ -1,7 +1,7 @@
 """Computes the times at which a cron expression is due. The module is pure.
 
-Daylight saving time is handled as in Debian's cron: a job with a fixed hour and minute runs once on the day of a
-change, and a job with `*` in either field follows the time that really passes.
+Daylight saving time is handled as in Debian's cron. A job with a fixed hour and minute runs once on the day when
+the clocks change. A job with `*` as its hour or minute keeps running at its usual intervals of elapsed time.
 """
 
 import datetime as dt
@@ -39,7 +39,9 @@ class Schedule(msgspec.Struct, frozen=True):
 
     @property
     def key(self) -> str:
-        """A text that changes when the expression or the time zone changes."""
+        """A string that identifies the schedule by its cron expression and time zone, used to detect that the
+        schedule has changed.
+        """
         return f"{self.expression} {self.zone}"
 
     def next_after(self, wall: float) -> float | None:
@@ -60,7 +62,7 @@ def offset_s(server: str, role: str, spread_s: float) -> int:
 
 
 def check(expression: str) -> None:
-    """Raise `ValueError` unless the text is a cron expression that is due at some time."""
+    """Raise `ValueError` if `expression` is not a valid cron expression, or if it never matches any date."""
     if len(expression) > EXPRESSION_CHARACTERS:
         raise ValueError(
             f"schedule is too long: {len(expression)} characters (limit {EXPRESSION_CHARACTERS})"

@@ -1,7 +1,7 @@
-"""Looks up the users and groups that programs run as, and gives them access to their directories.
+"""Looks up the users and groups that programs run as, and gives those users access to their directories.
 
-A directory of the server is only ever made traversable, never listable, and only if another user needs something
-below it.
+If another user needs a file below one of the server's directories, that directory is made traversable, but never
+listable.
 """
 
 import grp
@@ -15,7 +15,7 @@ from coordinator import role
 
 
 class Account(msgspec.Struct, frozen=True):
-    """A user with its groups. An id of -1 stands for the user or group of the worker process."""
+    """The user and groups that a program runs as. An id of -1 means the same user or group as the worker process."""
 
     user: int = -1
     group: int = -1
@@ -93,7 +93,7 @@ def hand_over(folder: pathlib.Path, root: pathlib.Path, account: Account) -> Non
 
 
 def open_path(folder: pathlib.Path, root: pathlib.Path) -> None:
-    """Let every user pass through the directories from the server's `root` down to `folder`, without listing them."""
+    """Make the directories from the server's `root` down to `folder` traversable, but not listable, for every user."""
     for path in (folder, *folder.parents):
         mode = path.stat().st_mode & 0o7777
         if path.is_relative_to(root) and mode & 0o011 != 0o011:

@@ -1,9 +1,14 @@
-"""Run a program as the active instance or as a standby, according to its grant (the server agent's instruction to
-the instance). `duty` makes the decisions, and this module carries them out.
+"""Runs a program as the active instance or as a standby, as the server agent instructs.
 
-If another instance could be active, this instance does not start without a grant. An active instance exits before
-its lease expires, and the kernel kills the instance if this process is not scheduled in time. The state file
-never reports the program as less active than it may be.
+The agent's instruction is a file called the *grant*. The module `duty` decides what a grant requires, and this
+module carries out the decision.
+
+Invariants:
+
+- If another instance could be active, this instance does not start without a grant.
+- An active instance exits before its lease expires. If the worker process gets no CPU time to stop the program, the
+  kernel kills the program.
+- If the program might be active, the state file never reports it as a standby or as stopped.
 """
 
 import contextlib
@@ -34,7 +39,7 @@ _LOG = logs.Log("process.activity")
 
 
 class Hands(msgspec.Struct, frozen=True):
-    """The operations that the role performs on behalf of `Activity`."""
+    """The callbacks through which `Activity` starts, stops and kills the role's program."""
 
     now: Callable[[], program.Program]
     start: Callable[[], None]
@@ -45,10 +50,14 @@ class Hands(msgspec.Struct, frozen=True):
 
 
 class Activity:
-    """Keeps one instance in the mode (active, standby or stopped) that its grant assigns to it."""
+    """Keeps one instance of a program in the mode (active, standby or stopped) that the server agent has assigned
+    to it.
+    """
 
     def __init__(self, hands: Hands, present: Part, timer: lease_timer.LeaseTimer | None = None) -> None:
-        """Create the object. `present` is the mode in which the program is already running."""
+        """Create the controller of one instance. `hands` holds the callbacks that start and stop the program, and
+        `present` is the program's current mode (active, standby or stopped).
+        """
         self.problem = ""
         """Why the program could not be promoted."""
         self._hands = hands
@@ -76,18 +85,22 @@ class Activity:
 
     @property
     def synced(self) -> bool:
-        """Whether the last check found the standby synced."""
+        """Whether the `synced` command has recently confirmed that this standby has all the data of the active
+        instance.
+        """
         return bool(self._synced_s) and active_state.now_s() - self._synced_s < 3 * SYNCED_EVERY_S
 
     def command(self, params: process_params.ProcessParams) -> effects.Command:
-        """Return the command that starts the program in its current mode."""
+        """Return the command that starts the program: `standby` if the instance is a standby, and otherwise
+        `command`.
+        """
         if self.present.mode is Mode.STANDBY and params.standby is not None:
             return self._command(params.standby)
         return self._with_fence(self._hands.now().command(params.command))
 
     def report(self, report: role.Report) -> role.Report:
-        """Combine the program's health with its mode (active or standby). A synced standby need not respond to
-        its probe.
+        """Return the role's health, given the program's health in `report` and the instance's mode (active or
+        standby). A standby that is in sync counts as healthy even if it fails its probe.
         """
         if self.problem:
             return role.Report(role.Health.DEGRADED, "not_promoted", self.problem)
@@ -132,8 +145,8 @@ class Activity:
         self._set_timer()
 
     def exited(self, status: int | None, *, requested: bool) -> bool:
-        """Record an exit of the program. Return True if the program must stay stopped because a standby may take
-        over.
+        """Record that the program has exited. Return True if the program must not be restarted yet, because it
+        crashed as the active instance and a standby may take over.
         """
         self._group, self._synced_s, self._position = 0, 0.0, duty.UNKNOWN_POSITION
         if self.present != ACTIVE:
@@ -178,8 +191,10 @@ class Activity:
             await anyio.sleep(SYNCED_EVERY_S if self.problem else LOOK_S)
 
     async def _enforce_lease(self) -> None:
-        """Extend the kernel's deadline whenever the lease is renewed. Kill the program if it is still running
-        shortly before that deadline.
+        """Make sure that the active program never outlives its lease.
+
+        Each renewal of the lease postpones a kernel timer that kills the program. If the program is still running
+        shortly before the lease expires, this task kills it without waiting for the timer.
         """
         while True:
             self._read_grant()
@@ -229,10 +244,11 @@ class Activity:
         self._hands.changed()
 
     async def _promote(self, words: tuple[str, ...]) -> None:
-        """Run the `promote` command until it succeeds, and stop the program if it does not.
+        """Make the standby active by running its `promote` command. If the command still fails after several
+        attempts, stop the program.
 
-        The instance counts as active from the first attempt on, because even a failed `promote` may have had an
-        effect.
+        From the first attempt on, the instance is treated as active, because even a failed `promote` may have had
+        an effect.
         """
         if not self._prepare(ACTIVE):
             return
@@ -280,8 +296,10 @@ class Activity:
     # --- the fencing number -----------------------------------------------------------------------------------------
 
     def _prepare(self, part: Part) -> bool:
-        """Before the program enters a mode, write the fencing number and set the time at which the kernel kills
-        the program. Return False on failure.
+        """Prepare for the program to enter the mode `part` (active, standby or stopped). Return False on failure.
+
+        For the active mode, write the fencing number and arm the kernel timer that kills the program when its lease
+        expires.
         """
         fence = self._fence()
         try:
@@ -324,7 +342,9 @@ class Activity:
     # --- the commands `synced` and `position` -----------------------------------------------------------------------
 
     async def _check_unless_changed(self) -> None:
-        """Run the checks, but abandon them if the grant changes, so that a hanging command delays no takeover."""
+        """Run the program's `synced` and `position` commands. Abandon the commands if the server agent assigns
+        another mode to the instance, so that a hanging command cannot delay a failover.
+        """
         async with anyio.create_task_group() as tasks:
 
             async def watch() -> None:
@@ -357,8 +377,8 @@ class Activity:
             self._hands.changed()
 
     async def _run(self, words: tuple[str, ...]) -> tuple[str, str]:
-        """Run a command, and return a description of its failure together with its output. The description is
-        empty on success.
+        """Run one of the program's failover commands, such as `promote`. Return an error message, which is empty on
+        success, and the command's output.
         """
         try:
             outcome = await captured.run(self._hands.now().context.launcher, self._command(words), COMMAND_S)
@@ -371,7 +391,9 @@ class Activity:
         return self._with_fence(self._hands.now().command(filled))
 
     def _tell(self, mode: Mode) -> bool:
-        """Write the state file for the server agent. Return False if it cannot be written."""
+        """Report the instance's mode to the server agent by writing its state file. Return False if the file cannot
+        be written.
+        """
         current = self._hands.now()
         state = active_state.State(
             mode, self._process, self._synced_s, (self.problem or self._detail)[:200], self.present.active,

@@ -62,7 +62,9 @@ async def run(launcher: effects.Launcher, command: effects.Command, within_s: fl
 
 
 async def _listen(reading: int, output: bytearray, silent: anyio.Event) -> None:
-    """Keep the last bytes until all writers have closed the pipe."""
+    """Read a command's output from the pipe `reading`, and keep only its last bytes in `output`. Set the event
+    `silent` when all writers have closed the pipe.
+    """
     while True:
         await anyio.wait_readable(reading)
         with contextlib.suppress(BlockingIOError):

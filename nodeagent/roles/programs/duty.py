@@ -1,5 +1,5 @@
-"""Decide from an instance's grant whether the instance is active, a standby or stopped. This module is pure;
-`activity` carries out the decision.
+"""Decides whether an instance of a program must be active, a standby or stopped, based on the server agent's
+instruction (the grant). This module is pure, and `activity` carries out the decision.
 """
 
 import math
@@ -37,23 +37,29 @@ ACTIVE, STOPPED = Part(Mode.ACTIVE), Part(Mode.STOPPED)
 
 
 class Duty:
-    """Tracks the mode of one instance and the grants that the instance has received."""
+    """Tracks the current mode of one instance (active, standby or stopped), and the latest instruction (grant) from
+    the server agent.
+    """
 
     def __init__(self, present: Part, boot_id: str, interrupted: int | None = None) -> None:
-        """Create the tracker. `interrupted` is the fencing number of an earlier run as the active instance that
-        did not stop cleanly.
+        """Create the tracker for an instance whose current mode is `present`.
+
+        If the instance was active before and did not stop cleanly, `interrupted` is the fencing number that it had
+        at that time.
         """
         self.present = present
         self.grant: Grant | None = Grant(Mode.STOPPED)
         self.lease_s = math.inf
-        """The end of the last lease."""
+        """When the instance's latest lease expires, in seconds since the machine started."""
         self._boot_id = boot_id
         self._crashed = interrupted
         self._restart_s = self._resume_s = math.inf
 
     @property
     def has_crashed(self) -> bool:
-        """Whether the instance has crashed under its current grant and has not been restarted."""
+        """Whether the program has crashed since the instance received its current fencing number, and has not been
+        restarted.
+        """
         return self.grant is not None and self._crashed == self.grant.fence
 
     @property
@@ -61,27 +67,33 @@ class Duty:
         return self.grant is not None and self.grant.handover
 
     def take(self, grant: Grant | None) -> None:
-        """Accept the current grant. The lease is extended even while the program is stopping for a handover."""
+        """Record the server agent's latest instruction (grant), and update the expiry of the lease. The lease is
+        extended even while the program is stopping for a planned handover.
+        """
         self.grant = grant
         if grant is not None and (grant.mode is Mode.ACTIVE or grant.until_s):
             is_void = grant.until_s and grant.boot_id != self._boot_id
             self.lease_s = 0.0 if is_void else grant.until_s or math.inf
 
     def crash(self) -> bool:
-        """Note that the active program has crashed. Return whether it must stay stopped so that a standby can take over."""
+        """Record that the active instance has crashed. Return whether the program must stay stopped so that a
+        standby can take over.
+        """
         if self.grant is not None and (self.grant.spare or self.grant.mode is not Mode.ACTIVE):
             self._crashed, self._restart_s = self.grant.fence, math.inf
         return self.has_crashed
 
     def enter(self, part: Part) -> None:
-        """Record that the program now runs in this mode."""
+        """Record that the program now runs in the mode `part` (active, standby or stopped)."""
         self.present = part
         if part != STOPPED:
             self._crashed, self._restart_s = None, math.inf
 
     def wanted(self, now_s: float, stop_s: float, *, has_rivals: bool) -> Part:
-        """Return the mode that the instance should be in now. `stop_s` is the time that the program may take to
-        stop.
+        """Return whether the instance should now be active, a standby or stopped.
+
+        `stop_s` is the time that the program may take to stop. `has_rivals` says whether another instance could be
+        active, in which case this instance does not start without an instruction from the server agent.
         """
         grant = self.grant
         if grant is None:

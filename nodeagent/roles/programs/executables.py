@@ -1,6 +1,8 @@
-"""Finds the executable of a command as the real start does: through the role's own `PATH` and working directory.
+"""Checks that the executable of a command exists, by searching the role's own `PATH` and working directory exactly
+as starting the program would.
 
-The start, a change of parameters and `apply --prepare` all use this resolver, so they accept the same commands.
+Starting a program, changing its parameters and `apply --prepare` all use this module, so all three accept the same
+commands.
 """
 
 import os
@@ -17,14 +19,16 @@ DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
 class Planned(msgspec.Struct, frozen=True):
-    """One of the role's own `files`, which may not have been written yet."""
+    """A file from the role's `files` parameter that a command may execute. The file may not have been written to
+    disk yet.
+    """
 
     executable: bool
     content: bytes
 
 
 def check_directory(directory: pathlib.Path) -> None:
-    """Check a working directory. Raises `RoleRefusedError` (`directory_missing`)."""
+    """Raise `RoleRefusedError` with the code `directory_missing` if a program's working directory does not exist."""
     if not directory.is_dir():
         raise role.RoleRefusedError("directory_missing", f"the working directory {directory} does not exist")
 
@@ -54,9 +58,10 @@ def check(
 
 
 def problems(params: process_params.ProcessParams) -> tuple[str, ...]:
-    """Return what the program needs but this server lacks, judging only by the program's parameters.
+    """Return a message for each command or working directory that the program needs but this server lacks.
 
-    Commands that depend on a placeholder or on the role's own directory are checked later, by `Program.check`.
+    The function uses only the program's parameters. Commands that depend on a placeholder or on the role's own
+    directory are checked later, by `Program.check`.
     """
     search_path = params.environment.get("PATH", DEFAULT_PATH)
     directory = pathlib.Path(params.directory)

@@ -36,7 +36,7 @@ def keep(target: program.Program) -> None:
 
 
 def forget(target: program.Program) -> None:
-    """Delete the record, so that the program runs again."""
+    """Delete the record that a one-off program has succeeded, so that the program runs again."""
     with contextlib.suppress(OSError):
         _place(target).unlink(missing_ok=True)
 
@@ -46,10 +46,11 @@ def _place(target: program.Program) -> pathlib.Path:
 
 
 def _mark(target: program.Program) -> bytes:
-    """Return a digest of the parameters that the program sees.
+    """Return a digest of the parameters that affect a one-off program. The program runs again when the digest
+    changes.
 
-    A parameter that a later release introduced is included only if it is set, so that an upgrade does not run the
-    program again.
+    A parameter that a later release introduced is included only if it is set, so that upgrading Tiercast does not
+    run the program again.
     """
     blank = process_params.ProcessParams(command=target.params.command)
     quiet = {name: getattr(blank, name) for name in process_params.QUIET}

@@ -11,8 +11,11 @@ LINE_BYTES = 256  # as execve(2) reads
 
 
 def check(word: str, begin: bytes) -> None:
-    """Check the `#!` line of the script that the command `word` refers to. Raises `RoleRefusedError` with the
-    code `command_missing` or `command_not_executable` if its interpreter cannot be run.
+    """Check that a script can be run. `word` is the command that names the script, and `begin` holds the script's
+    first bytes.
+
+    Raises `RoleRefusedError` with the code `command_not_executable` if the `#!` line is missing, or
+    `command_missing` if the interpreter does not exist.
     """
     if begin and not begin.startswith((b"#!", b"\x7fELF")) and b"\0" not in begin:
         raise role.RoleRefusedError(

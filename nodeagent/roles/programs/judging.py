@@ -10,11 +10,11 @@ REHEARSED_S = 10.0  # the preparation of a revision waits for it
 
 
 async def judge(wanted: program.Program, within_s: float = CHECK_TIMEOUT_S) -> None:
-    """Run the program's `check` command without changing the files in use. Raises `RoleRefusedError`
-    (`check_failed`) or `OSError`.
+    """Run the program's `check` command on its new files, without changing the files in use. Raises
+    `RoleRefusedError` with the code `check_failed`, or `OSError`.
 
-    If the program's user is about to change, the new user cannot reach the directory yet. The check then runs
-    when the program starts.
+    If the new parameters change the program's user, the check is postponed until the program starts, because the
+    new user cannot access the state directory yet.
     """
     if wanted.params.check is None or not wanted.owns_state:
         return

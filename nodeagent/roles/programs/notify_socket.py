@@ -35,14 +35,15 @@ class Listener:
         self._socket.close()
 
     async def wait(self) -> None:
-        """Return once a message is queued."""
+        """Wait until an sd_notify(3) message from the program is ready to be read."""
         await anyio.wait_readable(self._socket)
 
     def receive(self, user: int) -> Iterator[Mapping[str, str]]:
-        """Yield the queued messages of permitted senders without blocking; `user` is the program's user id.
+        """Yield the queued sd_notify(3) messages without blocking. Only messages from root, from this process's
+        user and from the user id `user` are accepted.
 
-        The buffer for ancillary data has room for the credentials only, so the kernel closes any file descriptor that
-        comes with a message. Closing that descriptor is how a `BARRIER=1` message is answered.
+        The buffer for ancillary data has space only for the sender's credentials, so the kernel closes any file
+        descriptor that comes with a message. A sender of `BARRIER=1` waits for exactly that close.
         """
         for _ in range(BATCH):
             try:

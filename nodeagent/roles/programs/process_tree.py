@@ -17,7 +17,9 @@ CHILDREN_DELAY_S = 1.0  # lets the main process stop its children in its own way
 
 
 class ProcessTree:
-    """The processes of one role, across all of its runs."""
+    """Tracks and stops all processes that a role's program has started. One instance serves all runs of the
+    program.
+    """
 
     def __init__(self, context: role.Context, stop: process_params.Stop) -> None:
         self._context = context
@@ -30,13 +32,15 @@ class ProcessTree:
 
     @property
     def stop_requested(self) -> bool:
-        """Whether the current run has been asked to stop."""
+        """Whether Tiercast has begun to stop the program's current run."""
         return self._stop_began_at is not None
 
     def begin_stop(self, main: effects.ProcessId) -> None:
-        """Note that the caller signals the main process, and signal the other processes shortly afterwards.
+        """Begin to stop the program. The caller signals the `main` process, and this method signals the program's
+        other processes shortly afterwards.
 
-        The other processes need their own signal because a shell that waits for its child does not forward signals.
+        The other processes need their own signal, because a shell that waits for its child does not forward
+        signals.
         """
         self._stop_began_at = self._context.clock.monotonic()
         self._signalled.add(main)
@@ -55,17 +59,21 @@ class ProcessTree:
         self._timeout_s = timeout_s
 
     def expire(self) -> None:
-        """Treat the stop timeout as over, so that the next `clean_up` kills without waiting."""
+        """Treat the stop timeout as expired, so that the next call to `clean_up` kills the program's processes
+        without waiting.
+        """
         self._stop_began_at = -math.inf
 
     def reset(self) -> None:
-        """Forget the previous run. Call this before a new run starts."""
+        """Clear the record of which processes have been signalled. Call this method before the program starts
+        again.
+        """
         self._signalling.cancel()
         self._signalled, self._stop_began_at = set(), None
 
     async def clean_up(self) -> bool:
-        """Stop all remaining processes. Return whether the program had left processes behind after an exit that
-        was not requested.
+        """Stop all remaining processes of the program. Return True if the main process exited on its own and left
+        other processes running, as a daemon does.
         """
         self._signalling.cancel()
         began_at = self._stop_began_at

@@ -68,8 +68,8 @@ class Program:
         return {key: self.context.secret(secret) for key, secret in self.params.secrets.items()}
 
     def command(self, argv: tuple[str, ...], files: pathlib.Path | None = None) -> effects.Command:
-        """Return a command of the program, ready to start. If `files` is given, `{files}` stands for that
-        directory.
+        """Build the `effects.Command` that runs `argv` with the program's environment, directory, user and limits.
+        Placeholders are replaced. If `files` is given, the placeholder `{files}` expands to that directory.
         """
         return effects.Command(
             argv=tuple(self._filled(word, files) for word in argv),
@@ -108,7 +108,9 @@ class Program:
         }
 
     def _socket(self) -> str:
-        """Return the local socket that the program's user can open."""
+        """Return the path for `TIERCAST_SOCKET`. A program that has `keys` and runs as its own user gets
+        `keys.sock`, because that user cannot open the server agent's usual socket.
+        """
         if self.params.keys and self.account.user > 0:
             return str(settings.Layout(self.context.server_directory).keys_socket)
         return self.context.socket
@@ -147,7 +149,9 @@ class Program:
                 await anyio.sleep(PORT_PAUSE_S)
 
     def texts(self, files: pathlib.Path | None = None) -> Mapping[str, program_files.Text]:
-        """Return the contents of the program's files. If `files` is given, `{files}` stands for that directory."""
+        """Return the content, mode and owner of each of the program's files, including the files of its secrets. If
+        `files` is given, the placeholder `{files}` expands to that directory.
+        """
         texts = {name: self._text(given, files) for name, given in self.params.files.items()}
         for key, value in self._secrets.items():
             user, group = self.account.user, self.account.group
@@ -175,10 +179,11 @@ class Program:
             self.hand_over(folder)
 
     def share_files(self, files: pathlib.Path | None = None) -> None:
-        """If the `mode` or `owner` of a file gives other users access, make the directories above the file
-        traversable for those users.
+        """Make the parent directories of the program's files traversable for other users, if the `mode` or `owner`
+        of any file gives another user access.
 
-        A program that drops its privileges itself needs this to read the file. Raises `OSError` on failure.
+        Without this step, a program that drops its privileges itself could not read the file. Raises `OSError` on
+        failure.
         """
         declared = (file for file in self.params.files.values() if isinstance(file, process_params.File))
         if any(file.owner is not None or int(file.mode, 8) & 0o077 for file in declared):

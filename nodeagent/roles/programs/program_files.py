@@ -1,8 +1,11 @@
-"""Manages the `files` of a program in `state/<role>/files/<role>/`. New files are staged next to the old ones and
-then swapped in, so a write error occurs before anything has changed.
+"""Writes the `files` of a program to `state/<role>/files/<role>/`.
 
-Only the listed files are managed. Files that the program creates next to them are kept, and a foreign file under
-a listed name is moved aside, never deleted. A record of names and digests reveals manual changes.
+New files are first written next to the old files and then renamed into place, so a write error occurs before
+anything has changed.
+
+Only the files that the parameters list are managed. Files that the program creates in the same directory are kept.
+If a file that Tiercast did not write has a listed name, the file is moved aside and never deleted. Tiercast records
+the name and digest of each file that it writes, in order to detect manual changes.
 """
 
 import contextlib
@@ -19,7 +22,9 @@ _FRESH = ".new~"
 
 
 class Text(msgspec.Struct, frozen=True):
-    """The wanted state of one file. An id of -1 stands for the user or group of the worker process."""
+    """The content, mode and owner that one of a program's files must have. An id of -1 means the same user or group
+    as the worker process.
+    """
 
     data: bytes
     mode: int = 0o600
@@ -35,7 +40,7 @@ Wanted = Mapping[str, Text]
 
 
 class Files:
-    """The files of one role, below its state directory."""
+    """Writes and checks the files that a role's `files` parameter lists, below the role's state directory."""
 
     def __init__(self, state: pathlib.Path, role: str) -> None:
         self.directory = state / "files" / role
@@ -70,7 +75,9 @@ class Files:
             raise
 
     def swap(self, wanted: Wanted) -> None:
-        """Move the staged files into place, and delete those that are not listed any more."""
+        """Move the files that `stage` has written into place, and delete the files that the parameters no longer
+        list.
+        """
         former = self._recorded()
         for name in {*former, *wanted}:
             path = self.directory / name
@@ -83,12 +90,14 @@ class Files:
             path.unlink(missing_ok=True)
 
     def changed(self, wanted: Wanted) -> tuple[str, ...]:
-        """Return the names of the files that were modified or deleted."""
+        """Return the names of the program's files that are missing on disk or differ from `wanted`."""
         return tuple(name for name, text in wanted.items() if not _holds(self.directory / name, text))
 
     @contextlib.contextmanager
     def trial(self) -> Iterator[pathlib.Path]:
-        """Provide a temporary directory next to the real one, to be filled with `fill`."""
+        """Yield a temporary directory in which the program's `check` command can inspect new files. The directory
+        is next to the real files directory, and `fill` writes the files into it.
+        """
         self.directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         place = pathlib.Path(
             tempfile.mkdtemp(prefix=f".{self.directory.name}.trial-", dir=self.directory.parent)
@@ -99,8 +108,8 @@ class Files:
             shutil.rmtree(place, ignore_errors=True)
 
     def fill(self, place: pathlib.Path, wanted: Wanted) -> None:
-        """Write the files to `place`, with links to the files that the program has created. Raises `OSError` on
-        failure.
+        """Write the program's new files to the temporary directory `place`, and add links to the files that the
+        program itself has created. Raises `OSError` on failure.
         """
         for name, text in wanted.items():
             write(place / name, text)
@@ -111,20 +120,25 @@ class Files:
                     (place / path.name).symlink_to(path)
 
     def discard(self) -> None:
-        """Delete the files that must not outlive the role. Ordinary files stay."""
+        """Delete the files that contain secrets when the role stops. This base class has no such files, so the
+        method does nothing.
+        """
 
     def _recorded(self) -> dict[str, str]:
-        """Return the digests of the files that were last written, or nothing if the record cannot be read."""
+        """Return the digest of each file that Tiercast last wrote for the program, by file name. The result is
+        empty if the stored digests cannot be read.
+        """
         try:
             return msgspec.json.decode(self._record.read_bytes(), type=dict[str, str])
         except (OSError, msgspec.DecodeError):
             return {}
 
     def _clear(self, path: pathlib.Path, written: str | None, *, leaves: bool) -> None:
-        """Make room for a new file at `path`. An existing file that Tiercast did not write is moved aside.
+        """Remove the existing file at `path` so that it can be replaced.
 
-        A file that Tiercast wrote is deleted. If `leaves` is set, the existing file stays at `path`, so that the
-        caller can replace it atomically.
+        If the file's digest equals `written`, Tiercast wrote the file, and the file is deleted. Any other file is
+        moved aside. If `leaves` is set, the existing file also stays at `path`, so that the caller can replace it
+        atomically.
         """
         if not os.path.lexists(path) or (path.is_dir() and not path.is_symlink()):
             return
@@ -156,7 +170,7 @@ def _beside(path: pathlib.Path) -> pathlib.Path:
 
 
 def _holds(path: pathlib.Path, text: Text) -> bool:
-    """Return whether the file has this content, mode and owner."""
+    """Return whether the file at `path` already has the content, mode and owner that `text` specifies."""
     if text.link:
         return path.is_symlink() and str(path.readlink()) == text.link
     try:

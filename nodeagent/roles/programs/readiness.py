@@ -1,10 +1,13 @@
-"""Decides the health of one program from what was observed of its current run. This is a pure state machine.
+"""A pure state machine that determines the health of one program from its probes, notifications and exits.
 
-The caller (`watching`) runs the probes that the machine asks for and sends `Tick` from `deadline` on.
+The caller (`watching`) runs the probes that the machine requests, and sends `Tick` when `deadline` is reached.
 
-Invariant: the report is `HEALTHY` only while the process of the current run is alive and has passed its readiness
-probe, or after a program that is not restarted has exited with status 0. Every start, reload, exit and stop begins a
-new *epoch*, and the result of a probe counts only in the epoch in which the probe began.
+Invariants:
+
+- The program is `HEALTHY` only while its current process is alive and has passed the readiness probe, or after a
+  program that is not restarted has exited with status 0.
+- Every start, reload, exit and stop begins a new *epoch*. The result of a probe counts only in the epoch in which
+  the probe began.
 """
 
 import enum
@@ -21,7 +24,7 @@ DONE = role.Report(role.Health.HEALTHY, "done", "exited with status 0")
 
 
 class Phase(enum.Enum):
-    """How far the current run has come."""
+    """Whether the program is down, is running but not ready yet, or is ready."""
 
     DOWN = enum.auto()
     """No process is running, or the process has been asked to stop."""
@@ -31,7 +34,7 @@ class Phase(enum.Enum):
 
 
 class Spawned(msgspec.Struct, frozen=True):
-    """The process of a new run has started."""
+    """An input that reports that the program's process has started."""
 
     process: effects.ProcessId
     standby: bool = False
@@ -47,7 +50,7 @@ class Exited(msgspec.Struct, frozen=True):
 
 
 class Stopping(msgspec.Struct, frozen=True):
-    """The process is about to be asked to stop."""
+    """An input that reports that the program is about to receive its stop signal."""
 
 
 class Reloading(msgspec.Struct, frozen=True):
@@ -59,7 +62,7 @@ class ReloadReverted(msgspec.Struct, frozen=True):
 
 
 class Reconfigured(msgspec.Struct, frozen=True):
-    """The parameters have changed without a restart."""
+    """An input that reports that the program's parameters have changed without a restart."""
 
     params: process_params.ProcessParams
 
@@ -85,7 +88,9 @@ class Idle(msgspec.Struct, frozen=True):
 
 
 class CrashLooping(msgspec.Struct, frozen=True):
-    """The program crashes repeatedly. It counts as failed until one run has been ready for the crash window."""
+    """An input that reports that the program crashes repeatedly. The program counts as failed until it has stayed
+    ready for `limits.CRASH_WINDOW_S` seconds.
+    """
 
     detail: str
 
@@ -107,14 +112,16 @@ Input = (
 
 
 class Probe(msgspec.Struct, frozen=True):
-    """Run the readiness probe or the health probe repeatedly until this epoch ends."""
+    """An output that tells the caller to run the program's readiness probe or health probe repeatedly, for as long
+    as the state machine's epoch equals `epoch`.
+    """
 
     epoch: int
     readiness: bool
 
 
 class Restart(msgspec.Struct, frozen=True):
-    """Stop the program and start it again."""
+    """An output that tells the caller to stop the program and start it again."""
 
 
 Output = Probe | Restart
@@ -260,7 +267,9 @@ class Machine:
         return (Restart(),)
 
     def _enter(self, phase: Phase, report: role.Report, now: float) -> tuple[Output, ...]:
-        """Begin a new epoch, and return the probe that runs during it."""
+        """Switch to `phase`, and return the request for the probe to run in that phase, if there is one. The epoch
+        is incremented, so the results of earlier probes are ignored.
+        """
         self.phase, self._report, self._entered_at, self._failures = phase, report, now, 0
         self.epoch += 1
         if phase is Phase.DOWN:

@@ -43,7 +43,9 @@ def check(params: process_params.ProcessParams) -> None:
 
 
 def data_bytes(limits: process_params.Limits) -> int:
-    """Return the per-process memory limit that applies if no cgroup can limit the whole program, or else 0."""
+    """Return the memory limit to set on each of the program's processes with `RLIMIT_DATA`. That limit is the
+    fallback for servers on which a cgroup cannot limit the program's memory. Return 0 if no such limit is needed.
+    """
     memory = process_params.size_bytes(limits.memory)
     return memory if memory is not None and control_group.obstacle("memory") else 0
 

@@ -1,4 +1,6 @@
-"""Records the runs of a program: each start in its log, and the latest exits in a file next to the log."""
+"""Records the history of a program. Each start is marked in the program's log, and the latest exits are stored in a
+file next to the log.
+"""
 
 from coordinator import effects
 from coordinator.support import redaction
@@ -23,12 +25,14 @@ class Record:
         return any(one.signal == "SIGKILL" and one.why in exits.ASKED for one in last)
 
     def begin(self) -> None:
-        """Record a start. Call this before the process is started."""
+        """Record that the program is starting. Call this method before the process is created."""
         output.begin(self._log)
         self._keep(exits.begun(self._history, self._clock.wall()))
 
     def end(self, why: str, status: int | None, problem: str = "") -> None:
-        """Record an exit, or the problem that prevented the start; only the first call for a run counts."""
+        """Record that the program has exited for the reason `why`, or that `problem` prevented it from starting.
+        Only the first call after each start has an effect.
+        """
         if self._history.began:
             code, name = exits.of_status(status)
             items = (problem,) if problem else self.last_lines()
@@ -47,5 +51,7 @@ class Record:
 
 
 def unasked(params: process_params.ProcessParams, status: int | None) -> str:
-    """Return the reason to record for an exit that was not requested."""
+    """Classify an exit that Tiercast did not request. Return `done` if the program exited with status 0 and is not
+    restarted, and otherwise `crash`.
+    """
     return exits.DONE if status == 0 and params.restart_policy != "always" else exits.CRASH

@@ -36,8 +36,8 @@ class SecretFiles(program_files.Files):
         return program_files.Files(self._home, "current")
 
     def path_of(self, key: str, trial: pathlib.Path | None = None) -> pathlib.Path:
-        """Return the path of a secret's file. If `trial` is given, return the path that belongs to that temporary
-        check directory.
+        """Return the path of the file that holds the secret `key`. If `trial` names the temporary directory of a
+        `check` command, return the path of the copy that the check uses.
         """
         return self._directory_for(trial) / key
 
@@ -98,5 +98,7 @@ def _in_memory(wanted: program_files.Wanted) -> program_files.Wanted:
 
 
 def _memory_name(name: str) -> str:
-    """Return the name of a file in memory. The key of a secret cannot contain a dot, so the names never collide."""
+    """Return the name under which a secret or a file is stored in the memory-backed directory. Files get the prefix
+    `file.`, which cannot collide with the key of a secret, because keys contain no dot.
+    """
     return name.removeprefix(PREFIX) if name.startswith(PREFIX) else f"file.{name}"

@@ -38,7 +38,9 @@ async def wait_for_dependencies(target: program.Program, timeout_s: float) -> No
 
 
 async def wait_for_dependents(context: role.Context) -> None:
-    """Wait, for a limited time, until the programs that depend on this role and are being restarted have stopped."""
+    """Before a role restarts, wait until the programs that list it in `start_after` and are also being restarted
+    have stopped. The wait has a timeout.
+    """
     with anyio.move_on_after(limits.NODE_STOP_TIMEOUT_S):
         while ready_marks.has_changing_dependent(_nodes(context), context.role, context.view().version):  # noqa: ASYNC110 a file sends no event
             await anyio.sleep(PAUSE_S)

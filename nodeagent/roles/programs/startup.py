@@ -1,4 +1,6 @@
-"""The steps before and around a program's start. They do not depend on how the program is supervised afterwards."""
+"""Installs a program's files and runs its `pre_start` and `post_stop` hooks. These steps are the same for
+long-running programs and for jobs.
+"""
 
 import pathlib
 
@@ -30,7 +32,9 @@ async def install(target: program.Program) -> None:
 
 
 def write_refusal(error: OSError) -> role.RoleRefusedError:
-    """Convert an error that occurred while the program's files were written into a rejection of the change."""
+    """Convert an `OSError` from writing a program's files into the `RoleRefusedError` that rejects the new
+    parameters.
+    """
     code, reason = machine_errors.refusal(error) or ("cannot_write", redaction.reason(error))
     return role.RoleRefusedError(code, f"cannot write the program's files: {reason}")
 

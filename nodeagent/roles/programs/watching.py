@@ -1,7 +1,9 @@
-"""Observes a program for the `readiness` state machine: runs its probes and timers, and reads its notify socket.
+"""Observes a program for the `readiness` state machine: runs the program's probes and timers, and reads its notify
+socket.
 
-This module makes no decisions. Before it passes on an observation, it checks that the process is still alive, because
-a busy event loop may see a timer or a probe result before it sees the exit that preceded them.
+This module makes no decisions. Before passing on an observation, it checks that the process is still alive. The
+check is needed because a busy event loop may deliver a timer or a probe result before an exit that happened
+earlier.
 """
 
 import contextlib
@@ -21,7 +23,7 @@ UNANSWERED = frozenset({"not_ready", "probe_failed"})
 
 
 class Watch:
-    """Observes all runs of one program until its role has stopped."""
+    """Runs the probes of one program and tracks its health across restarts, until the role stops."""
 
     def __init__(self, current: Callable[[], program.Program], restart: Callable[[], None]) -> None:
         """Create the observer. `current` returns the program with its current parameters. Raises `OSError` if the
