@@ -62,9 +62,11 @@ def findings_of(kind: role.RoleType, params: Mapping[str, Any]) -> tuple[str, ..
     Raises `AssertionError` if the role type itself is invalid.
     """
     assert not role.fault(kind), role.fault(kind)
-    found = validation.validate(document(kind, params), {**role_types.load(), kind.name: kind})
+    results = validation.validate(document(kind, params), {**role_types.load(), kind.name: kind})
     return tuple(
-        f"{findings.dotted(one.path[2:])}: {one.message}" for one in found if one.path[:2] == ("roles", ROLE)
+        f"{findings.dotted(one.path[2:])}: {one.message}"
+        for one in results
+        if one.path[:2] == ("roles", ROLE)
     )
 
 
@@ -183,7 +185,7 @@ class Node:
         ports = self._ports()
         self._end()
         for port in ports:
-            assert not _answers(self.address, port), f"port {port} is still open after `stop`"
+            assert not _accepts_connections(self.address, port), f"port {port} is still open after `stop`"
 
     def report(self) -> role.Report:
         """Return the role's current health."""
@@ -213,17 +215,17 @@ class Node:
         with self._ack_changed:
             self._ack = None
             self._portal.start_task_soon(self._take, view, wanted)
-            ack = self._verdict()
+            ack = self._wait_for_result()
         if ack.outcome is messages.Outcome.REFUSED:
             raise role.RoleRefusedError(ack.code, ack.detail)
         if ack.outcome is messages.Outcome.FAILED:
             raise FailedError(ack.code, ack.detail)
 
-    def _verdict(self) -> messages.RoleAck:
+    def _wait_for_result(self) -> messages.RoleAck:
         """Wait until the role is ready or has failed, and return its acknowledgement. The wait needs no timeout,
         because the role host reports a role as failed if it does not become ready in time.
         """
-        self._ack_changed.wait_for(lambda: self._ack is not None and _decided(self._ack))
+        self._ack_changed.wait_for(lambda: self._ack is not None and _is_final(self._ack))
         assert self._ack is not None
         return self._ack
 
@@ -231,7 +233,7 @@ class Node:
         assert self._host is not None
         self._host.take(view, [wanted])
 
-    def _hear(self, ack: acks.NodeAck) -> None:
+    def _on_ack(self, ack: acks.NodeAck) -> None:
         """Store the role's latest acknowledgement, and wake the test's thread. This callback runs in the thread of
         the role host.
         """
@@ -241,7 +243,7 @@ class Node:
                 self._ack_changed.notify_all()
 
     async def _create_host(self) -> host.Host:
-        return host.Host({self.kind.name: self.kind}, self._context, self._hear, clock.SystemClock())
+        return host.Host({self.kind.name: self.kind}, self._context, self._on_ack, clock.SystemClock())
 
     def _context(self, wanted: events.WantedRole, hooks: role_runner.Hooks) -> role.Context:
         self._starts += 1
@@ -281,14 +283,14 @@ class Node:
     def _check_ports(self) -> None:
         for port in self._ports():
             message = f"the type's `ports` function lists {port}, but the healthy role does not accept connections on {self.address}:{port}"
-            assert _answers(self.address, port), message
+            assert _accepts_connections(self.address, port), message
 
 
-def _decided(ack: messages.RoleAck) -> bool:
+def _is_final(ack: messages.RoleAck) -> bool:
     return ack.level is messages.Level.READY or ack.outcome is not messages.Outcome.OK
 
 
-def _answers(address: str, port: int) -> bool:
+def _accepts_connections(address: str, port: int) -> bool:
     try:
         socket.create_connection((address, port), PORT_S).close()
     except OSError:

@@ -52,5 +52,5 @@ def summary(command: click.Command) -> str:
     match = _CLAUSE.search(sentence, CLAUSE_CHARACTERS)
     if match is None or len(sentence) <= SENTENCE_CHARACTERS:
         return sentence
-    kept = match.end() if sentence[match.start()] == "?" else match.start()
-    return sentence[:kept].rstrip()
+    end = match.end() if sentence[match.start()] == "?" else match.start()
+    return sentence[:end].rstrip()

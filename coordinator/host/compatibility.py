@@ -73,8 +73,8 @@ def update_server(layout: settings.Layout, *, explicit: bool, published: bool | 
     run release 0.2.0.
     """
     marker, before = layout.root / MARKER, recorded(layout.root)
-    kept = not _ran_later_release(layout) if published is None and before is None else before
-    enabled = bool(explicit or (kept if published is None else published))
+    fallback_mode = not _ran_later_release(layout) if published is None and before is None else before
+    enabled = bool(explicit or (fallback_mode if published is None else published))
     never_concerned = before is None and published is False and not enabled
     if enabled != before and not never_concerned:
         fresh = marker.with_suffix(".new")
@@ -115,8 +115,8 @@ def differing_placeholders(role: "expansion.PlacedRole") -> list[str]:
     from coordinator.config import references  # noqa: PLC0415 every command imports this module, and few need that one
 
     texts = references.texts(role.params) if role.type == references.PROCESS else ()
-    found = {match[0] for _path, text in texts for match in _DIFFERING.finditer(text)}
-    return sorted(found.union(f"{{{reference}}}" for reference in role.references))
+    placeholders = {match[0] for _path, text in texts for match in _DIFFERING.finditer(text)}
+    return sorted(placeholders.union(f"{{{reference}}}" for reference in role.references))
 
 
 def affected(node: Sequence["expansion.PlacedRole"]) -> Sequence["expansion.PlacedRole"]:

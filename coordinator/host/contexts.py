@@ -60,8 +60,8 @@ def path(environment: Mapping[str, str]) -> pathlib.Path:
     `TIERCAST_CONTEXT_FILE` takes precedence. Otherwise the file is in `XDG_CONFIG_HOME`, unless that variable is
     not an absolute path or a file already exists in `~/.config`.
     """
-    if named := settings.variable(environment, VARIABLE):
-        return pathlib.Path(named)
+    if override := settings.variable(environment, VARIABLE):
+        return pathlib.Path(override)
     in_home = pathlib.Path(environment["HOME"], ".config", _FILE) if environment.get("HOME") else None
     config_home = pathlib.Path(environment.get("XDG_CONFIG_HOME", ""))
     if config_home.is_absolute() and not (in_home and os.path.lexists(in_home)):
@@ -90,13 +90,13 @@ def parsed(data: bytes) -> object:
             raise errors.UsageError(
                 redaction.reason(error)
             ) from None  # without the library's text, which quotes the file
-        return _without_nothing(content) or {}
+        return _drop_null_values(content) or {}
 
 
-def _without_nothing(value: object) -> object:
+def _drop_null_values(value: object) -> object:
     """Return parsed YAML without the keys that have no value, such as `token:`."""
     if isinstance(value, dict):
-        return {key: _without_nothing(item) for key, item in value.items() if item is not None}
+        return {key: _drop_null_values(item) for key, item in value.items() if item is not None}
     return value
 
 
@@ -116,7 +116,7 @@ def read(place: pathlib.Path, parse: Callable[[bytes], Any] = parsed) -> Context
             f"{place} is readable by other users (mode {mode:04o}, must be 0600)",
             hint=f"run `chmod 600 {shlex.quote(str(place))}` to make the file private",
         )
-    return _contexts(place, data, parse)
+    return _decode_contexts(place, data, parse)
 
 
 def write(place: pathlib.Path, contexts: Contexts) -> None:
@@ -147,10 +147,10 @@ def change(place: pathlib.Path, edit: Callable[[Contexts], Contexts]) -> None:
     with _file_lock(real):
         known = read(real)
         wanted = edit(known)
-        folder.write(real.name, _written(real, known, wanted))
+        folder.write(real.name, _render(real, known, wanted))
 
 
-def _written(real: pathlib.Path, known: Contexts, wanted: Contexts) -> bytes:
+def _render(real: pathlib.Path, known: Contexts, wanted: Contexts) -> bytes:
     """Return the new content of the contexts file. If a user wrote the file in YAML, the result is that text with
     the new values. Otherwise the result is JSON.
     """
@@ -162,11 +162,11 @@ def _written(real: pathlib.Path, known: Contexts, wanted: Contexts) -> bytes:
         try:
             msgspec.json.decode(text)
         except msgspec.DecodeError:
-            return _edited(real, text, wanted)
+            return _edit_yaml(real, text, wanted)
     return msgspec.json.format(msgspec.json.encode(wanted), indent=2) + b"\n"
 
 
-def _edited(real: pathlib.Path, text: str, wanted: Contexts) -> bytes:
+def _edit_yaml(real: pathlib.Path, text: str, wanted: Contexts) -> bytes:
     from coordinator.host import yaml_edit  # noqa: PLC0415 30 ms, as in `parsed`
 
     try:
@@ -187,11 +187,13 @@ def _file_lock(real: pathlib.Path) -> Iterator[None]:
     """
     end = time.monotonic() + WAIT_S
     while True:
-        kept = real.exists() and not os.access(real, os.W_OK)  # write-protected; replacing it still works
-        flags = (os.O_RDONLY if kept else os.O_RDWR) | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC
+        is_read_only = real.exists() and not os.access(
+            real, os.W_OK
+        )  # write-protected; replacing it still works
+        flags = (os.O_RDONLY if is_read_only else os.O_RDWR) | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC
         descriptor = os.open(real, flags, 0o600)
         try:
-            if _locked(descriptor) and _is(real, descriptor):
+            if _try_lock(descriptor) and _is_same_file(real, descriptor):
                 yield
                 return
         finally:
@@ -204,7 +206,7 @@ def _file_lock(real: pathlib.Path) -> Iterator[None]:
         time.sleep(_LOOK_S)
 
 
-def _locked(descriptor: int) -> bool:
+def _try_lock(descriptor: int) -> bool:
     """Try to lock the file. Returns True on success, and also if the file system does not support locks."""
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -215,14 +217,14 @@ def _locked(descriptor: int) -> bool:
     return True
 
 
-def _is(real: pathlib.Path, descriptor: int) -> bool:
+def _is_same_file(real: pathlib.Path, descriptor: int) -> bool:
     try:
         return os.path.samestat(os.fstat(descriptor), real.stat())
     except FileNotFoundError:
         return False
 
 
-def _contexts(place: pathlib.Path, data: bytes, parse: Callable[[bytes], Any]) -> Contexts:
+def _decode_contexts(place: pathlib.Path, data: bytes, parse: Callable[[bytes], Any]) -> Contexts:
     try:
         return msgspec.convert(parse(data), Contexts)
     except (ValueError, RecursionError, errors.UsageError) as error:  # msgspec's errors are ValueErrors

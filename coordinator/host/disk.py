@@ -54,7 +54,7 @@ class DirectoryDisk:
 
     def write(self, name: str, data: bytes) -> None:
         """Replace the file atomically: write and fsync a temporary file, rename it, and fsync the directory."""
-        if self._pairs and self._exchanged(name, data):
+        if self._pairs and self._write_by_exchange(name, data):
             return
         *folders, last = _parts(name)
         temporary = last + _TEMPORARY_SUFFIX
@@ -64,14 +64,14 @@ class DirectoryDisk:
                 if name not in self._often or not file_pair.exchange(directory, temporary, last):
                     os.replace(temporary, last, src_dir_fd=directory, dst_dir_fd=directory)
             except OSError:
-                _let_go(directory, last)
+                _remove_temporary(directory, last)
                 raise
             os.fsync(directory)
             if name in self._often:
                 with contextlib.suppress(OSError):  # there is no former version yet
                     self._pairs[name] = file_pair.FilePair(directory, self.root / name, temporary)
 
-    def _exchanged(self, name: str, data: bytes) -> bool:
+    def _write_by_exchange(self, name: str, data: bytes) -> bool:
         """Try to write a frequently replaced file through its `FilePair`, which is faster. Return False if the
         caller must write a new temporary file instead.
         """
@@ -96,7 +96,7 @@ class DirectoryDisk:
             try:
                 _write_durably(directory, last + _TEMPORARY_SUFFIX, data)
             except OSError:
-                _let_go(directory, last)
+                _remove_temporary(directory, last)
                 raise
 
     def is_staged(self, name: str) -> bool:
@@ -112,7 +112,7 @@ class DirectoryDisk:
             try:
                 os.replace(last + _TEMPORARY_SUFFIX, last, src_dir_fd=directory, dst_dir_fd=directory)
             except OSError:
-                _let_go(directory, last)
+                _remove_temporary(directory, last)
                 raise
             os.fsync(directory)
 
@@ -163,7 +163,7 @@ def _opened(parent: int, folder: str, *, create: bool) -> int:
     return os.open(folder, _DIRECTORY, dir_fd=parent)
 
 
-def _let_go(directory: int, name: str) -> None:
+def _remove_temporary(directory: int, name: str) -> None:
     """Remove the temporary file of a failed write, because the disk may be full and need the space."""
     with contextlib.suppress(OSError):
         os.unlink(name + _TEMPORARY_SUFFIX, dir_fd=directory)

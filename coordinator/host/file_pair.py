@@ -70,16 +70,16 @@ class FilePair:
         it has been replaced, is read-only or is accessible to other users.
         """
         try:
-            found = os.lstat(self._former_path)
+            status = os.lstat(self._former_path)
         except (FileNotFoundError, NotADirectoryError):
             return None
-        same = _identity(found) == self._files[self._former]
-        own = (found.st_mode, found.st_nlink, found.st_uid) == (_MODE, 1, os.geteuid())
-        return found.st_size if same and own and os.access(self._former_path, os.W_OK) else None
+        same = _identity(status) == self._files[self._former]
+        own = (status.st_mode, status.st_nlink, status.st_uid) == (_MODE, 1, os.geteuid())
+        return status.st_size if same and own and os.access(self._former_path, os.W_OK) else None
 
 
-def _identity(found: os.stat_result) -> tuple[int, int]:
-    return found.st_dev, found.st_ino
+def _identity(status: os.stat_result) -> tuple[int, int]:
+    return status.st_dev, status.st_ino
 
 
 def _close(descriptors: list[int]) -> None:

@@ -64,8 +64,8 @@ def holder(directory: str | pathlib.Path) -> int | None:
     """
     try:
         noted = (pathlib.Path(directory) / FILE).read_text(encoding="ascii").strip()
-        held = pathlib.Path("/proc/locks").read_text(encoding="ascii").splitlines()
+        lock_lines = pathlib.Path("/proc/locks").read_text(encoding="ascii").splitlines()
     except (OSError, ValueError):
         return None
-    holders = (line.split()[4] for line in held if " FLOCK " in line and "->" not in line)
+    holders = (line.split()[4] for line in lock_lines if " FLOCK " in line and "->" not in line)
     return int(noted) if noted in holders else None

@@ -111,7 +111,7 @@ class JsonFormatter(logging.Formatter):
             "log": record.name.removeprefix(f"{ROOT}."),
             "event": _event(record),
         }
-        line |= {key: _shown(key, value) for key, value in (*self._facts.items(), *_facts(record).items())}
+        line |= {key: _redact(key, value) for key, value in (*self._facts.items(), *_facts(record).items())}
         if record.exc_info:
             line["exception"] = _stack(record)
         return msgspec.json.encode(line).decode()
@@ -121,7 +121,9 @@ class TextFormatter(logging.Formatter):
     """Formats each record as text for a terminal, without the fields that are common to the whole process."""
 
     def format(self, record: logging.LogRecord) -> str:
-        facts = "".join(f" {key}={_harmless(_shown(key, value))}" for key, value in _facts(record).items())
+        facts = "".join(
+            f" {key}={_escape_controls(_redact(key, value))}" for key, value in _facts(record).items()
+        )
         line = f"{_time(record, '%H:%M:%S')} {record.levelname.lower():7} {_event(record)}{facts}"
         return f"{line}\n{_stack(record)}" if record.exc_info else line
 
@@ -142,7 +144,7 @@ def configure(
     outlet = logging.StreamHandler(stream)
     outlet.addFilter(Flood())
     outlet.setFormatter(TextFormatter() if text else JsonFormatter(dict(facts or {})))
-    sys.excepthook = _uncaught
+    sys.excepthook = _log_uncaught
     root = logging.getLogger()
     for old in list(root.handlers):
         root.removeHandler(old)
@@ -160,16 +162,16 @@ def _event(record: logging.LogRecord) -> str:
 
 
 def _stack(record: logging.LogRecord) -> str:
-    wrong = record.exc_info[1] if record.exc_info else None
-    return "" if wrong is None else redaction.stack(wrong)
+    error = record.exc_info[1] if record.exc_info else None
+    return "" if error is None else redaction.stack(error)
 
 
-def _uncaught(kind: type[BaseException], wrong: BaseException, trace: types.TracebackType | None) -> None:
+def _log_uncaught(kind: type[BaseException], error: BaseException, trace: types.TracebackType | None) -> None:
     """Log the exception that ends the process."""
     if issubclass(kind, KeyboardInterrupt):
-        sys.__excepthook__(kind, wrong, trace)
+        sys.__excepthook__(kind, error, trace)
         return
-    sys.stderr.write(f"{redaction.stack(wrong)}\n")
+    sys.stderr.write(f"{redaction.stack(error)}\n")
 
 
 def _facts(record: logging.LogRecord) -> Mapping[str, Fact]:
@@ -177,7 +179,7 @@ def _facts(record: logging.LogRecord) -> Mapping[str, Fact]:
     return facts
 
 
-def _shown(key: str, value: Fact) -> Fact:
+def _redact(key: str, value: Fact) -> Fact:
     if any(word in key.lower() for word in _SECRET_WORDS):
         return "[hidden]"
     if value is None or isinstance(value, bool | int | float):
@@ -187,7 +189,7 @@ def _shown(key: str, value: Fact) -> Fact:
     return redaction.without_secrets(str(value))[:VALUE_CHARACTERS]
 
 
-def _harmless(value: Fact) -> str:
+def _escape_controls(value: Fact) -> str:
     """Return the text as one line, without control characters."""
     text = str(value)
     return text if text.isprintable() else text.encode("unicode_escape").decode()

@@ -40,7 +40,7 @@ class Metrics:
         return prometheus_client.generate_latest(self._registry)
 
 
-class _Given(registry.Collector):
+class _RemoteCollector(registry.Collector):
     """A Prometheus collector for metrics that another process has measured."""
 
     def __init__(self, families: Iterable[measurements.Family]) -> None:
@@ -57,6 +57,6 @@ class _Given(registry.Collector):
 
 def text(families: Iterable[measurements.Family]) -> bytes:
     """Return these metric families in the Prometheus exposition format."""
-    held = prometheus_client.CollectorRegistry()
-    held.register(_Given(families))
-    return prometheus_client.generate_latest(held)
+    collectors = prometheus_client.CollectorRegistry()
+    collectors.register(_RemoteCollector(families))
+    return prometheus_client.generate_latest(collectors)

@@ -24,7 +24,7 @@ def read(data: bytes) -> str:
     key is missing, encrypted or unsupported.
     """
     try:
-        key = _loaded(data)
+        key = _load_key(data)
     except TypeError:  # it wants a password
         raise errors.UsageError(
             "the private key is encrypted", hint="decrypt the key with `openssl pkey -in FILE -out DECRYPTED`"
@@ -35,7 +35,7 @@ def read(data: bytes) -> str:
     return key.private_bytes(serialization.Encoding.PEM, form, serialization.NoEncryption()).decode()
 
 
-def _loaded(data: bytes) -> types.PrivateKeyTypes:
+def _load_key(data: bytes) -> types.PrivateKeyTypes:
     if data.startswith(_DER):
         return serialization.load_der_private_key(data, None)
     text = "\n".join(line.strip() for line in decoding.document(data).split("\n"))

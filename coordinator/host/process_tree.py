@@ -94,8 +94,8 @@ def end_now(processes: Iterable[effects.ProcessId], within_s: float) -> None:
                     syscalls.pidfd_send_signal(descriptor, signals.SIGKILL)
                 dying.register(descriptor, select.POLLIN)
                 waiting += 1
-        while waiting and (gone := dying.poll(within_s * 1000)):
-            for descriptor, _ in gone:
+        while waiting and (exited := dying.poll(within_s * 1000)):
+            for descriptor, _ in exited:
                 dying.unregister(descriptor)
                 waiting -= 1
 

@@ -12,5 +12,5 @@ class Revision(click.IntRange):
         super().__init__(min=1)
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:  # noqa: ANN401 click's own signature
-        shown = isinstance(value, str) and value[:1] == "r" and value[1:].isdecimal()
-        return super().convert(value[1:] if shown else value, param, ctx)
+        has_prefix = isinstance(value, str) and value[:1] == "r" and value[1:].isdecimal()
+        return super().convert(value[1:] if has_prefix else value, param, ctx)

@@ -13,12 +13,12 @@ from coordinator.support import redaction
 _LOG = logs.Log("catalogue")
 
 
-def _logged(name: str, reason: str) -> None:
+def _log_load_failure(name: str, reason: str) -> None:
     _LOG.error("cannot load a role type", role_type=name, reason=reason)
 
 
 def load(
-    group: str = role.RoleType.ENTRY_POINTS, tell: Callable[[str, str], None] = _logged
+    group: str = role.RoleType.ENTRY_POINTS, tell: Callable[[str, str], None] = _log_load_failure
 ) -> role.Catalogue:
     """Return all usable role types by name.
 
@@ -29,7 +29,8 @@ def load(
 
 
 def load_from(
-    entry_points: Iterable[importlib.metadata.EntryPoint], tell: Callable[[str, str], None] = _logged
+    entry_points: Iterable[importlib.metadata.EntryPoint],
+    tell: Callable[[str, str], None] = _log_load_failure,
 ) -> role.Catalogue:
     """Load the role types from the given entry points, and return the usable types by name. The callback `tell`
     receives the name of each unusable type and the reason.
@@ -40,8 +41,8 @@ def load_from(
         try:
             value = point.load()
             reason = role.fault(value)
-        except Exception as wrong:  # noqa: BLE001 a foreign module may raise anything at import
-            reason = redaction.summary(wrong)
+        except Exception as error:  # noqa: BLE001 a foreign module may raise anything at import
+            reason = redaction.summary(error)
         if reason:
             tell(point.name, reason)
         else:

@@ -25,8 +25,8 @@ def file(path: pathlib.Path, *, new: bool) -> tuple[str, ...]:
     try:
         with path.open("rb") as opened:
             data = _line(opened)
-    except OSError as wrong:
-        raise errors.UsageError(f"cannot read {path}: {redaction.reason(wrong)}") from wrong
+    except OSError as error:
+        raise errors.UsageError(f"cannot read {path}: {redaction.reason(error)}") from error
     return readings(data, f"the first line of {path}", new=new)
 
 
@@ -46,8 +46,8 @@ def next_line(stdin: BinaryIO) -> tuple[bytes, BinaryIO]:
         return line, stdin
     try:
         rest = io.BytesIO(decoding.document(line).encode())
-    except decoding.NotTextError as wrong:
-        raise _unread(PIPED, wrong) from None
+    except decoding.NotTextError as error:
+        raise _decoding_error(PIPED, error) from None
     return rest.readline(), rest
 
 
@@ -58,9 +58,9 @@ def readings(data: bytes, source: str, *, new: bool) -> tuple[str, ...]:
     former = io.TextIOWrapper(io.BytesIO(data), "utf-8", "surrogateescape").readline().rstrip("\r\n")
     try:
         text = decoding.secret(data).partition("\n")[0]
-    except decoding.NotTextError as wrong:
+    except decoding.NotTextError as error:
         if new:
-            raise _unread(source, wrong) from None
+            raise _decoding_error(source, error) from None
         return (former,)
     if not new:
         return tuple(dict.fromkeys((text, former)))
@@ -79,8 +79,8 @@ def oddity(secret: str) -> str:
     return ""
 
 
-def _unread(source: str, wrong: decoding.NotTextError) -> errors.UsageError:
-    return errors.UsageError(f"{source} is {wrong.message}", hint=wrong.hint)
+def _decoding_error(source: str, error: decoding.NotTextError) -> errors.UsageError:
+    return errors.UsageError(f"{source} is {error.message}", hint=error.hint)
 
 
 def _line(stream: BinaryIO) -> bytes:

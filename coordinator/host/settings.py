@@ -58,9 +58,9 @@ def read(environment: Mapping[str, str], flags: Mapping[str, str | None] | None 
     result |= {name: value for name, value in (flags or {}).items() if value is not None}
     try:
         return msgspec.convert(result, Settings)
-    except msgspec.ValidationError as wrong:
+    except msgspec.ValidationError as error:
         raise errors.UsageError(
-            f"a command-line option or TIERCAST_* variable is invalid: {redaction.reason(wrong)}",
+            f"a command-line option or TIERCAST_* variable is invalid: {redaction.reason(error)}",
             hint="run `tiercast server run --help` to see the options",
         ) from None
 

@@ -28,8 +28,8 @@ def check_unused(root: pathlib.Path) -> None:
     hint = "specify another directory with --dir, or remove this one if you are sure that it is not needed"
     if root.exists() and not root.is_dir():
         raise errors.InUseError(f"{root} is not a directory", hint=hint)
-    there = {path.name for path in root.iterdir()} if root.exists() else set()
-    if result := sorted(there - FOUND - _left_over(root)):
+    entries = {path.name for path in root.iterdir()} if root.exists() else set()
+    if result := sorted(entries - FOUND - _leftovers(root)):
         raise errors.InUseError(f"{root} is not empty: it contains {wording.listing(result)}", hint=hint)
 
 
@@ -62,7 +62,7 @@ def emptied(root: pathlib.Path, *, existed: bool) -> None:
             root.rmdir()
 
 
-def _left_over(root: pathlib.Path) -> set[str]:
+def _leftovers(root: pathlib.Path) -> set[str]:
     """Return the names of the files that a crashed attempt to create a server has left in `root`. None of these
     files is in use, because the server has no identity yet.
     """

@@ -54,7 +54,7 @@ async def serve(
             while True:
                 async with listener, anyio.create_task_group() as listening:
                     listening.start_soon(listener.serve, attend, connections)
-                    fresh = await _replaced(path, mode)
+                    fresh = await _recreate_when_removed(path, mode)
                     listening.cancel_scope.cancel()
                 listener = fresh
     finally:
@@ -67,7 +67,7 @@ async def _listen(path: str, mode: int) -> anyio.abc.SocketListener:
     return await anyio.create_unix_listener(path, mode=mode, backlog=limits.LISTEN_BACKLOG)
 
 
-async def _replaced(path: str, mode: int) -> anyio.abc.SocketListener:
+async def _recreate_when_removed(path: str, mode: int) -> anyio.abc.SocketListener:
     """Wait until the socket file has been deleted, then create the file again and return its listener."""
     report = False
     while True:

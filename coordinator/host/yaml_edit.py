@@ -23,7 +23,7 @@ def changed(text: str, wanted: Mapping[str, Any]) -> str:
     try:
         root = yaml.compose(text, Loader=yaml.SafeLoader)
         if root is None:
-            text = _ended(text) + _block(wanted, 0)
+            text = _with_final_newline(text) + _block(wanted, 0)
         elif isinstance(root, yaml.MappingNode):
             for start, end, new in sorted(_edits(text, root, wanted), reverse=True):
                 text = text[:start] + new + text[end:]
@@ -44,19 +44,19 @@ def _edits(text: str, node: yaml.MappingNode, wanted: Mapping[str, Any]) -> Iter
             block = _block(new, key.start_mark.column + 2)
             yield text.index(":", key.end_mark.index) + 1, value.end_mark.index, f"\n{block}".rstrip("\n")
         elif key.value != "<<" and _plain(value) != new:
-            yield _replaced(text, key, value, new)
+            yield _replace_value(text, key, value, new)
     merged = _plain(node) if "<<" in known else None
-    held = merged if isinstance(merged, dict) else {}
+    inherited = merged if isinstance(merged, dict) else {}
     added = {
         name: value
         for name, value in wanted.items()
-        if name not in known and (name not in held or held[name] != value)
+        if name not in known and (name not in inherited or inherited[name] != value)
     }
     if added:
-        yield _added(text, node, added)
+        yield _append_keys(text, node, added)
 
 
-def _replaced(text: str, key: yaml.Node, value: yaml.Node, new: object) -> _Edit:
+def _replace_value(text: str, key: yaml.Node, value: yaml.Node, new: object) -> _Edit:
     """Return the edit that replaces a YAML value with `new`. The new value is written as JSON, which is valid YAML
     in any position. Line breaks at the end of the old value are kept.
     """
@@ -68,7 +68,7 @@ def _replaced(text: str, key: yaml.Node, value: yaml.Node, new: object) -> _Edit
     return start, end, before + _json(new) + old[len(old.rstrip()) :]
 
 
-def _added(text: str, node: yaml.MappingNode, new: Mapping[str, Any]) -> _Edit:
+def _append_keys(text: str, node: yaml.MappingNode, new: Mapping[str, Any]) -> _Edit:
     """Return the edit that appends the keys of `new` to a YAML mapping, after its existing keys."""
     if node.flow_style:
         place = node.value[-1][1].end_mark.index if node.value else node.start_mark.index + 1
@@ -126,5 +126,5 @@ def _without_empty(value: object) -> object:
     return value
 
 
-def _ended(text: str) -> str:
+def _with_final_newline(text: str) -> str:
     return text if not text or text.endswith("\n") else text + "\n"

@@ -93,7 +93,7 @@ class Follower:
 
     def begin(self, now: float) -> tuple[Output, ...]:
         """Start connecting to the server agent."""
-        return self._through(
+        return self._translate(
             self.subscriber.follow((hop.Parent(self.identity.server, self.identity.socket, 0),), now), now
         )
 
@@ -110,14 +110,14 @@ class Follower:
                 self.asks.gone(link)
             case _:
                 pass
-        return self._through(self.subscriber.handle(event, now), now)
+        return self._translate(self.subscriber.handle(event, now), now)
 
     def follow(self, active: active_references.Active) -> tuple[Output, ...]:
         """Record which instance of each program with standbys is active, and reconfigure the roles whose parameters
         refer to those programs.
         """
         self.active = active
-        return () if self._view is None else (self._configured(self._view),)
+        return () if self._view is None else (self._build_configure(self._view),)
 
     def drained(self, _link: names.LinkId, _now: float) -> tuple[Output, ...]:
         """Ignore the notification that a connection's send buffer has emptied. A worker process never sends enough
@@ -133,18 +133,18 @@ class Follower:
             ack.version, ack.digest, ack.level, ack.outcome, epoch, ack.code, ack.detail, ack.roles,
             program=program.VERSION, speaks=messages.PROTOCOL,
         )  # fmt: skip
-        return self._through(self.subscriber.send_ack(state), now)
+        return self._translate(self.subscriber.send_ack(state), now)
 
-    def _through(self, inner: Iterable[subscriber.Output], now: float) -> tuple[Output, ...]:
+    def _translate(self, inner: Iterable[subscriber.Output], now: float) -> tuple[Output, ...]:
         outputs: list[Output] = []
         for authenticated in inner:
             match authenticated:
                 case hop.Store(ticket):
-                    outputs += self._through(self.subscriber.handle(hop.Stored(ticket), now), now)
+                    outputs += self._translate(self.subscriber.handle(hop.Stored(ticket), now), now)
                 case hop.Accepted(version, digest, body):
                     outputs.append(self._configure(version, digest, body))
                 case subscriber.TellAgain():
-                    outputs += self._again(now)
+                    outputs += self._resend_ack(now)
                 case hop.Dial() | hop.Send() | hop.Authenticated() | hop.Close() | hop.Note():
                     outputs.append(authenticated)
                 case _:
@@ -172,23 +172,23 @@ class Follower:
         sent = self.asks.answer(link, request_id, code, b"")
         return tuple(send for send in sent if isinstance(send, hop.Send))
 
-    def _again(self, now: float) -> tuple[Output, ...]:
+    def _resend_ack(self, now: float) -> tuple[Output, ...]:
         ack = self.subscriber.ack
         if ack is None:
             return ()
         self._seq += 1
         again = msgspec.structs.replace(ack, epoch=names.Epoch(self.identity.boot, self._seq))
-        return self._through(self.subscriber.send_ack(again), now)
+        return self._translate(self.subscriber.send_ack(again), now)
 
     def _configure(self, version: names.Version, digest: names.Digest, body: bytes) -> Configure:
         self._view = role.View(version, digest, body)
-        return self._configured(self._view)
+        return self._build_configure(self._view)
 
-    def _configured(self, view: role.View) -> Configure:
+    def _build_configure(self, view: role.View) -> Configure:
         expanded = self._reader.read(view.digest, view.body)
         assert expanded is not None
         place = (expanded, self.identity.server, self.identity.node)
-        self.refers = any(active_references.followed(expanded, placed) for placed in _placed(*place))
+        self.refers = any(active_references.followed(expanded, placed) for placed in _placed_roles(*place))
         return Configure(view, wanted_roles(*place, self.active, literal=self._compatible()))
 
 
@@ -203,7 +203,7 @@ def wanted_roles(
     """Return the roles of a worker process with their effective parameters. If `literal` is set, references to
     other roles are not resolved.
     """
-    roles = _placed(expanded, server, node)
+    roles = _placed_roles(expanded, server, node)
     if literal:
         roles = tuple(msgspec.structs.replace(placed, references={}) for placed in roles)
     return tuple(
@@ -219,8 +219,8 @@ def wanted_roles(
     )
 
 
-def _placed(
+def _placed_roles(
     expanded: expansion.Expanded, server: names.ServerName, node: names.NodeName
 ) -> tuple[expansion.PlacedRole, ...]:
-    mine = (entry.roles for entry in topology.nodes(expanded, server) if entry.name == node)
-    return next(mine, ())
+    matches = (entry.roles for entry in topology.nodes(expanded, server) if entry.name == node)
+    return next(matches, ())

@@ -67,7 +67,7 @@ class Host:
     ) -> None:
         """Queue a configuration that the server has accepted. `roles` lists all roles of this worker process."""
         self._view = view
-        wanted = tuple(map(_plain, roles))
+        wanted = tuple(map(_normalize, roles))
         awaiting = start_gate.awaiting(self.releases, self._secrets, wanted)
         self._awaiting, self._lacking = tuple(item for item in wanted if item.name in awaiting), awaiting
         self._put(events.Configured(view, wanted, given_up, awaiting))
@@ -107,7 +107,7 @@ class Host:
         self._recall()
         try:
             async with anyio.create_task_group() as tasks:
-                tasks.start_soon(self._look_at_health)
+                tasks.start_soon(self._poll_health)
                 while not self._stopped.is_set():
                     self._drain(tasks)
                     await self._sleep()
@@ -123,7 +123,7 @@ class Host:
             if self._inbox:
                 self._take(self._inbox.popleft(), tasks)
 
-    async def _look_at_health(self) -> None:
+    async def _poll_health(self) -> None:
         """Poll the health of the roles periodically. A poll that finds no change wakes no other task, so that even
         a server with a hundred worker processes stays idle.
         """
@@ -206,7 +206,7 @@ class Host:
         self._inbox.appendleft(events.Recalled(tuple(recalled)))
 
 
-def _plain(wanted: events.WantedRole) -> events.WantedRole:
+def _normalize(wanted: events.WantedRole) -> events.WantedRole:
     """Return a copy of the role after a round trip through JSON, so that its parameters compare equal to the same
     parameters read from disk.
     """

@@ -94,7 +94,7 @@ class Lane:
         try:
             report = self._life.instance.report()
         except Exception as error:  # noqa: BLE001 a role may raise anything; its neighbours live on
-            report = role.Report(role.Health.FAILED, "exception", _described(error))
+            report = role.Report(role.Health.FAILED, "exception", _describe_exception(error))
             if report != self._last_report:
                 log.crashed("a role failed to report its health", role=self.name)
         if report != self._last_report:
@@ -116,8 +116,8 @@ class Lane:
                 self._answer(await self._attempt(self._start(wanted), wanted))
             case events.Apply(old=old, new=new):
                 self._answer(await self._attempt(self._apply(old, new), new))
-            case events.Stop(why=why):
-                self._around.answer(await self._stop(why))
+            case events.Stop(why=reason):
+                self._around.answer(await self._stop(reason))
             case events.Tell(view=view):
                 await self._send_view(view)
             case events.Remember(good=good):
@@ -131,7 +131,7 @@ class Lane:
             self._last_report = None
             self.look()
 
-    def _longest_s(self, wanted: events.WantedRole) -> float:
+    def _operation_timeout_s(self, wanted: events.WantedRole) -> float:
         """Return how many seconds starting or reconfiguring the role may take before the operation times out."""
         return max(START_TIMEOUT_S, self._patience_s(wanted))
 
@@ -155,10 +155,12 @@ class Lane:
         """
         known = self._around.catalogue.get(wanted.type)
         with self._operation if known is not None and known.cancellable else anyio.CancelScope():
-            return await self._bounded(operation, self._longest_s(wanted))
+            return await self._run_with_timeout(operation, self._operation_timeout_s(wanted))
         return events.RoleCancelled(self.name)
 
-    async def _bounded(self, operation: Awaitable[events.RoleInput], within_s: float) -> events.RoleInput:
+    async def _run_with_timeout(
+        self, operation: Awaitable[events.RoleInput], within_s: float
+    ) -> events.RoleInput:
         try:
             with anyio.fail_after(within_s):
                 return await operation
@@ -173,7 +175,7 @@ class Lane:
             if (refused := machine_errors.refusal(error)) is not None:
                 return events.RoleRefused(self.name, *refused, passes=True)
             log.crashed("a role raised an exception", role=self.name)
-            return events.RoleFailed(self.name, "exception", _described(error))
+            return events.RoleFailed(self.name, "exception", _describe_exception(error))
 
     async def _start(self, wanted: events.WantedRole) -> events.RoleInput:
         params = self._params(wanted)
@@ -211,10 +213,10 @@ class Lane:
             case role.Refused(code=code, detail=detail):
                 return events.RoleRefused(self.name, code, detail, code in machine_errors.TRIED_AGAIN)
 
-    async def _stop(self, why: str) -> events.RoleInput:
+    async def _stop(self, reason: str) -> events.RoleInput:
         life, self._life, self._last_report = self._life, None, None
         if life is not None:
-            life.stopping = why
+            life.stopping = reason
             with anyio.move_on_after(limits.NODE_STOP_TIMEOUT_S) as scope:
                 await self._end(life)
             if scope.cancelled_caught:
@@ -242,7 +244,7 @@ class Lane:
                 await self._life.instance.configured(view)
         except Exception as error:  # noqa: BLE001 a role may raise anything; its neighbours live on
             log.crashed("a role raised an exception on a new configuration", role=self.name)
-            self._answer(events.RoleFailed(self.name, "exception", _described(error)))
+            self._answer(events.RoleFailed(self.name, "exception", _describe_exception(error)))
 
     async def _remember(self, good: events.WantedRole) -> None:
         memory = self._around.memory
@@ -268,7 +270,7 @@ class Lane:
         except Exception as error:  # noqa: BLE001 a role may raise anything; its neighbours live on
             log.crashed("a background task of a role raised an exception", role=self.name)
             if not life.over:
-                self._answer(events.RoleFailed(self.name, "exception", _described(error)))
+                self._answer(events.RoleFailed(self.name, "exception", _describe_exception(error)))
         finally:
             life.scopes.discard(scope)
             if life.over and not life.scopes:
@@ -289,5 +291,5 @@ class Lane:
             raise role.RoleRefusedError("params", redaction.reason(error)) from error
 
 
-def _described(error: Exception) -> str:
+def _describe_exception(error: Exception) -> str:
     return f"the role {role_errors.unexpected(error)} (the log of its worker process has the details)"

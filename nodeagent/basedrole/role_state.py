@@ -202,7 +202,7 @@ class Slot:
             case Action.IGNORE:
                 return ()
             case Action.RUNS:
-                self._runs(event)
+                self._mark_running(event)
             case Action.RESTART if self._trying == self.wanted:
                 return self._stop("change")
             case Action.RESTART | Action.UNCHANGED:  # the operation is obsolete and has changed nothing
@@ -218,7 +218,7 @@ class Slot:
             case Action.GONE:
                 self.phase, self.running, self._report = Phase.DOWN, None, GONE
             case Action.HEALTH:
-                return self._hear(event, now)
+                return self._handle_report(event, now)
         return self._steer(now)
 
     def ack(self) -> messages.RoleAck:
@@ -227,7 +227,7 @@ class Slot:
         """
         if self._verdict is not None:
             verdict = self._verdict
-            detail = f"{verdict.detail}; {self._remains()}"
+            detail = f"{verdict.detail}; {self._describe_running()}"
             return self._make_ack(messages.Level.ACCEPTED, verdict.outcome, verdict.code, detail)
         if self._awaits and self.running != self.wanted:
             pending = self._awaits, AWAITED[self._awaits]
@@ -271,7 +271,7 @@ class Slot:
         references = (*sorted(running - wanted), *sorted(running & wanted))
         return tuple(reference.pin for reference in references[: ack_bounds.PINS])
 
-    def _remains(self) -> str:
+    def _describe_running(self) -> str:
         if self.running is None:
             return "the role is not running"
         if self.running == self.wanted:
@@ -301,13 +301,13 @@ class Slot:
             return self._stop("request")
         if self.wanted == self.running or self.wanted in self._rejected:
             return ()
-        kept = self._keep_good()
+        outputs = self._keep_good()
         if self._awaits:
-            return kept
+            return outputs
         if self.wanted.place != self.running.place:
-            return (*kept, *self._stop("change"))
+            return (*outputs, *self._stop("change"))
         self.phase, self._trying = Phase.APPLYING, self.wanted
-        return (*kept, events.Apply(self.name, self.running, self.wanted))
+        return (*outputs, events.Apply(self.name, self.running, self.wanted))
 
     def _from_down(self, now: float) -> tuple[events.RoleOutput, ...]:
         if self.wanted is None:
@@ -331,7 +331,7 @@ class Slot:
         )
         self._attempts += 1
 
-    def _runs(self, event: events.RoleInput) -> None:
+    def _mark_running(self, event: events.RoleInput) -> None:
         assert isinstance(event, events.RoleStarted | events.RoleAppliedHot)
         self._patience_s = event.patience_s
         self.running, self._trying = self._trying, None
@@ -339,9 +339,9 @@ class Slot:
         if self.running == self.wanted:
             self._rejected, self._verdict = (), None
 
-    def _stop(self, why: str) -> tuple[events.RoleOutput, ...]:
+    def _stop(self, reason: str) -> tuple[events.RoleOutput, ...]:
         self.phase, self._trying, self._restart_requested = Phase.STOPPING, None, False
-        return (events.Stop(self.name, why),)
+        return (events.Stop(self.name, reason),)
 
     def _keep(self, event: events.RoleInput, now: float) -> None:
         """Handle the rejection of new parameters by leaving the role running with its current parameters. If a
@@ -365,10 +365,10 @@ class Slot:
         if blamed == self.wanted:
             self._verdict = Verdict(outcome, code, detail)
 
-    def _hear(self, event: events.RoleInput, now: float) -> tuple[events.RoleOutput, ...]:
+    def _handle_report(self, event: events.RoleInput, now: float) -> tuple[events.RoleOutput, ...]:
         assert isinstance(event, events.Reported)
         self._report = report = event.report
-        may_fall_back = self.phase is Phase.UP and self.running == self.wanted and self._other_good()
+        may_fall_back = self.phase is Phase.UP and self.running == self.wanted and self._has_fallback()
         if report.health is role.Health.FAILED and may_fall_back:
             assert self.wanted is not None
             self._reject(self.wanted, messages.Outcome.FAILED, report.code, report.detail)
@@ -384,7 +384,7 @@ class Slot:
         assert self.running is not None
         return bool(self.running.artifacts or secret_references.of_params(self.running.params))
 
-    def _other_good(self) -> bool:
+    def _has_fallback(self) -> bool:
         good, running = self.good, self.running
         return good is not None and running is not None and good != running and good.place == running.place
 

@@ -64,7 +64,7 @@ def look(request: Asked, clock: effects.Clock) -> tuple[Row, ...]:
     """Check this machine's address, ports, clock, directory, disk and open-file limit, and return one row per
     check. A failed check does not stop the others.
     """
-    rows = [*_addressed(request.address), *_clocks(request, clock), _directory(request.root)]
+    rows = [*_check_address(request.address), *_clocks(request, clock), _directory(request.root)]
     return (*rows, _space(request.root), *_disk(request.root), _descriptors())
 
 
@@ -91,7 +91,7 @@ def as_table(rows: tuple[Row, ...]) -> str:
 # --- address and ports ------------------------------------------------------------------------------------------------
 
 
-def _addressed(address: str | None) -> list[Row]:
+def _check_address(address: str | None) -> list[Row]:
     if address is None:
         return [
             Row(
@@ -101,7 +101,7 @@ def _addressed(address: str | None) -> list[Row]:
                 "pass this machine's address with --address",
             )
         ]
-    if not endpoints.is_address(address) or _bound(address, 0) is not None:
+    if not endpoints.is_address(address) or _try_bind(address, 0) is not None:
         hint = "list the addresses of this machine with `ip address`"
         return [Row("address", FAIL, f"{address} is not an address of this machine", hint)]
     if address in {"0.0.0.0", "::"}:  # noqa: S104 it is refused
@@ -120,28 +120,28 @@ def _addressed(address: str | None) -> list[Row]:
 
 
 def _port(address: str, port: int, owner: str) -> Row:
-    wrong = _bound(address, port)
-    if wrong is None:
+    error = _try_bind(address, port)
+    if error is None:
         return Row(f"port {port}", OK, f"available for {owner}")
-    if wrong.errno == errno.EADDRINUSE:
+    if error.errno == errno.EADDRINUSE:
         hint = f"find the process that uses the port with `ss -lptn 'sport = :{port}'`"
         return Row(f"port {port}", FAIL, f"already in use, but needed for {owner}", hint)
     return Row(
         f"port {port}",
         FAIL,
-        f"cannot be opened: {(wrong.strerror or str(wrong)).lower()}",
+        f"cannot be opened: {(error.strerror or str(error)).lower()}",
         f"allow this user to listen on the port, which {owner} needs",
     )
 
 
-def _bound(address: str, port: int) -> OSError | None:
+def _try_bind(address: str, port: int) -> OSError | None:
     try:
         with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             probe.bind((address, port))
             probe.listen(1)
-    except OSError as wrong:
-        return wrong
+    except OSError as error:
+        return error
     return None
 
 
@@ -155,22 +155,22 @@ def _clocks(request: Asked, clock: effects.Clock) -> list[Row]:
         hint = "set the clock, and keep it synchronized with chrony or systemd-timesyncd"
         rows = [Row("clock", FAIL, f"the clock is wrong: {rows[0].detail}", hint)]
     if request.at is not None:
-        rows.append(_compared(request.at, request.local_address, clock))
+        rows.append(_compare_clocks(request.at, request.local_address, clock))
     return rows
 
 
-def _compared(place: join_client.Place, local_address: str | None, clock: effects.Clock) -> Row:
+def _compare_clocks(place: join_client.Place, local_address: str | None, clock: effects.Clock) -> Row:
     """Compare this machine's clock with the clock of a server. The server's identity is not verified."""
     name = f"clock of {place}"
     try:
         before = clock.wall()
         with join_client.Knock(place, local_address) as knock:
             apart = knock.greeting.wall - (before + clock.wall()) / 2
-    except errors.TiercastError as wrong:
+    except errors.TiercastError as error:
         return Row(
             name,
             FAIL,
-            wrong.message,
+            error.message,
             "check that the address and port belong to a running coordinator, site relay or server agent",
         )
     detail = f"{abs(apart):.1f} s {'ahead of' if apart > 0 else 'behind'} this machine"
@@ -182,7 +182,7 @@ def _compared(place: join_client.Place, local_address: str | None, clock: effect
 # --- disk and descriptors -----------------------------------------------------------------------------------------------
 
 
-def _existing(root: pathlib.Path) -> pathlib.Path:
+def _nearest_existing(root: pathlib.Path) -> pathlib.Path:
     """Return the directory if it exists, and otherwise its nearest existing parent."""
     while not root.is_dir() and root != root.parent:
         root = root.parent
@@ -192,13 +192,13 @@ def _existing(root: pathlib.Path) -> pathlib.Path:
 def _directory(root: pathlib.Path) -> Row:
     try:
         settings.Layout(root).check()
-    except errors.UsageError as wrong:
-        return Row("directory", FAIL, wrong.message, wrong.hint)
+    except errors.UsageError as error:
+        return Row("directory", FAIL, error.message, error.hint)
     return Row("directory", OK, str(root))
 
 
 def _space(root: pathlib.Path) -> Row:
-    place = _existing(root)
+    place = _nearest_existing(root)
     free = shutil.disk_usage(place).free
     detail = f"{free / 2**30:.1f} GiB free at {place}"
     hint = "a server needs about 100 MiB for its configuration cache and logs; a coordinator needs a few GiB for its store"
@@ -208,7 +208,7 @@ def _space(root: pathlib.Path) -> Row:
 
 
 def _disk(root: pathlib.Path) -> list[Row]:
-    place = _existing(root)
+    place = _nearest_existing(root)
     kind = _file_system(place)
     rows = [Row("file system", OK, f"{kind} at {place}")]
     if kind in _IN_MEMORY:
@@ -216,13 +216,13 @@ def _disk(root: pathlib.Path) -> list[Row]:
         rows = [Row("file system", FAIL, f"{kind} at {place}: in memory only", hint)]
     try:
         took_ms = _fsync_ms(place)
-    except OSError as wrong:
+    except OSError as error:
         return [
             *rows,
             Row(
                 "fsync",
                 FAIL,
-                f"failed in {place}: {redaction.reason(wrong)}",
+                f"failed in {place}: {redaction.reason(error)}",
                 "run `dmesg` to check for disk errors",
             ),
         ]
@@ -263,10 +263,10 @@ def _file_system(place: pathlib.Path) -> str:
 
 def _descriptors() -> Row:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    shown = "unlimited" if soft == resource.RLIM_INFINITY else str(soft)
+    limit_text = "unlimited" if soft == resource.RLIM_INFINITY else str(soft)
     hint = (
         f"raise the limit, for example with LimitNOFILE=65536 in the systemd unit (the hard limit is {hard})"
     )
     enough = soft == resource.RLIM_INFINITY or soft >= DESCRIPTORS_WARN
     state = OK if enough else WARN if soft >= DESCRIPTORS_FAIL else FAIL
-    return Row("descriptors", state, f"{shown} per process", hint)
+    return Row("descriptors", state, f"{limit_text} per process", hint)

@@ -60,14 +60,14 @@ def wait_for_end(layout: settings.Layout, within_s: float) -> None:
     """
     measured, pause = clock.SystemClock(), threading.Event()
     until = measured.monotonic() + within_s
-    while _held(layout):
+    while _is_locked(layout):
         if measured.monotonic() >= until:
             hint = f"check what is still running with `tiercast server status --dir {layout.word}`, or read the server's logs"
             raise errors.TimedOutError(f"the server did not stop within {within_s:.0f} s", hint=hint)
         pause.wait(LOOK_S)
 
 
-def _held(layout: settings.Layout) -> bool:
+def _is_locked(layout: settings.Layout) -> bool:
     """Return whether a server agent holds the lock on the server's directory.
 
     The lock shows more reliably than the socket whether an agent is running. An agent deletes its socket shortly
@@ -99,11 +99,11 @@ def _ask(connected: socket.socket, cluster: names.ClusterId, verb: str, data: by
 
 
 def _receive(connected: socket.socket) -> messages.AnyFrame:
-    size = int.from_bytes(_exactly(connected, wire.HEADER_BYTES), "big")
-    return wire.decode(_exactly(connected, size))
+    size = int.from_bytes(_receive_exactly(connected, wire.HEADER_BYTES), "big")
+    return wire.decode(_receive_exactly(connected, size))
 
 
-def _exactly(connected: socket.socket, size: int) -> bytes:
+def _receive_exactly(connected: socket.socket, size: int) -> bytes:
     data = bytearray()
     while len(data) < size:
         piece = connected.recv(size - len(data))

@@ -22,8 +22,8 @@ def cause(problem: BaseException) -> OSError | None:
 
 def full(problem: BaseException) -> bool:
     """Return whether the error is caused by a full disk."""
-    found = cause(problem)
-    return found is not None and errors.lacking(found) == "disk_full"
+    error = cause(problem)
+    return error is not None and errors.lacking(error) == "disk_full"
 
 
 @contextlib.contextmanager

@@ -36,7 +36,7 @@ class Machine(msgspec.Struct, frozen=True):
 
     def call(self, *words: str) -> str:
         """Run `systemctl` and return its output. Raises `RefusedError` if it fails."""
-        ran = self._ran(words)
+        ran = self._run(words)
         if ran.returncode:
             answer = (ran.stderr or ran.stdout).strip().splitlines()
             hint = (
@@ -52,9 +52,9 @@ class Machine(msgspec.Struct, frozen=True):
 
     def says(self, *words: str) -> str:
         """Run `systemctl` and return its output, ignoring its exit code."""
-        return self._ran(words).stdout.strip()
+        return self._run(words).stdout.strip()
 
-    def _ran(self, words: Sequence[str]) -> "subprocess.CompletedProcess[str]":
+    def _run(self, words: Sequence[str]) -> "subprocess.CompletedProcess[str]":
         """Run `systemctl`. Raises `NotFoundError` if it is not installed."""
         try:
             return subprocess.run(  # noqa: S603 words of ours, and a checked name
@@ -98,7 +98,7 @@ def install(machine: Machine, wanted: Wanted, user: str | None) -> Iterator[str]
     _check_free(machine, wanted)
     programs = machine.units / control_group.programs_unit(wanted.name)
     if unit.has_programs_unit and os.path.lexists(programs) and not _is_programs_unit(programs):
-        raise _foreign(programs)
+        raise _foreign_unit_error(programs)
     if wanted.dry_run:
         yield systemd_unit.text(unit).rstrip("\n")
         return
@@ -131,13 +131,13 @@ def uninstall(machine: Machine, wanted: Wanted) -> Iterator[str]:
     errors as `install`.
     """
     path = machine.units / wanted.name
-    served = _served(path)
+    served = _server_directory(path)
     if not os.path.lexists(path):
         raise errors.NotFoundError(
             f"the unit file {path} does not exist", hint="pass the name of the unit with --unit"
         )
     if served is None:
-        raise _foreign(path)
+        raise _foreign_unit_error(path)
     if served != str(wanted.layout.root):
         hint = f"run the command again with --dir {shlex.quote(served)}, or choose another --unit"
         raise errors.InUseError(
@@ -212,9 +212,9 @@ def _check_rights(machine: Machine) -> None:
 def _check_free(machine: Machine, wanted: Wanted) -> None:
     """Raise `InUseError` if the unit's name or the server's directory is already used by another unit."""
     path, root = machine.units / wanted.name, str(wanted.layout.root)
-    served = _served(path)
+    served = _server_directory(path)
     if os.path.lexists(path) and served is None:
-        raise _foreign(path)
+        raise _foreign_unit_error(path)
     if served not in {None, root}:
         raise errors.InUseError(
             f"the unit {path} already runs a different server, whose directory is {served}",
@@ -222,21 +222,21 @@ def _check_free(machine: Machine, wanted: Wanted) -> None:
         )
     shipped = next((item for place in machine.others if os.path.lexists(item := place / wanted.name)), None)
     if shipped is not None:
-        raise _foreign(shipped)
+        raise _foreign_unit_error(shipped)
     for other in machine.units.glob("*.service"):
-        if other != path and _served(other) == root:
+        if other != path and _server_directory(other) == root:
             hint = f"remove that unit with `tiercast server uninstall --unit {other.stem}`"
             raise errors.InUseError(f"the unit {other} already runs the server in {root}", hint=hint)
 
 
-def _foreign(path: pathlib.Path) -> errors.InUseError:
+def _foreign_unit_error(path: pathlib.Path) -> errors.InUseError:
     return errors.InUseError(
         f"the unit {path} was not written by Tiercast, so it is left unchanged",
         hint="choose another unit name with --unit",
     )
 
 
-def _served(path: pathlib.Path) -> str | None:
+def _server_directory(path: pathlib.Path) -> str | None:
     """Return the server directory that a unit file refers to, or None if Tiercast did not write the unit."""
     try:
         return None if path.is_symlink() else systemd_unit.server_of(path.read_text(encoding="utf-8"))

@@ -48,7 +48,7 @@ def place(text: str) -> Place:
     return Place(endpoint.host, endpoint.port)
 
 
-class _Encrypted:
+class _TlsSession:
     """A TLS session over a socket that the caller still owns. `ssl.SSLContext.wrap_socket` is not used, because it
     loses the socket if the peer resets the connection immediately.
     """
@@ -60,25 +60,25 @@ class _Encrypted:
 
     def handshake(self) -> None:
         """Perform the TLS handshake. Like all methods of this class, it raises `OSError` or `EOFError`."""
-        self._done(self._tls.do_handshake)
+        self._complete(self._tls.do_handshake)
 
     def certificate(self) -> bytes:
         return self._tls.getpeercert(True) or b""
 
     def send(self, data: bytes) -> None:
-        self._done(lambda: self._tls.write(data))
+        self._complete(lambda: self._tls.write(data))
 
     def receive(self, size: int) -> bytes:
         """Read and return exactly `size` bytes."""
         data = b""
         while len(data) < size:
-            piece = self._done(functools.partial(self._tls.read, size - len(data)))
+            piece = self._complete(functools.partial(self._tls.read, size - len(data)))
             if not piece:
                 raise EOFError("the server closed the connection")
             data += piece
         return data
 
-    def _done(self, act: Callable[[], _Outcome]) -> _Outcome:
+    def _complete(self, act: Callable[[], _Outcome]) -> _Outcome:
         while True:
             try:
                 outcome = act()
@@ -109,11 +109,13 @@ class Knock:
                 )
                 self._plain.settimeout(limits.HELLO_S)
                 self._plain.sendall(join_messages.PREFACE)
-                self._talk = _Encrypted(self._plain, tls.stranger_context())
+                self._talk = _TlsSession(self._plain, tls.stranger_context())
                 self._talk.handshake()
-                self.greeting = join_messages.greeting(self._received())
-            except (OSError, EOFError, ValueError) as wrong:
-                raise errors.UnreachableError(f"cannot connect to {place}: {_why(wrong)}") from wrong
+                self.greeting = join_messages.greeting(self._receive_frame())
+            except (OSError, EOFError, ValueError) as error:
+                raise errors.UnreachableError(
+                    f"cannot connect to {place}: {_describe_error(error)}"
+                ) from error
             opened.pop_all()
 
     def __enter__(self) -> Self:
@@ -130,9 +132,9 @@ class Knock:
         """
         try:
             return join_lines.vouched(pin, self.greeting.roots, self._talk.certificate())
-        except errors.IdentityError as wrong:
+        except errors.IdentityError as error:
             hint = "check that the join token was created by this system after its last CA rotation, and that no other program listens at this address"
-            raise errors.IdentityError(f"{self.place}: {wrong.message}", hint=hint) from wrong
+            raise errors.IdentityError(f"{self.place}: {error.message}", hint=hint) from error
 
     def ask(self, request: join_messages.Request) -> join_messages.Answer:
         """Send the request and return the response. Raises `UnreachableError` if no response arrives; the request
@@ -141,11 +143,13 @@ class Knock:
         try:
             self._plain.settimeout(ANSWER_S)
             self._talk.send(join_messages.framed(request))
-            return join_messages.answer(self._received())
-        except (OSError, EOFError) as wrong:
-            raise errors.UnreachableError(f"{self.place} did not respond: {_why(wrong)}") from wrong
+            return join_messages.answer(self._receive_frame())
+        except (OSError, EOFError) as error:
+            raise errors.UnreachableError(
+                f"{self.place} did not respond: {_describe_error(error)}"
+            ) from error
 
-    def _received(self) -> bytes:
+    def _receive_frame(self) -> bytes:
         size = int.from_bytes(self._talk.receive(join_messages.HEADER_BYTES), "big")
         if size > join_messages.ANSWER_BYTES:
             raise errors.ProtocolError(
@@ -154,9 +158,9 @@ class Knock:
         return self._talk.receive(size)
 
 
-def _why(wrong: Exception) -> str:
-    if isinstance(wrong, ssl.SSLError):
+def _describe_error(error: Exception) -> str:
+    if isinstance(error, ssl.SSLError):
         return "the peer does not accept join requests"
-    if isinstance(wrong, TimeoutError):
+    if isinstance(error, TimeoutError):
         return "the connection timed out"
-    return redaction.reason(wrong).lower()
+    return redaction.reason(error).lower()

@@ -22,7 +22,7 @@ _DIR = click.option(
 )
 
 
-def _an_address(_context: click.Context, _parameter: click.Parameter, value: str | None) -> str | None:
+def _validate_address(_context: click.Context, _parameter: click.Parameter, value: str | None) -> str | None:
     if value is not None and not endpoints.is_address(value):
         raise click.BadParameter(f"{value[:80]!r} is not an IP address")
     return value
@@ -31,7 +31,7 @@ def _an_address(_context: click.Context, _parameter: click.Parameter, value: str
 LOCAL_ADDRESS = click.option(
     "--local-address",
     default=None,
-    callback=_an_address,
+    callback=_validate_address,
     help="Use this source address for outgoing connections. Needed if several servers share one machine.",
 )
 STDIN = "-"
@@ -78,7 +78,7 @@ def join(  # noqa: PLR0913 one parameter per option
     if line == STDIN:
         (line,) = secret_input.piped(sys.stdin.buffer, new=True)
     elif line in sys.argv and len(line) < LINE_CHARACTERS and pathlib.Path(sys.argv[0]).is_file():
-        _hidden(line)
+        _reexec_without_token(line)
     from coordinator.host import clock, durations  # noqa: PLC0415 heavy from here on, and only this needs it
     from coordinator.trust import join_lines  # noqa: PLC0415
     from nodeagent.main import disk_space, join_client, join_server  # noqa: PLC0415 as above
@@ -92,9 +92,9 @@ def join(  # noqa: PLR0913 one parameter per option
         any_clock=any_clock,
         local_address=local_address,
     )
-    means = join_server.Means(clock.SystemClock(), clock.SystemRandom(), time.sleep, _print)
+    dependencies = join_server.Means(clock.SystemClock(), clock.SystemRandom(), time.sleep, _print)
     with disk_space.wanted(layout.root, "run the command again with the same join token"):
-        joined = join_server.join(layout, wanted, means)
+        joined = join_server.join(layout, wanted, dependencies)
     if output == "json":
         click.echo(join_server.as_json(joined))
     else:
@@ -113,7 +113,7 @@ def _print(text: str) -> None:
     click.echo(text, err=True)
 
 
-def _hidden(line: str) -> None:
+def _reexec_without_token(line: str) -> None:
     """Re-execute this command with the join token on standard input instead of in its arguments, because every user
     of the machine can read the arguments of a running process.
     """
@@ -153,8 +153,8 @@ def leave(directory: str | None, *, yes: bool) -> None:
     with disk_space.wanted(layout.root, "run the command again"):
         leave_system.leave(layout, _print)
     click.echo(f"left  {report.name}")
-    for kept in leave_system.kept(layout):
-        _print(f"  {kept} was kept; delete it when you no longer need it")
+    for path in leave_system.kept(layout):
+        _print(f"  {path} was kept; delete it when you no longer need it")
 
 
 @click.command()

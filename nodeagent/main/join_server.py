@@ -88,11 +88,11 @@ def as_json(joined: Joined) -> str:
     return msgspec.json.encode(joined).decode()
 
 
-class _PassingError(Exception):
+class _TemporaryError(Exception):
     """A temporary error, after which the join is retried."""
 
 
-class _StandbyError(_PassingError):
+class _StandbyError(_TemporaryError):
     """A server of this system responded, but it could not reach an active coordinator."""
 
 
@@ -148,11 +148,11 @@ def _before(layout: settings.Layout, line: join_lines.Line) -> Joined | None:
         raise errors.InUseError(f"{layout.root} already belongs to server {identity.server_id}", hint=hint)
     trust, admission = root.read(authority.TRUST_FILE), root.read(authority.ADMISSION_FILE)
     keyring = signing.Keyring.trusting(trust or b"", identity.cluster)
-    seat = _seat(keyring, admission or b"", identity.server_id)
+    seat = _verify_membership(keyring, admission or b"", identity.server_id)
     return Joined(identity.server_id, seat.name, seat.state.value, again=True)
 
 
-def _seat(keyring: signing.Keyring, raw: bytes, server_id: names.ServerId) -> objects.Admission:
+def _verify_membership(keyring: signing.Keyring, raw: bytes, server_id: names.ServerId) -> objects.Admission:
     """Verify and return this server's membership record. Raises `SignatureError` if the record is invalid or
     belongs to another server.
     """
@@ -165,22 +165,22 @@ def _seat(keyring: signing.Keyring, raw: bytes, server_id: names.ServerId) -> ob
 
 
 def _granted(
-    wanted: Wanted, key_pem: bytes, means: Means
+    wanted: Wanted, key_pem: bytes, dependencies: Means
 ) -> tuple[join_client.Place, names.ClusterId, join_messages.Grant]:
     """Send the join request to each address in turn, until one request succeeds or the timeout expires. Return that
     address, the cluster id and the new server's credentials. Raises the same errors as `join`.
     """
-    end, passing = means.clock.monotonic() + wanted.timeout_s, ""
+    end, passing = dependencies.clock.monotonic() + wanted.timeout_s, ""
     pauses_s = backoff.delays_s(PAUSE_MIN_S, PAUSE_MAX_S)
     while True:
         fatal: errors.TiercastError | None = None
         for place in wanted.places:
             try:
-                cluster, grant = _request_on_machine(place, wanted, key_pem, means.clock)
-            except _PassingError as reason:
+                cluster, grant = _request_on_machine(place, wanted, key_pem, dependencies.clock)
+            except _TemporaryError as reason:
                 if redaction.reason(reason) != passing:
                     passing = redaction.reason(reason)
-                    means.tell(f"{passing}; retrying")
+                    dependencies.tell(f"{passing}; retrying")
             except errors.TiercastError as problem:
                 fatal = fatal or problem
             else:
@@ -188,11 +188,11 @@ def _granted(
         if fatal is not None:
             raise fatal
         pause_s = next(pauses_s)
-        wait_s = means.random.uniform(pause_s / 2, pause_s)
-        if means.clock.monotonic() + wait_s > end:
+        wait_s = dependencies.random.uniform(pause_s / 2, pause_s)
+        if dependencies.clock.monotonic() + wait_s > end:
             hint = "run the command again with the same join token; if the address has changed, pass any server of the system with --at"
             raise errors.NoCoordinatorError(f"{passing} (waited {wanted.timeout_s:g} s)", hint=hint)
-        means.sleep(wait_s)
+        dependencies.sleep(wait_s)
 
 
 def _request_on_machine(
@@ -206,7 +206,7 @@ def _request_on_machine(
     except _StandbyError:
         shell = join_client.Place(place.address, limits.PORT_SHELL)
         if shell not in wanted.places:
-            with contextlib.suppress(_PassingError, errors.IdentityError):
+            with contextlib.suppress(_TemporaryError, errors.IdentityError):
                 return _request_grant(shell, wanted, key_pem, clock)
         raise
 
@@ -214,7 +214,7 @@ def _request_on_machine(
 def _request_grant(
     place: join_client.Place, wanted: Wanted, key_pem: bytes, clock: effects.Clock
 ) -> tuple[names.ClusterId, join_messages.Grant]:
-    """Send one join request. Raises `_PassingError`, `IdentityError`, or the error with which the coordinator
+    """Send one join request. Raises `_TemporaryError`, `IdentityError`, or the error with which the coordinator
     rejects the request.
     """
     try:
@@ -223,10 +223,10 @@ def _request_grant(
             request, public = _request(wanted, key_pem, cluster, clock)
             answer = knock.ask(request)
     except errors.UnreachableError as problem:
-        raise _PassingError(problem.message) from problem
+        raise _TemporaryError(problem.message) from problem
     if answer.code:
         raise _refusal(place, answer)
-    grant = _opened(wanted.line, cluster, public, answer.data)
+    grant = _verify_grant(wanted.line, cluster, public, answer.data)
     if grant.ca_pem != ca_pem:
         raise errors.IdentityError(
             f"{place}: the certificate was not issued by the CA named in the join token"
@@ -256,7 +256,7 @@ def _refusal(place: join_client.Place, answer: join_messages.Answer) -> Exceptio
     except (msgspec.DecodeError, UnicodeDecodeError):
         problem = join_messages.Problem()
     if answer.code in PASSING:
-        passing = _StandbyError if answer.code == errors.NoCoordinatorError.code else _PassingError
+        passing = _StandbyError if answer.code == errors.NoCoordinatorError.code else _TemporaryError
         return passing(
             f"{place}: no coordinator is available" + (f" ({problem.detail})" if problem.detail else "")
         )
@@ -264,7 +264,7 @@ def _refusal(place: join_client.Place, answer: join_messages.Answer) -> Exceptio
     return kind(problem.detail or f"{place} rejected the request ({answer.code})", hint=problem.hint)
 
 
-def _opened(
+def _verify_grant(
     line: join_lines.Line, cluster: names.ClusterId, public: bytes, data: bytes
 ) -> join_messages.Grant:
     """Verify and decode the response to a successful join request, which contains the new server's credentials.
@@ -274,12 +274,12 @@ def _opened(
     """
     try:
         sealed = msgspec.json.decode(data, type=join_messages.Sealed)
-    except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise errors.ProtocolError(
-            f"cannot read the response to the join request: {redaction.reason(wrong)}"
-        ) from wrong
+            f"cannot read the response to the join request: {redaction.reason(error)}"
+        ) from error
     if not join_lines.same(join_lines.grant_proof(line, cluster, public, sealed.grant), sealed.proof):
         raise errors.SignatureError("the response did not come from the system that created this join token")
     grant = join_messages.grant(sealed.grant)
-    _seat(signing.Keyring.trusting(grant.trust, cluster), grant.admission, grant.server_id)
+    _verify_membership(signing.Keyring.trusting(grant.trust, cluster), grant.admission, grant.server_id)
     return grant

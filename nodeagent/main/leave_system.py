@@ -68,7 +68,7 @@ def rehearsed(layout: settings.Layout) -> join_messages.Left:
     `NotFoundError`, `UnreachableError`, `NoCoordinatorError`, or the error with which the coordinator rejects the
     request.
     """
-    return begun(layout) or _ask_mic(layout, rehearse=True)
+    return begun(layout) or _ask_coordinator(layout, rehearse=True)
 
 
 def begun(layout: settings.Layout) -> join_messages.Left | None:
@@ -80,11 +80,11 @@ def begun(layout: settings.Layout) -> join_messages.Left | None:
         return None
     try:
         return msgspec.json.decode(data, type=join_messages.Left)
-    except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
         hint = f"the server has left the system; delete {layout.root} manually"
         raise errors.DamagedError(
-            f"{LEFT_FILE} cannot be read: {redaction.reason(wrong)}", hint=hint
-        ) from wrong
+            f"{LEFT_FILE} cannot be read: {redaction.reason(error)}", hint=hint
+        ) from error
 
 
 def check_not_begun(layout: settings.Layout) -> None:
@@ -104,27 +104,27 @@ def leave(layout: settings.Layout, report: Callable[[str], None]) -> None:
     stop, and `OSError` if a file cannot be deleted.
     """
     if begun(layout) is None:
-        _go(layout, report)
+        _deregister(layout, report)
     with contextlib.suppress(errors.UnreachableError, errors.NotFoundError, errors.DamagedError):
         _local(layout, "stop")  # unless it had stopped by then, and a part of its identity was deleted
     control_client.wait_for_end(layout, control_client.STOP_S)
     _delete(layout)
 
 
-def _go(layout: settings.Layout, report: Callable[[str], None]) -> None:
+def _deregister(layout: settings.Layout, report: Callable[[str], None]) -> None:
     report("stopping the worker processes")
     _local(layout, "rest")
-    _wait_for_rest(layout)
+    _wait_for_workers_to_stop(layout)
     report("notifying the coordinator")
     try:
-        left = _ask_mic(layout, rehearse=False)
+        left = _ask_coordinator(layout, rehearse=False)
     except errors.TiercastError as problem:
         hint = f"the worker processes were stopped, but nothing else was changed; run the command again, or restart the worker processes with `tiercast server retry --dir {layout.word}`"
         raise type(problem)(problem.message, hint=hint) from problem
     disk.DirectoryDisk(layout.root).write(LEFT_FILE, msgspec.json.encode(left))
 
 
-def _ask_mic(layout: settings.Layout, *, rehearse: bool) -> join_messages.Left:
+def _ask_coordinator(layout: settings.Layout, *, rehearse: bool) -> join_messages.Left:
     """Ask the coordinator to remove this server, and return the response. If `rehearse` is set, the coordinator
     changes nothing.
 
@@ -135,13 +135,13 @@ def _ask_mic(layout: settings.Layout, *, rehearse: bool) -> join_messages.Left:
         return _send_leave(layout, rehearse=rehearse)
     except (errors.NoCoordinatorError, errors.UnknownOutcomeError) as problem:
         lost = isinstance(problem, errors.UnknownOutcomeError)
-        status = _turned_away(layout, OUT_S if lost else 0.0)
+        status = _wait_for_rejection(layout, OUT_S if lost else 0.0)
         if status is None:
             raise
         return join_messages.Left(status.server, placed=False, version=names.NO_VERSION)
 
 
-def _turned_away(layout: settings.Layout, within_s: float) -> _Status | None:
+def _wait_for_rejection(layout: settings.Layout, within_s: float) -> _Status | None:
     """Wait until the server's parents reject the server because it has been removed, and return the server's
     status. Return None if that does not happen in time.
     """
@@ -200,10 +200,10 @@ def _send_leave(layout: settings.Layout, *, rehearse: bool) -> join_messages.Lef
         raise _refusal(code, answer, identity)
     try:
         return msgspec.json.decode(answer, type=join_messages.Left)
-    except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise errors.ProtocolError(
-            f"cannot read the coordinator's response to the leave request: {redaction.reason(wrong)}"
-        ) from wrong
+            f"cannot read the coordinator's response to the leave request: {redaction.reason(error)}"
+        ) from error
 
 
 def _refusal(code: str, answer: bytes, identity: authority.Identity) -> errors.TiercastError:
@@ -239,7 +239,7 @@ def _status(layout: settings.Layout) -> _Status:
     return msgspec.json.decode(_local(layout, "status"), type=_Status)
 
 
-def _wait_for_rest(layout: settings.Layout) -> None:
+def _wait_for_workers_to_stop(layout: settings.Layout) -> None:
     measured, pause = clock.SystemClock(), threading.Event()
     until = measured.monotonic() + STOPS_S
     while True:

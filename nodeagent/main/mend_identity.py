@@ -25,21 +25,21 @@ def mend(layout: settings.Layout, identity: authority.Identity, book: ledger.Led
     """Restore damaged identity files, and return the signed `trust` object to start with. Raises `DamagedError`
     if a file is lost and has no copy.
     """
-    root, held = disk.DirectoryDisk(layout.root), dict(book.load().objects)
-    trust = _trust(root, identity, held.get(mirror.TRUST_KEY))
+    root, cached = disk.DirectoryDisk(layout.root), dict(book.load().objects)
+    trust = _trust(root, identity, cached.get(mirror.TRUST_KEY))
     keyring = signing.Keyring.trusting(trust, identity.cluster)
     key = mirror.ADMISSION_PREFIX + identity.server_id
     raw = root.read(authority.ADMISSION_FILE)
     own = _admission(raw, keyring)
     if own is None and raw is not None:  # the first server never had one
-        raw = held.get(key)
+        raw = cached.get(key)
         own = _admission(raw, keyring)
         if own is None or raw is None:
-            raise _damaged(authority.ADMISSION_FILE)
+            raise _damaged_error(authority.ADMISSION_FILE)
         _write(root, authority.ADMISSION_FILE, raw)
-    _mend_joined(root, own or _admission(held.get(key), keyring))
+    _restore_joined(root, own or _admission(cached.get(key), keyring))
     copies = {mirror.TRUST_KEY: trust} | ({key: raw} if own is not None and raw is not None else {})
-    missing = {name: one for name, one in copies.items() if name not in held}
+    missing = {name: one for name, one in copies.items() if name not in cached}
     if missing:
         book.store(missing)
     return trust
@@ -55,23 +55,23 @@ def _trust(root: disk.DirectoryDisk, identity: authority.Identity, copy: bytes |
         if mended:
             _write(root, authority.TRUST_FILE, raw)
         return raw
-    raise _damaged(authority.TRUST_FILE)
+    raise _damaged_error(authority.TRUST_FILE)
 
 
 def _admission(raw: bytes | None, keyring: signing.Keyring) -> mirror.SignedAdmission | None:
     try:
-        found = mirror.verify(raw or b"", keyring)
+        signed = mirror.verify(raw or b"", keyring)
     except errors.SignatureError:
         return None
-    return found if isinstance(found, mirror.SignedAdmission) else None
+    return signed if isinstance(signed, mirror.SignedAdmission) else None
 
 
-def _mend_joined(root: disk.DirectoryDisk, own: mirror.SignedAdmission | None) -> None:
+def _restore_joined(root: disk.DirectoryDisk, own: mirror.SignedAdmission | None) -> None:
     try:
         JOINED.decode(root.read(authority.JOINED_FILE) or b"")
-    except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
         places = [] if own is None else [(one.address, one.port) for one in own.content.parents]
-        _write(root, authority.JOINED_FILE, msgspec.json.encode(places), redaction.reason(wrong))
+        _write(root, authority.JOINED_FILE, msgspec.json.encode(places), redaction.reason(error))
 
 
 def _write(
@@ -81,7 +81,7 @@ def _write(
     _LOG.warning("restored an identity file from the local configuration cache", file=name, reason=reason)
 
 
-def _damaged(name: str) -> errors.DamagedError:
+def _damaged_error(name: str) -> errors.DamagedError:
     return errors.DamagedError(
         f"{name} is empty or damaged, and the local configuration cache has no copy of it", hint=_HINT
     )

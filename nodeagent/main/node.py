@@ -70,7 +70,7 @@ class Node:
         self._host = host.Host(
             role_types.load_from(role_entry_points()),
             self._context,
-            self._acked,
+            self._on_ack,
             self._clock,
             memory,
             self._secrets,
@@ -85,7 +85,7 @@ class Node:
             tasks.start_soon(self._end_on_signal)
             tasks.start_soon(self._watch_driver)
             tasks.start_soon(reaping.run)
-            tasks.start_soon(self._bound_log)
+            tasks.start_soon(self._rotate_log)
             self._follower.follow(active_state.read_followed(self._layout.root))
             tasks.start_soon(self._follow_active)
             self._driver.act(self._follower.begin(self._clock.monotonic()))
@@ -101,7 +101,7 @@ class Node:
                 await self._host.stop()
                 return
 
-    async def _bound_log(self) -> None:
+    async def _rotate_log(self) -> None:
         """Rotate the worker process's own log, to which its roles write directly, whenever the log reaches its
         size limit.
         """
@@ -157,7 +157,7 @@ class Node:
         given_up = events.GivenUp("node_crash", self._given_up) if fallen else None
         self._host.take(view, roles, given_up)
 
-    def _acked(self, ack: acks.NodeAck) -> None:
+    def _on_ack(self, ack: acks.NodeAck) -> None:
         facts = {"revision": str(ack.version), "reached": ack.level.word, "outcome": ack.outcome.value}
         _LOG.info("node acks", **facts)
         self._marks.show(
@@ -197,13 +197,13 @@ def main(path: str) -> int:
     """
     os.umask(0o077)  # all files created here are private to this user
     child_setup.heed_signals()
-    given = spec.read(path)
-    reaping.become_subreaper(pathlib.Path(given.node_directory))
-    logs.configure(form="json", facts={"server": given.server, "node": given.node})
-    pathlib.Path(given.server_directory, "logs").mkdir(mode=0o700, exist_ok=True)
+    worker_spec = spec.read(path)
+    reaping.become_subreaper(pathlib.Path(worker_spec.node_directory))
+    logs.configure(form="json", facts={"server": worker_spec.server, "node": worker_spec.node})
+    pathlib.Path(worker_spec.server_directory, "logs").mkdir(mode=0o700, exist_ok=True)
 
     async def run() -> None:
-        await Node(given).run()
+        await Node(worker_spec).run()
 
     try:
         event_loop.run(run)

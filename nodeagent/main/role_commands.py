@@ -203,8 +203,11 @@ def run_job(directory: str | None, role: str) -> int:
         )
     run = result.run
     if run.output_bytes > job_messages.OUTPUT_BYTES:
-        kept, whole = units.written_size(job_messages.OUTPUT_BYTES), units.written_size(run.output_bytes)
-        click.echo(f"[output truncated to the last {kept} of {whole}]", err=True)
+        shown_size, whole = (
+            units.written_size(job_messages.OUTPUT_BYTES),
+            units.written_size(run.output_bytes),
+        )
+        click.echo(f"[output truncated to the last {shown_size} of {whole}]", err=True)
     click.echo(_printable(result.output), nl=False)
     cause = f" ({_printable(run.detail)})" if run.detail else ""
     click.echo(f"{role}: {run.result} after {durations.written(run.duration_s)}{cause}", err=True)

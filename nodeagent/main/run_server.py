@@ -82,7 +82,7 @@ def look_at(layout: settings.Layout, places: tuple[str, ...]) -> None:
 
     Raises `UsageError` for an invalid address, and `NotFoundError` if the directory has no server.
     """
-    found = [join_client.place(text) for text in places]
+    addresses = [join_client.place(text) for text in places]
     if not layout.identity.is_dir():
         raise errors.NotFoundError(
             f"no server found in {layout.root}", hint="create a server with `tiercast server join`"
@@ -92,7 +92,7 @@ def look_at(layout: settings.Layout, places: tuple[str, ...]) -> None:
         before = mend_identity.JOINED.decode(root.read(authority.JOINED_FILE) or b"[]")
     except (msgspec.DecodeError, UnicodeDecodeError):  # the start writes it again
         before = ()
-    wanted = dict.fromkeys((*((one.address, one.port) for one in found), *before))
+    wanted = dict.fromkeys((*((one.address, one.port) for one in addresses), *before))
     root.write(authority.JOINED_FILE, msgspec.json.encode(tuple(wanted)))
 
 
@@ -142,17 +142,17 @@ def _run(layout: settings.Layout, local_address: str | None, *, stop_nodes: bool
     while True:
         try:
             position = place(layout, local_address)
-            _look_at_clock(position)
+            _warn_if_clock_behind(position)
             event_loop.run(functools.partial(_serve, layout, position, begun.set, manager))
         except (OSError, BaseExceptionGroup) as problem:
-            found = disk_space.cause(problem)
-            if found is None or not (waits or begun.is_set()):
+            resource_error = disk_space.cause(problem)
+            if resource_error is None or not (waits or begun.is_set()):
                 raise
-            lacks = _lacks(found)
+            lacks = _describe_shortage(resource_error)
         else:
             return
         if begun.is_set() or not waits:
-            mend = "free some disk space" if disk_space.full(found) else "fix the cause"
+            mend = "free some disk space" if disk_space.full(resource_error) else "fix the cause"
             hint = (
                 f"{mend}; the server agent will resume automatically, and its worker processes keep running"
             )
@@ -163,12 +163,12 @@ def _run(layout: settings.Layout, local_address: str | None, *, stop_nodes: bool
         pause.wait(min(ROOM_S, manager.pause_s))
 
 
-def _lacks(problem: OSError) -> str:
+def _describe_shortage(problem: OSError) -> str:
     """Describe the exhausted resource, for the log and the service manager."""
     return "the disk is full" if disk_space.full(problem) else redaction.reason(problem)
 
 
-def _look_at_clock(place: shell.Place) -> None:
+def _warn_if_clock_behind(place: shell.Place) -> None:
     behind = clock_behind_s(place.identity, place.ground.clock.wall())
     if behind > 0:
         _LOG.warning(

@@ -65,8 +65,8 @@ def name(given: str) -> str:
 def server_of(text: str) -> str | None:
     """Return the server directory that a unit refers to, or None if Tiercast did not write the unit."""
     lines = text.splitlines()
-    ours = len(lines) > 1 and lines[0] == MARK and lines[1].startswith(_SERVER)
-    return lines[1].removeprefix(_SERVER) if ours else None
+    is_ours = len(lines) > 1 and lines[0] == MARK and lines[1].startswith(_SERVER)
+    return lines[1].removeprefix(_SERVER) if is_ours else None
 
 
 def text(unit: Unit) -> str:

@@ -57,7 +57,7 @@ def of_command(place: Place, words: Sequence[str], directory: str) -> Iterator[r
     names = {posixpath.basename(word) for word in words}
     if not names & _SHELLS:
         for index, word in enumerate(words):
-            yield from _for_a_shell((*place, index), word, operators=not names & _COMPARING)
+            yield from _check_shell_syntax((*place, index), word, operators=not names & _COMPARING)
     if " " in program and "/" not in program:
         split = f"write each argument as a separate list item: [{', '.join(program.split())}]"
         yield role.Doubt((*place, 0), f"the program name {program!r} contains a space", split)
@@ -68,7 +68,7 @@ def of_command(place: Place, words: Sequence[str], directory: str) -> Iterator[r
         hint = "use an absolute path, or {files}/NAME for one of the role's own files"
         yield role.Doubt((*place, 0), message, hint)
     for index, word in enumerate(words):
-        yield from _quoted((*place, index), word)
+        yield from _check_quotes((*place, index), word)
 
 
 def of_environment(environment: Mapping[str, str]) -> Iterator[role.Doubt]:
@@ -76,7 +76,7 @@ def of_environment(environment: Mapping[str, str]) -> Iterator[role.Doubt]:
     value in typographic quotes.
     """
     for name, value in environment.items():
-        yield from _quoted(("environment", name), value)
+        yield from _check_quotes(("environment", name), value)
         if value and value[0] not in "/{" and "{secret" not in value and redaction.names_secret(name):
             message = f"{name} looks like a secret, and every server can read the document"
             yield role.Doubt(
@@ -86,14 +86,14 @@ def of_environment(environment: Mapping[str, str]) -> Iterator[role.Doubt]:
             )
 
 
-def _for_a_shell(place: Place, word: str, *, operators: bool) -> Iterator[role.Doubt]:
+def _check_shell_syntax(place: Place, word: str, *, operators: bool) -> Iterator[role.Doubt]:
     if word.startswith("~/"):
         yield role.Doubt(
             place, "~ is not expanded, because the command does not run in a shell", "use an absolute path"
         )
-    elif "$" in word and (found := _VARIABLE.search(word)):
+    elif "$" in word and (match := _VARIABLE.search(word)):
         yield role.Doubt(
-            place, f"{found[1]} is not expanded, because the command does not run in a shell", _BY_SHELL
+            place, f"{match[1]} is not expanded, because the command does not run in a shell", _BY_SHELL
         )
     elif operators and word in _OPERATORS:
         yield role.Doubt(
@@ -103,7 +103,7 @@ def _for_a_shell(place: Place, word: str, *, operators: bool) -> Iterator[role.D
         )
 
 
-def _quoted(place: Place, word: str) -> Iterator[role.Doubt]:
+def _check_quotes(place: Place, word: str) -> Iterator[role.Doubt]:
     if not word.isascii() and len(word) > 1 and word[0] in _QUOTES and word[-1] in _QUOTES:
         message = f"the typographic quotes {word[0]} {word[-1]} become part of the value"
         yield role.Doubt(place, message, f'use straight quotes: "{word[1:-1]}"')

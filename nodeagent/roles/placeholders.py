@@ -28,12 +28,12 @@ def fill(text: str, values: Mapping[str, str]) -> str:
     """Replace the placeholders such as `{server}` in `text`. `values` must have an entry for each of `NAMES`.
     Placeholders inside the inserted values are not replaced.
     """
-    return _KNOWN.sub(lambda match: values[match[1]] if _alone(match) else match[0], text)
+    return _KNOWN.sub(lambda match: values[match[1]] if _is_unescaped(match) else match[0], text)
 
 
 def named(text: str, kind: str) -> frozenset[str]:
     """Return the `name` of each placeholder `{kind:name}` in `text` that has the given `kind`."""
-    return frozenset(match[2] for match in _NAMED.finditer(text) if match[1] == kind and _alone(match))
+    return frozenset(match[2] for match in _NAMED.finditer(text) if match[1] == kind and _is_unescaped(match))
 
 
 def fill_named(text: str, values: Mapping[tuple[str, str], str]) -> str:
@@ -41,11 +41,11 @@ def fill_named(text: str, values: Mapping[tuple[str, str], str]) -> str:
     inside the inserted values are not replaced.
     """
     return _NAMED.sub(
-        lambda match: values.get((match[1], match[2]), match[0]) if _alone(match) else match[0], text
+        lambda match: values.get((match[1], match[2]), match[0]) if _is_unescaped(match) else match[0], text
     )
 
 
-def _alone(match: re.Match[str]) -> bool:
+def _is_unescaped(match: re.Match[str]) -> bool:
     before = match.string[: match.start()][-1:]
     if before in {"$", "%"}:
         return False

@@ -35,7 +35,7 @@ def elsewhere(address: str, port: int) -> str:
     except OSError:
         return ""
     listening = (fields[1].partition(":") for line in lines if (fields := line.split())[3:4] == [_LISTENS])
-    found = sorted(
+    addresses = sorted(
         {socket.inet_ntoa(struct.pack("=I", int(at, 16))) for at, _, on in listening if int(on, 16) == port}
     )
-    return found[0] if found and address not in found and "0.0.0.0" not in found else ""  # noqa: S104 nothing listens here
+    return addresses[0] if addresses and address not in addresses and "0.0.0.0" not in addresses else ""  # noqa: S104 nothing listens here

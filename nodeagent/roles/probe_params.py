@@ -57,10 +57,10 @@ class Ready(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
 
     def __post_init__(self) -> None:
         """Raise `ValueError` if the probe is invalid."""
-        given = [name for name in KINDS if getattr(self, name) is not None]
-        if len(given) != 1:
+        kinds = [name for name in KINDS if getattr(self, name) is not None]
+        if len(kinds) != 1:
             raise ValueError(
-                f"a probe must have exactly one of {', '.join(KINDS)}, but this one has {' and '.join(given) or 'none'}"
+                f"a probe must have exactly one of {', '.join(KINDS)}, but this one has {' and '.join(kinds) or 'none'}"
             )
         if self.exec is not None and not self.exec:
             raise ValueError("the exec command of a probe must not be empty")

@@ -85,7 +85,7 @@ class ProcessRole:
         self._keeper = self._create_keeper(params, context)
         context.background(self._keeper.run)
         context.background(self._watch_drift)
-        if params.standby is not None and not self._take_part(duty.STOPPED).first():
+        if params.standby is not None and not self._start_activity(duty.STOPPED).first():
             return  # the program starts once the coordinator has chosen the active instance
         self._run_program()
         if await self._keeper.until(*STARTED) is machine.State.BACKOFF:
@@ -107,7 +107,11 @@ class ProcessRole:
             await wanted.check_ports(taken=frozenset(process_params.ports(old)))
             await judging.judge(wanted)
             wanted.files.stage(wanted.texts())
-            if not self._is_running() or not process_params.hot(old, new) or self._plays_otherwise(old, new):
+            if (
+                not self._is_running()
+                or not process_params.hot(old, new)
+                or self._standby_command_changed(old, new)
+            ):
                 if self._is_running():
                     await server_order.wait_for_dependents(current.context)
                 return role.RestartNeeded(", ".join(process_params.changed(old, new)))
@@ -121,7 +125,7 @@ class ProcessRole:
             return role.Refused(refusal.code, refusal.detail)
         self._program, self._drifted = wanted, ()
         if new.standby is not None and self._activity is None:
-            instance = self._take_part(duty.ACTIVE)
+            instance = self._start_activity(duty.ACTIVE)
             if self._watch.machine.process is not None:
                 instance.spawned(self._watch.machine.process)
         elif new.standby is None and self._activity is not None:
@@ -179,7 +183,7 @@ class ProcessRole:
 
     # --- active or standby -----------------------------------------------------------------------------------------
 
-    def _take_part(self, present: duty.Part) -> activity.Activity:
+    def _start_activity(self, present: duty.Part) -> activity.Activity:
         context = self._program.context
         hands = activity.Hands(
             self._current, self._run_program, self._end_program, self._kill_program, context.changed
@@ -188,7 +192,9 @@ class ProcessRole:
         context.background(self._activity.run)
         return self._activity
 
-    def _plays_otherwise(self, old: process_params.ProcessParams, new: process_params.ProcessParams) -> bool:
+    def _standby_command_changed(
+        self, old: process_params.ProcessParams, new: process_params.ProcessParams
+    ) -> bool:
         """Return whether the program must restart because the new parameters change its `standby` command while
         this instance is not the active one.
         """

@@ -332,10 +332,10 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
             if not words:
                 raise ValueError(f"the {name} command must not be empty")
             known = (*placeholders.NAMES, "active") if name in WITH_ACTIVE else placeholders.NAMES
-            for wrong in placeholders.unknown(words):
-                if wrong not in known:
+            for placeholder in placeholders.unknown(words):
+                if placeholder not in known:
                     raise ValueError(
-                        f"{name} contains the unknown placeholder {{{wrong}}}; the placeholders are {', '.join(f'{{{n}}}' for n in known)}"
+                        f"{name} contains the unknown placeholder {{{placeholder}}}; the placeholders are {', '.join(f'{{{n}}}' for n in known)}"
                     )
         if self.health is not None and not self.health.repeats:
             raise ValueError("health must be a tcp, exec or http probe")
@@ -429,37 +429,37 @@ def doubts(params: role.Params) -> tuple[role.Doubt, ...]:
     )  # what `pre_start` makes is found there
     return (
         *command_doubts.found(params.command, params.environment, known),
-        *_misspelled(params),
+        *_misspelled_placeholders(params),
     )
 
 
-def _misspelled(params: ProcessParams) -> tuple[role.Doubt, ...]:
+def _misspelled_placeholders(params: ProcessParams) -> tuple[role.Doubt, ...]:
     """Return warnings for words in braces that look like misspelled placeholders."""
     if not placeholders.unknown(text for _path, text in (*_words(params), *_templates(params))):
         return ()
-    found = [
-        (path, wrong, placeholders.near(wrong), "")
+    candidates = [
+        (path, placeholder, placeholders.near(placeholder), "")
         for path, text in _words(params)
-        for wrong in placeholders.unknown((text,))
+        for placeholder in placeholders.unknown((text,))
     ]
-    found += [
+    candidates += [
         (
             path,
-            wrong,
-            placeholders.mistyped(wrong),
+            placeholder,
+            placeholders.mistyped(placeholder),
             " If the braces are part of the file's content, set `placeholders: false`",
         )
         for path, text in _templates(params)
-        for wrong in placeholders.unknown((text,))
+        for placeholder in placeholders.unknown((text,))
     ]
     return tuple(
         role.Doubt(
             path,
-            f"{{{wrong}}} is not a placeholder and is left unchanged",
-            f"did you mean {{{meant}}}?{more}",
+            f"{{{placeholder}}} is not a placeholder and is left unchanged",
+            f"did you mean {{{suggestion}}}?{more}",
         )
-        for path, wrong, meant, more in found
-        if meant
+        for path, placeholder, suggestion, more in candidates
+        if suggestion
     )
 
 
@@ -491,12 +491,12 @@ def newer(params: Mapping[str, Any], protocol: int) -> tuple[str, ...]:
     """Return the names of the parameters in `params` that a server of protocol version `protocol` is too old to
     accept.
     """
-    given = set()
+    paths = set()
     for name, value in params.items():
-        given.add(name)
+        paths.add(name)
         for below, inner in value.items() if isinstance(value, Mapping) else ():
-            given.add(f"{name}.{below}")
+            paths.add(f"{name}.{below}")
             if name == "files" and isinstance(inner, Mapping):
-                given |= {f"files.*.{key}" for key in inner}
-    unknown = (name for since, names in SINCE.items() if since > protocol for name in names if name in given)
+                paths |= {f"files.*.{key}" for key in inner}
+    unknown = (name for since, names in SINCE.items() if since > protocol for name in names if name in paths)
     return (*unknown, *units.newer_spellings(params, _WITH_UNITS, protocol))

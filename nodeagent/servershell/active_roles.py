@@ -122,11 +122,11 @@ def state(layout: settings.Layout, present: Sequence[Home], role: names.RoleName
         (Mode.STANDBY, activity.STANDBY),
         (Mode.STOPPED, activity.STOPPED),
     ):
-        if (found := states.get(mode)) is not None:
-            ago_s = active_state.now_s() - found.synced_s if found.synced_s else -1.0
+        if (reported := states.get(mode)) is not None:
+            ago_s = active_state.now_s() - reported.synced_s if reported.synced_s else -1.0
             return activity.Told(
-                role, word, ago_s, found.detail, found.crashed, found.stop_problem, found.position,
-                was_active, found.follows,
+                role, word, ago_s, reported.detail, reported.crashed, reported.stop_problem, reported.position,
+                was_active, reported.follows,
             )  # fmt: skip
     may_run = any(not home.stopped and (role in home.roles or not home.roles) for home in present)
     problem = active_state.INTERRUPTED if os.path.lexists(layout.state / role / active_state.RUNNING) else ""

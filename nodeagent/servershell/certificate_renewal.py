@@ -78,7 +78,7 @@ class Renewing:
             trust = machine.content.trust.content
             self._own.trust(trust.roots, trust.revoked)
             machine.shows(
-                self._papers(self._own), ground.clock.monotonic()
+                self._certificate_details(self._own), ground.clock.monotonic()
             )  # so that the first ack contains it
 
     def ask_now(self, *, new_key: bool) -> None:
@@ -114,9 +114,9 @@ class Renewing:
         """
         trust = self._machine.content.trust.content
         own.trust(trust.roots, trust.revoked)
-        self._driver.act(self._machine.shows(self._papers(own), self._ground.clock.monotonic()))
+        self._driver.act(self._machine.shows(self._certificate_details(own), self._ground.clock.monotonic()))
 
-    def _papers(self, own: credentials.Credentials) -> status.Papers:
+    def _certificate_details(self, own: credentials.Credentials) -> status.Papers:
         identity, wall = own.identity, self._ground.clock.wall()
         until = certificates.validity(identity.cert_pem)[1]
         public = certificates.public_pem(identity.key_pem).decode()
@@ -139,7 +139,7 @@ class Renewing:
 
     async def _try(self, own: credentials.Credentials) -> None:
         try:
-            await self._renewed(own)
+            await self._renew_once(own)
         except (errors.TiercastError, OSError) as problem:
             self._failures += 1
             # One failure is expected, because reporting a new key closes the connections of the old key.
@@ -156,7 +156,7 @@ class Renewing:
         self._failures = 0
         self._settled_until = self._ground.clock.monotonic() + SETTLED_S
 
-    async def _renewed(self, own: credentials.Credentials) -> None:
+    async def _renew_once(self, own: credentials.Credentials) -> None:
         """Make one attempt to renew the certificate. Raises `TiercastError` or `OSError`, in which case nothing
         has changed except that a new key may have been stored.
         """
@@ -165,7 +165,7 @@ class Renewing:
         uses = key == old.key_pem
         request = certificate_renewal.request(old.cluster, old.server_id, old.key_pem, key, uses=uses)
         answer = await self._send_request(request)
-        identity = self._checked(answer, old, key)
+        identity = self._verify_response(answer, old, key)
         now = self._ground.clock.monotonic()
         self._driver.act(self._machine.takes((answer.trust, answer.admission), now))
         await anyio.to_thread.run_sync(self._keep, identity)
@@ -202,12 +202,12 @@ class Renewing:
             raise errors.UnreachableError(f"the request to renew the certificate failed ({code})")
         try:
             return msgspec.json.decode(data, type=certificate_renewal.Renewed)
-        except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise errors.ProtocolError(
                 "cannot read the coordinator's response to the certificate renewal request"
-            ) from wrong
+            ) from error
 
-    def _checked(
+    def _verify_response(
         self, answer: certificate_renewal.Renewed, old: authority.Identity, key: bytes
     ) -> authority.Identity:
         """Verify the response to a certificate renewal, and return the server's new identity. The check is needed

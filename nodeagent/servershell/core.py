@@ -204,32 +204,34 @@ class Shell:
 
     def redial(self, now: float) -> tuple[Output, ...]:
         """Reconnect to the parent after a certificate renewal; see `Subscriber.redial`."""
-        return tuple(self._through(self.subscriber.redial(now), now))
+        return tuple(self._route_outputs(self.subscriber.redial(now), now))
 
     def imported(self, outputs: Iterable[intake.Output], now: float) -> tuple[Output, ...]:
         """Handle a revision that was imported from a bundle file. `outputs` are the outputs that the `intake` state
         machine produced when it verified the bundle.
         """
-        return (*self._through(outputs, now), *self._report_ack())
+        return (*self._route_outputs(outputs, now), *self._report_ack())
 
     def takes(self, objects_: tuple[bytes, ...], now: float) -> tuple[Output, ...]:
         """Verify and store signed objects, such as a membership record, that the coordinator has included in a
         response. The objects are handled as if a parent had sent them.
         """
-        return tuple(self._through(self.intake.offered(_NO_LINK, messages.Offer(objects_, None)), now))
+        return tuple(self._route_outputs(self.intake.offered(_NO_LINK, messages.Offer(objects_, None)), now))
 
     def answer(
         self, link: names.LinkId, ask_id: int, code: str, data: bytes, now: float
     ) -> tuple[Output, ...]:
         """Send the response to a request that the state machine passed to the caller in an `Asked` output."""
-        return tuple(self._through(self.asks.answer(link, ask_id, code, data), now))
+        return tuple(self._route_outputs(self.asks.answer(link, ask_id, code, data), now))
 
     def ask(self, number: int, verb: str, data: bytes, now: float) -> tuple[Output, ...]:
         """Send a request to the coordinator on behalf of this server. The response arrives later as an `Answered`
         output with the same `number`, which must be positive.
         """
         owner = requests.Owner(None, number)
-        return tuple(self._through(self.asks.ask(owner, self.subscriber.link, verb, "", data, now), now))
+        return tuple(
+            self._route_outputs(self.asks.ask(owner, self.subscriber.link, verb, "", data, now), now)
+        )
 
     @property
     def _state(self) -> objects.AdmissionState | None:
@@ -245,7 +247,7 @@ class Shell:
     def drained(self, link: names.LinkId, now: float) -> tuple[Output, ...]:
         """Note that all data written to this connection has been sent."""
         side = self.below if self.below.owns(link) else self.peers
-        return tuple(self._through(side.drained(link, now), now))
+        return tuple(self._route_outputs(side.drained(link, now), now))
 
     def _hop_input(self, event: hop.Input, now: float) -> list[Output]:
         match event:
@@ -253,32 +255,32 @@ class Shell:
                 link in self.peers.children and not self.peers.may_ask(link, ask.verb)
             ):
                 return [requests.refusal(link, ask)]
-            case hop.Heard(link, messages.Ask() as ask) if self._known(link):
-                return self._through(self.asks.received(link, ask), now)
-            case hop.Heard(link, messages.Answer() as answer) if self._known(link):
-                return self._through(self.asks.answered(link, answer), now)
+            case hop.Heard(link, messages.Ask() as ask) if self._is_established(link):
+                return self._route_outputs(self.asks.received(link, ask), now)
+            case hop.Heard(link, messages.Answer() as answer) if self._is_established(link):
+                return self._route_outputs(self.asks.answered(link, answer), now)
             case hop.Tick():
-                outputs = self._through(self.asks.tick(now), now)
+                outputs = self._route_outputs(self.asks.tick(now), now)
                 for part in (self.subscriber, self.peers, self.below):
-                    outputs += self._through(part.handle(event, now), now)
+                    outputs += self._route_outputs(part.handle(event, now), now)
                 return [*outputs, *self.crew.look(now)]
             case hop.Arrived(peer=peer):
                 side = self.below if peer.startswith(UNIX_PEER) else self.peers
-                return self._through(side.handle(event, now), now)
+                return self._route_outputs(side.handle(event, now), now)
             case hop.Gone(link):
-                outputs = self._through(self.asks.gone(link), now)
-                return outputs + self._through(self._side(link).handle(event, now), now)
+                outputs = self._route_outputs(self.asks.gone(link), now)
+                return outputs + self._route_outputs(self._side(link).handle(event, now), now)
             case hop.Heard(link):
-                return self._through(self._side(link).handle(event, now), now)
+                return self._route_outputs(self._side(link).handle(event, now), now)
             case _:
-                return self._through(self.subscriber.handle(event, now), now)
+                return self._route_outputs(self.subscriber.handle(event, now), now)
 
     def _is_beat_of_child(self, event: hop.Input) -> bool:
         if not isinstance(event, hop.Heard) or not isinstance(event.frame, messages.Heartbeat):
             return False
         return self._side(event.link) is not self.subscriber
 
-    def _known(self, link: names.LinkId) -> bool:
+    def _is_established(self, link: names.LinkId) -> bool:
         """Return whether the connection has completed its initial exchange of greetings. Requests are accepted only
         on such connections.
         """
@@ -289,7 +291,7 @@ class Shell:
             return self.below
         return self.peers if self.peers.owns(link) else self.subscriber
 
-    def _through(self, inner: Iterable[_Inner], now: float) -> list[Output]:
+    def _route_outputs(self, inner: Iterable[_Inner], now: float) -> list[Output]:
         outputs: list[Output] = []
         for changed in inner:
             if isinstance(changed, hop.Store):
@@ -299,10 +301,10 @@ class Shell:
             elif isinstance(changed, requests.Asked):
                 outputs += self._handle_request(changed, now)
             else:
-                outputs += self._inside(changed, now)
+                outputs += self._handle_internal(changed, now)
         return outputs
 
-    def _inside(self, child_ack: _Inner, now: float) -> list[Output]:
+    def _handle_internal(self, child_ack: _Inner, now: float) -> list[Output]:
         match child_ack:
             case intake.Changed():
                 return self._changed(now)
@@ -316,9 +318,9 @@ class Shell:
             case subscriber.RaiseBoot(known):
                 return self._raise_boot(known)
             case publisher.UpwardOffer(link, offer):
-                return self._through(self.intake.offered(link, offer, below=True), now)
+                return self._route_outputs(self.intake.offered(link, offer, below=True), now)
             case publisher.UpwardChunk(link, chunk):
-                return self._through(self.intake.piece(link, chunk), now)
+                return self._route_outputs(self.intake.piece(link, chunk), now)
             case publisher.ChildUp() | publisher.ChildAck() | publisher.ChildDown():
                 self._child(child_ack)
             case _:
@@ -365,16 +367,18 @@ class Shell:
         outputs += [events.TrialBegan(self.content.version)] if begins else []
         expanded, self.crew.chooses = self.expanded, self.running.content.runs is not None
         self.crew.plan(placement.nodes(own, expanded))
-        outputs += self._through(self.peers.publish(self.content), now)
-        outputs += self._through(self.peers.refer(placement.referrals(own, expanded)), now)
+        outputs += self._route_outputs(self.peers.publish(self.content), now)
+        outputs += self._route_outputs(self.peers.refer(placement.referrals(own, expanded)), now)
         if own is not None and expanded is not None:
             self.subscriber.freshness.interval_s = site_heartbeat.interval_s(expanded.document, own.site)
         parents = placement.parents(own, expanded, self._joined)
-        return outputs + self._through(self.subscriber.follow(parents, now, unplaced=not self.placed), now)
+        return outputs + self._route_outputs(
+            self.subscriber.follow(parents, now, unplaced=not self.placed), now
+        )
 
     def _keep(self) -> list[Output]:
-        kept = self.running.to_keep()
-        return [] if kept is None else [events.Keep(kept)]
+        record = self.running.to_keep()
+        return [] if record is None else [events.Keep(record)]
 
     # --- nodes -----------------------------------------------------------------------------------------------------
 
@@ -417,7 +421,9 @@ class Shell:
         for item in self.nodes.values():
             item.configured()
             if item.link is not None:
-                outputs += self._through(self.asks.ask(_OWN, item.link, requests.RETRY, "", b"", now), now)
+                outputs += self._route_outputs(
+                    self.asks.ask(_OWN, item.link, requests.RETRY, "", b"", now), now
+                )
         return outputs
 
     def _steer(self, now: float) -> list[Output]:
@@ -428,7 +434,7 @@ class Shell:
         step = self.crew.steer(now)
         outputs: list[Output] = list(step.outputs)
         if step.settled and self.below.content is not self.running.content:
-            outputs += self._through(self.below.publish(self.running.content), now)
+            outputs += self._route_outputs(self.below.publish(self.running.content), now)
         return outputs
 
     # --- requests --------------------------------------------------------------------------------------------------
@@ -436,45 +442,47 @@ class Shell:
     def _handle_request(self, request: requests.Asked, now: float) -> list[Output]:
         match permissions.judge(request, self._asker(request.link)):
             case permissions.Fate.STATUS:
-                return self._answered(request, "", msgspec.json.encode(self.status(now)), now)
+                return self._respond(request, "", msgspec.json.encode(self.status(now)), now)
             case permissions.Fate.RAISE_BOOT:
-                return self._answered(request, "", b"", now) + self._overtake(request.data)
+                return self._respond(request, "", b"", now) + self._handle_raise_boot(request.data)
             case permissions.Fate.LOOK:
                 return [request]  # the shell answers, because this needs the machine
             case permissions.Fate.UPWARDS:
                 owner, up = requests.Owner(request.link, request.id), self.subscriber.link
-                return self._through(self.asks.ask(owner, up, request.verb, "", request.data, now), now)
+                return self._route_outputs(self.asks.ask(owner, up, request.verb, "", request.data, now), now)
             case permissions.Fate.ACT:
-                return self._answered(request, "", b"", now) + self._node_input(
+                return self._respond(request, "", b"", now) + self._node_input(
                     permissions.LOCAL[request.verb], now
                 )
             case permissions.Fate.RENEW:
                 renew = events.Renew(new_key=request.data == b"new key")
-                return [*self._answered(request, "", b"", now), renew]
+                return [*self._respond(request, "", b"", now), renew]
             case permissions.Fate.ORDER | permissions.Fate.DECIDE | permissions.Fate.RESTART as fate:
-                return self._ordered(request, fate, now)
+                return self._handle_order(request, fate, now)
             case permissions.Fate.REFUSE:
-                return self._answered(request, "not_allowed", b"", now)
+                return self._respond(request, "not_allowed", b"", now)
 
-    def _ordered(self, asked: requests.Asked, fate: permissions.Fate, now: float) -> list[Output]:
+    def _handle_order(self, request: requests.Asked, fate: permissions.Fate, now: float) -> list[Output]:
         """Handle a request to restart a role, or the coordinator's message about which instances are active.
 
         Unless the request comes from a local user, the coordinator's signature is verified first. A restart is
         forwarded to the role's worker process, which sends the response.
         """
-        proof = (asked.data, self.intake.keyring, self.me.server_id, self._epoch.boot)
+        proof = (request.data, self.intake.keyring, self.me.server_id, self._epoch.boot)
         try:
             if fate is permissions.Fate.DECIDE:
-                return [events.Decided(asked.link, asked.id, self._decisions.taken(*proof))]
+                return [events.Decided(request.link, request.id, self._decisions.taken(*proof))]
             is_local = fate is permissions.Fate.RESTART
-            role = asked.data.decode(errors="replace") if is_local else self._orders.taken(*proof)
+            role = request.data.decode(errors="replace") if is_local else self._orders.taken(*proof)
         except errors.TiercastError as refused:
-            return self._answered(asked, refused.code, b"", now)
+            return self._respond(request, refused.code, b"", now)
         node_ = next((worker for worker in self.nodes.values() if role in worker.roles), None)
         if node_ is None or node_.link is None:
-            return self._answered(asked, requests.NO_NODE, b"", now)
-        owner = requests.Owner(asked.link, asked.id)
-        return self._through(self.asks.ask(owner, node_.link, requests.RESTART, "", role.encode(), now), now)
+            return self._respond(request, requests.NO_NODE, b"", now)
+        owner = requests.Owner(request.link, request.id)
+        return self._route_outputs(
+            self.asks.ask(owner, node_.link, requests.RESTART, "", role.encode(), now), now
+        )
 
     def _asker(self, link: names.LinkId) -> permissions.Asker:
         if link == self.subscriber.link:
@@ -485,10 +493,10 @@ class Shell:
         is_local = child is not None and child.hello.kind is messages.ChildKind.LOCAL
         return permissions.Asker.LOCAL if is_local else permissions.Asker.OTHER
 
-    def _answered(self, request: requests.Asked, code: str, data: bytes, now: float) -> list[Output]:
-        return self._through(self.asks.answer(request.link, request.id, code, data), now)
+    def _respond(self, request: requests.Asked, code: str, data: bytes, now: float) -> list[Output]:
+        return self._route_outputs(self.asks.answer(request.link, request.id, code, data), now)
 
-    def _overtake(self, data: bytes) -> list[Output]:
+    def _handle_raise_boot(self, data: bytes) -> list[Output]:
         """Raise this server's boot counter above the value in `data`. The parent requests this when it has already
         seen a higher counter from this server, because the server's acknowledgements would otherwise be ignored as
         outdated.
@@ -548,8 +556,8 @@ class Shell:
         )
         remark = acks.remark(self.intake.distrust, self._papers, stale=since is not None)
         code, detail = (verdict.code, verdict.detail) if verdict.code else remark
-        if why := self.running.reverted:
-            code, detail = messages.REVERTED, why
+        if revert_reason := self.running.reverted:
+            code, detail = messages.REVERTED, revert_reason
         elif refused is None and (wait := self.running.deferral.remark)[0]:
             code, detail = wait[0], "; ".join(filter(None, (detail, wait[1])))[: limits.DETAIL_CHARACTERS]
         return msgspec.structs.replace(

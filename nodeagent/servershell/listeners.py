@@ -73,8 +73,8 @@ class Listeners:
         """
         self._changed = anyio.Event()
         wanted = self._wanted()
-        tried, self._followed = wanted[:1] if wanted == self._followed else wanted, wanted
-        for address in tried:
+        candidates, self._followed = wanted[:1] if wanted == self._followed else wanted, wanted
+        for address in candidates:
             if address not in self._open:
                 try:
                     self._open[address] = await self._listen(address)

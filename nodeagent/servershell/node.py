@@ -90,7 +90,7 @@ class Node:
         strange = ack is not None and any(
             role.outcome is messages.Outcome.REFUSED and role.code in UNKNOWN for role in ack.roles
         )
-        self.outdated = self.adopted and (strange or self._leaves_references(ack))
+        self.outdated = self.adopted and (strange or self._cannot_resolve_references(ack))
         self.ack = None if self.outdated else ack
 
     def plan(self, planned: topology.Node | None) -> None:
@@ -98,10 +98,10 @@ class Node:
         if planned != self.planned:
             self.configured()
         self.planned, self.last_planned = planned, planned or self.last_planned
-        if self.adopted and self._leaves_references(self.ack):
+        if self.adopted and self._cannot_resolve_references(self.ack):
             self.outdated = True
 
-    def _leaves_references(self, ack: messages.AckState | None) -> bool:
+    def _cannot_resolve_references(self, ack: messages.AckState | None) -> bool:
         """Return whether the worker process's roles refer to other roles, although `ack` shows that the process
         runs a release that cannot resolve such references.
         """

@@ -100,7 +100,7 @@ def remove(directory: pathlib.Path) -> None:
 
 
 def _delete_own_files(directory: pathlib.Path) -> None:
-    links = [path.name for path in directory.glob("*") if _is_taken(path)]
+    links = [path.name for path in directory.glob("*") if _is_state_link(path)]
     for name in (*OWN, *links):
         path = directory / name
         if path.is_dir() and not path.is_symlink():
@@ -117,7 +117,7 @@ def _delete_own_files(directory: pathlib.Path) -> None:
             path.rmdir()
 
 
-def _is_taken(path: pathlib.Path) -> bool:
+def _is_state_link(path: pathlib.Path) -> bool:
     """Return whether a path in a worker process's folder is a symbolic link to program data in `state/`."""
     return path.is_symlink() and path.readlink().is_relative_to(path.parents[2] / "state")
 
@@ -132,16 +132,18 @@ def take_along(directory: pathlib.Path, state: pathlib.Path) -> None:
         if not roles:
             return
         data = [
-            path for path in directory.iterdir() if path.name not in {*OWN, FILES} and not _is_taken(path)
+            path
+            for path in directory.iterdir()
+            if path.name not in {*OWN, FILES} and not _is_state_link(path)
         ]
         try:
             for role in roles:
                 (state / role / FILES).mkdir(mode=0o700, parents=True, exist_ok=True)
             for path in data:
-                _take_data(path, [state / role / path.name for role in roles])
+                _move_data(path, [state / role / path.name for role in roles])
             _share_links(directory, state, roles)
             for role in roles:  # last, so that an interrupted move is repeated
-                _take_files(directory, state, role)
+                _move_files(directory, state, role)
         except (OSError, shutil.Error) as problem:
             _LOG.error(
                 "leaving program data in its old location",
@@ -155,24 +157,27 @@ def take_along(directory: pathlib.Path, state: pathlib.Path) -> None:
         )
 
 
-def _take_data(path: pathlib.Path, places: list[pathlib.Path]) -> None:
+def _move_data(path: pathlib.Path, places: list[pathlib.Path]) -> None:
     """Move a program's data file to the first path in `places`, and create links to it at the other paths and at
     its old path. A file that already exists at one of `places` is renamed and kept.
     """
-    kept, *others = places
+    destination, *others = places
     for link in others:
-        if os.path.lexists(link) and shared_data.link_target(link) != kept.parent.resolve() / kept.name:
+        if (
+            os.path.lexists(link)
+            and shared_data.link_target(link) != destination.parent.resolve() / destination.name
+        ):
             link.rename(_free_name(link))
-        shared_data.point(link, kept)
-    _move(path, kept)
-    path.symlink_to(kept)
+        shared_data.point(link, destination)
+    _move(path, destination)
+    path.symlink_to(destination)
 
 
 def _share_links(directory: pathlib.Path, state: pathlib.Path, roles: list[str]) -> None:
     """Copy the links to already moved data from a worker process's folder into the state directory of each of
     `roles`. Each role then finds the same files in its state directory as it did in the shared folder.
     """
-    for path in filter(_is_taken, directory.iterdir()):
+    for path in filter(_is_state_link, directory.iterdir()):
         for link in (state / role / path.name for role in roles):
             if path.exists() and not os.path.lexists(link):
                 link.symlink_to(path.readlink())
@@ -189,7 +194,7 @@ def leave_links(nodes: pathlib.Path, state: pathlib.Path) -> None:
 
 def _link(directory: pathlib.Path, state: pathlib.Path) -> None:
     for path in directory.iterdir():
-        if _is_taken(path) and not path.exists():
+        if _is_state_link(path) and not path.exists():
             path.unlink()
     for role in directory.name.partition("@")[0].split("+"):
         if role not in _working_in(directory):
@@ -224,19 +229,19 @@ def _move(source: pathlib.Path, target: pathlib.Path) -> None:
     fresh.rename(target)
 
 
-def _take_files(directory: pathlib.Path, state: pathlib.Path, role: str) -> None:
+def _move_files(directory: pathlib.Path, state: pathlib.Path, role: str) -> None:
     """Move a role's `files` directory from a worker process's folder to the role's state directory. Files that the
     program has created in that directory are moved too.
     """
     source, target = directory / FILES / role, state / role / FILES / role
     record = target.with_name(f".{role}.json")
-    former, listed = _recorded(record), _listed(directory, role)
+    former, listed = _read_digests(record), _listed_files(directory, role)
     target.mkdir(mode=0o700, exist_ok=True)
     for path in sorted(source.iterdir()):
-        there = target / path.name
-        if there.is_file() and _digest(there) == former.get(path.name):
-            there.unlink()  # Tiercast wrote it
-        _move(path, there)
+        destination = target / path.name
+        if destination.is_file() and _digest(destination) == former.get(path.name):
+            destination.unlink()  # Tiercast wrote it
+        _move(path, destination)
     if (aside := source.with_name(f"{role}.aside")).is_dir():
         _move(aside, target.with_name(aside.name))
     source.with_name(record.name).unlink(missing_ok=True)
@@ -246,7 +251,7 @@ def _take_files(directory: pathlib.Path, state: pathlib.Path, role: str) -> None
         record.write_bytes(msgspec.json.encode(former | present))
 
 
-def _listed(directory: pathlib.Path, role: str) -> Collection[str]:
+def _listed_files(directory: pathlib.Path, role: str) -> Collection[str]:
     """Return the names of the files that Tiercast wrote for the role."""
     try:
         good = msgspec.json.decode((directory / "last-good" / f"{role}.json").read_bytes(), type=_Good)
@@ -255,7 +260,7 @@ def _listed(directory: pathlib.Path, role: str) -> Collection[str]:
         return ()
 
 
-def _recorded(record: pathlib.Path) -> dict[str, str]:
+def _read_digests(record: pathlib.Path) -> dict[str, str]:
     """Read the file that lists the digest of each file that Tiercast wrote for a role in `state/`. Return the
     digests by file name, or an empty dictionary if the file cannot be read.
     """

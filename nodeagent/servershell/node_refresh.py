@@ -29,7 +29,7 @@ def is_ours(item: node.Node) -> bool:
     return item.planned is not None and all(role.type in model.CORE_TYPES for role in item.planned.roles)
 
 
-def _leads(item: node.Node) -> bool:
+def _runs_coordinator(item: node.Node) -> bool:
     return item.planned is not None and any(role.type == "mic" for role in item.planned.roles)
 
 
@@ -48,7 +48,9 @@ class Refresh:
         that run users' roles are included only if `everything` is set.
         """
         result = [item for item in nodes.values() if is_outdated(item) and (everything or is_ours(item))]
-        self._waiting = [item.name for item in sorted(result, key=lambda item: (_leads(item), item.name))]
+        self._waiting = [
+            item.name for item in sorted(result, key=lambda item: (_runs_coordinator(item), item.name))
+        ]
 
     def add(self, node_names: Iterable[names.NodeName]) -> None:
         """Add worker processes to the rolling restart, regardless of the version that they run."""
@@ -62,14 +64,14 @@ class Refresh:
         if item is None or item.planned is None:
             self._now = None
         elif not self._stopping:
-            self._look(item)
+            self._check_restarted(item)
         elif item.process.state is machine.State.STOPPED:
             self._stopping = False
         else:
             return self._now
         return None
 
-    def _look(self, item: node.Node) -> None:
+    def _check_restarted(self, item: node.Node) -> None:
         """Check whether the restarted worker process is ready, so that the next process can be restarted. If the
         process has failed, cancel the remaining restarts.
         """

@@ -100,10 +100,10 @@ class Crew:
         """Check whether every worker process is responsive. Time during which the agent itself was not running is
         not held against a worker process.
         """
-        past, self._looked = now - self._looked, now
+        elapsed_s, self._looked = now - self._looked, now
         outputs: list[Output] = []
         for name, item in list(self.nodes.items()):
-            for event in item.look(now, past if past > limits.SILENT_S else 0.0):
+            for event in item.look(now, elapsed_s if elapsed_s > limits.SILENT_S else 0.0):
                 outputs += self._supervise(name, item.process.handle(event, now))
         return outputs
 
@@ -111,10 +111,10 @@ class Crew:
         item = self.nodes.get(name)
         return [] if item is None else self._supervise(name, item.process.handle(event, now))
 
-    def _supervise(self, name: names.NodeName, made: tuple[machine.Output, ...]) -> list[Output]:
+    def _supervise(self, name: names.NodeName, machine_outputs: tuple[machine.Output, ...]) -> list[Output]:
         item = self.nodes[name]
         outputs: list[Output] = []
-        for act in item.heard(made):
+        for act in item.heard(machine_outputs):
             match act:
                 case machine.Spawn():
                     outputs.append(events.SpawnNode(name, item.given_up, self.trust))
@@ -130,9 +130,9 @@ class Crew:
         self._stop_order_deadline = None
         if not self.began or (self.waits and not idle):
             return Steered((), settled=False)
-        held = None if idle else self.refresh.held(self.nodes)
+        restarting = None if idle else self.refresh.held(self.nodes)
         wanted = frozenset(
-            n for n, item in self.nodes.items() if item.planned is not None and not idle and n != held
+            n for n, item in self.nodes.items() if item.planned is not None and not idle and n != restarting
         )
         actions = reconcile.reconcile(wanted, {n: item.process.state for n, item in self.nodes.items()})
         outputs: list[Output] = []
@@ -150,7 +150,7 @@ class Crew:
                 outputs += self._replace(name, now)
         if not actions.settled:
             return Steered(tuple(outputs), settled=False)
-        return self._settled(outputs, wanted)
+        return self._finish_step(outputs, wanted)
 
     def _in_stop_order(self, unwanted: tuple[names.NodeName, ...], now: float) -> list[names.NodeName]:
         """Return the unwanted worker processes that may stop now. A process may stop if no other unwanted process
@@ -190,7 +190,7 @@ class Crew:
             outputs += self._supervise(name, self.nodes[name].process.handle(machine.Want(wanted), now))
         return outputs
 
-    def _settled(self, outputs: list[Output], wanted: frozenset[names.NodeName]) -> Steered:
+    def _finish_step(self, outputs: list[Output], wanted: frozenset[names.NodeName]) -> Steered:
         """Finish a step after all unwanted worker processes have stopped. If the server is stopping, report that
         the agent may exit. Otherwise forget the unwanted processes, so that their directories are deleted.
         """
@@ -198,7 +198,7 @@ class Crew:
             self._stopping = False
             self.began = False
             return Steered((*outputs, events.AllStopped()), settled=False)
-        gone = [name for name in self.nodes if name not in wanted and not self._resting]
-        for name in gone:
+        unwanted = [name for name in self.nodes if name not in wanted and not self._resting]
+        for name in unwanted:
             del self.nodes[name]
-        return Steered((*outputs, *(events.NodeGone(name) for name in gone)), settled=True)
+        return Steered((*outputs, *(events.NodeGone(name) for name in unwanted)), settled=True)

@@ -109,9 +109,11 @@ def _of_roles(now: status.Status, histories: Mapping[str, exits.History]) -> Ite
         "role_restarts_total",
         "Restarts of a role's program, by the reason for its exit",
         [
-            ({"role": name, "reason": why}, number)
+            ({"role": name, "reason": reason}, number)
             for name, known in sorted(histories.items())
-            for why, number in sorted({**dict.fromkeys(measurements.RESTARTS, 0), **known.restarts}.items())
+            for reason, number in sorted(
+                {**dict.fromkeys(measurements.RESTARTS, 0), **known.restarts}.items()
+            )
         ],
     )
     began: dict[str, float] = {name: known.began for name, known in sorted(histories.items()) if known.began}

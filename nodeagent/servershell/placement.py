@@ -45,8 +45,8 @@ def parents(
     if own is not None:
         result += [events.Parent(p.server, p.address, p.port) for p in own.parents]
     every = [*result, *joined]
-    named = {(p.address, p.port): p for p in reversed(every)}
-    return tuple(dict.fromkeys(named[p.address, p.port] for p in every))
+    by_address = {(p.address, p.port): p for p in reversed(every)}
+    return tuple(dict.fromkeys(by_address[p.address, p.port] for p in every))
 
 
 def referrals(

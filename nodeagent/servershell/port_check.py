@@ -22,18 +22,18 @@ def answer(request: bytes) -> tuple[str, bytes]:
     and the ports that are in use as JSON.
     """
     try:
-        asked = msgspec.json.decode(request, type=port_messages.Asked)
+        query = msgspec.json.decode(request, type=port_messages.Asked)
     except (msgspec.DecodeError, UnicodeDecodeError):
         return "usage", b""
-    return "", msgspec.json.encode(port_messages.Held(tuple(_held(asked))))
+    return "", msgspec.json.encode(port_messages.Held(tuple(_ports_in_use(query))))
 
 
-def _held(asked: port_messages.Asked) -> Iterator[port_messages.Place]:
-    for address, port in asked.places[: port_messages.PLACES]:
-        why = prepare_check.unbindable(address, port)
-        if why is not None:
+def _ports_in_use(query: port_messages.Asked) -> Iterator[port_messages.Place]:
+    for address, port in query.places[: port_messages.PLACES]:
+        reason = prepare_check.unbindable(address, port)
+        if reason is not None:
             holder = _holder(port)
-            yield port_messages.Place(address, port, f"{holder} listens there" if holder else why)
+            yield port_messages.Place(address, port, f"{holder} listens there" if holder else reason)
 
 
 def _holder(port: int) -> str:

@@ -52,16 +52,16 @@ def troubles(
     before = (
         {} if now is None else {item.name: item for item in now.by_server.get(server, ()) if item.running}
     )
-    taken = {place for item in before.values() for place in _places(item, catalogue)}
+    ports_in_use = {place for item in before.values() for place in _places(item, catalogue)}
     result: list[Trouble] = []
     for placed in new.by_server.get(server, ()):
         if placed.running and placed != before.get(placed.name):
-            result += _of_role(placed, taken, catalogue)
+            result += _of_role(placed, ports_in_use, catalogue)
     return tuple(result[:FINDINGS])
 
 
 def _of_role(
-    placed: expansion.PlacedRole, taken: set[tuple[str, int]], catalogue: role.Catalogue
+    placed: expansion.PlacedRole, ports_in_use: set[tuple[str, int]], catalogue: role.Catalogue
 ) -> Iterator[Trouble]:
     known = catalogue.get(placed.type)
     if known is None:
@@ -71,25 +71,25 @@ def _of_role(
         return
     try:
         params = known.read(placed.running_params)
-    except msgspec.ValidationError as wrong:
-        yield Trouble(placed.name, "invalid_params", redaction.reason(wrong))
+    except msgspec.ValidationError as error:
+        yield Trouble(placed.name, "invalid_params", redaction.reason(error))
         return
-    if (why := unbindable(placed.address, 0)) is not None:
+    if (reason := unbindable(placed.address, 0)) is not None:
         yield Trouble(
-            placed.name, "address", f"the address {placed.address} does not belong to this machine ({why})"
+            placed.name, "address", f"the address {placed.address} does not belong to this machine ({reason})"
         )
         return
     try:
         ports, sentences = known.ports(params), known.check(params)
-    except Exception as wrong:  # noqa: BLE001 code of a role type, whose faults must not end the root process of a server
-        detail = f"the check of the role type {placed.type!r} {role_errors.unexpected(wrong)}"
+    except Exception as error:  # noqa: BLE001 code of a role type, whose faults must not end the root process of a server
+        detail = f"the check of the role type {placed.type!r} {role_errors.unexpected(error)}"
         yield Trouble(placed.name, "local", detail[:SENTENCE])
         return
     for port in ports:
-        if (placed.address, port) not in taken and (
-            why := unbindable(placed.address, port, for_program=placed.type == "process")
+        if (placed.address, port) not in ports_in_use and (
+            reason := unbindable(placed.address, port, for_program=placed.type == "process")
         ) is not None:
-            yield Trouble(placed.name, "port", f"cannot listen on {placed.address}:{port} ({why})")
+            yield Trouble(placed.name, "port", f"cannot listen on {placed.address}:{port} ({reason})")
     for sentence in sentences:
         yield Trouble(placed.name, "local", sentence[:SENTENCE])
 

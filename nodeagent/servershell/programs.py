@@ -56,16 +56,16 @@ class Programs:
         except (msgspec.DecodeError, UnicodeDecodeError):
             return "usage", b""
 
-    async def _log(self, asked: AskedLog) -> tuple[str, bytes]:
-        place = self._place(asked.role)
+    async def _log(self, request: AskedLog) -> tuple[str, bytes]:
+        place = self._place(request.role)
         if place is None:
             return requests.NO_LOG, b""
         try:
-            page = await anyio.to_thread.run_sync(log_reader.read, place, asked)
-            with anyio.move_on_after(min(asked.wait_s, WAIT_S)):
-                while asked.follow and asked.wait_s > 0 and not page.lines and not page.lost:
+            page = await anyio.to_thread.run_sync(log_reader.read, place, request)
+            with anyio.move_on_after(min(request.wait_s, WAIT_S)):
+                while request.follow and request.wait_s > 0 and not page.lines and not page.lost:
                     await anyio.sleep(LOOK_S)
-                    later = msgspec.structs.replace(asked, after=page.next)
+                    later = msgspec.structs.replace(request, after=page.next)
                     page = await anyio.to_thread.run_sync(log_reader.read, place, later)
         except FileNotFoundError:
             return requests.NO_LOG, b""
@@ -88,10 +88,12 @@ class Programs:
                     return self._logs / f"{one.name}.log"
         return None
 
-    async def _exits(self, asked: AskedExits) -> bytes:
-        if asked.role:
-            known = exits.read(str(self._logs / f"{asked.role}.log")) if _NAME.fullmatch(asked.role) else None
-            return msgspec.json.encode({} if known is None else {asked.role: known})
+    async def _exits(self, request: AskedExits) -> bytes:
+        if request.role:
+            known = (
+                exits.read(str(self._logs / f"{request.role}.log")) if _NAME.fullmatch(request.role) else None
+            )
+            return msgspec.json.encode({} if known is None else {request.role: known})
         return msgspec.json.encode(await self.histories())
 
     async def histories(self) -> Mapping[str, exits.History]:
@@ -103,10 +105,10 @@ class Programs:
 
 
 def _brief(logs: pathlib.Path, roles: list[names.RoleName]) -> dict[str, exits.History]:
-    found: dict[str, exits.History] = {}
+    histories: dict[str, exits.History] = {}
     for role in roles:
         known = exits.read(str(logs / f"{role}.log"))
         if known.began or known.exits:
             last = tuple(msgspec.structs.replace(one, said=()) for one in known.exits[-1:])
-            found[role] = msgspec.structs.replace(known, exits=last)
-    return found
+            histories[role] = msgspec.structs.replace(known, exits=last)
+    return histories

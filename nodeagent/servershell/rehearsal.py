@@ -50,7 +50,7 @@ async def troubles(
 
     async def rehearse(item: expansion.PlacedRole) -> None:
         async with turns:
-            text = await _rehearsed(stage, item)
+            text = await _run_check(stage, item)
         if text:
             result.append(prepared_body.Trouble(item.name, "check", text[: prepare_check.SENTENCE]))
 
@@ -61,7 +61,7 @@ async def troubles(
     return tuple(sorted(result, key=lambda trouble: trouble.role))
 
 
-async def _rehearsed(stage: Stage, placed: expansion.PlacedRole) -> str:
+async def _run_check(stage: Stage, placed: expansion.PlacedRole) -> str:
     kind = stage.catalogue.get(placed.type)
     if kind is None or kind.rehearse is None:
         return ""
@@ -70,9 +70,9 @@ async def _rehearsed(stage: Stage, placed: expansion.PlacedRole) -> str:
         return await kind.rehearse(kind.read(placed.running_params), _context(stage, placed))
     except role.RoleRefusedError as refusal:
         return refusal.detail
-    except Exception as wrong:  # noqa: BLE001 code of a role type, whose faults must not end the root process of a server
+    except Exception as error:  # noqa: BLE001 code of a role type, whose faults must not end the root process of a server
         _LOG.crashed("the check of a role raised an exception", role=placed.name)
-        return f"the check of the role type {placed.type!r} {role_errors.unexpected(wrong)}"
+        return f"the check of the role type {placed.type!r} {role_errors.unexpected(error)}"
 
 
 async def _wait_for_secrets(stage: Stage, placed: expansion.PlacedRole) -> None:

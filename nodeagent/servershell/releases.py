@@ -212,9 +212,9 @@ class Releases:
     async def _tidy(self, wanted: Mapping[str, Reference]) -> None:
         if not self._store.root.is_dir():
             return
-        for held in self._store.held():
-            if held.digest not in wanted:
-                self._store.mark(held.digest, verified=False)
+        for artifact in self._store.held():
+            if artifact.digest not in wanted:
+                self._store.mark(artifact.digest, verified=False)
         if any(node.ack is None for node in self._shell.nodes.values()):
             return  # a worker process that has not reported may be running any version
         runs: dict[str, tuple[str, ...]] = {ack.role: _digests(ack) for ack in self._acks() if ack.artifacts}
@@ -223,13 +223,17 @@ class Releases:
             for ack in self._acks()
             if ack.artifacts and ack.level is frames.Level.READY
         }
-        kept = await anyio.to_thread.run_sync(self._kept, ready, set[str](self._planned()), runs)
-        kept |= wanted.keys()
+        retained = await anyio.to_thread.run_sync(
+            self._retained_digests, ready, set[str](self._planned()), runs
+        )
+        retained |= wanted.keys()
         await self._depot.tidy(
-            lambda held: [] if self._wake.is_set() else [one.digest for one in held if one.digest not in kept]
+            lambda artifact: (
+                [] if self._wake.is_set() else [one.digest for one in artifact if one.digest not in retained]
+            )
         )
 
-    def _kept(
+    def _retained_digests(
         self, ready: Mapping[str, tuple[str, ...]], roles: set[str], runs: Mapping[str, tuple[str, ...]]
     ) -> set[str]:
         """Return the digests of the artifacts that must not be deleted, because a role uses them or may need them
@@ -243,10 +247,10 @@ class Releases:
         if updated != history:
             with contextlib.suppress(OSError):  # on a full disk, removing unused versions matters most
                 folder.write(HISTORY, msgspec.json.encode(updated))
-        kept = {digest for ran in updated.values() for digest in (*ran.current, *ran.previous)}
+        retained = {digest for ran in updated.values() for digest in (*ran.current, *ran.previous)}
         for path in self._layout.nodes.glob(_LAST_GOOD):
-            kept.update(store.DIGEST.findall(path.read_text(errors="replace")))
-        return kept.union(*runs.values())
+            retained.update(store.DIGEST.findall(path.read_text(errors="replace")))
+        return retained.union(*runs.values())
 
 
 def _digests(ack: frames.RoleAck) -> tuple[str, ...]:

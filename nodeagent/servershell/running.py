@@ -131,10 +131,10 @@ class Running:
             return content
         site = names.SiteName("") if own is None else own.site
         pointer = effective.running(target, self._server, site, expired=self.trial.expired)
-        here = pointer is not target.active and pointer.digest in self._intake.shelf
-        if pointer is target.prepared and not here:
+        is_stored = pointer is not target.active and pointer.digest in self._intake.shelf
+        if pointer is target.prepared and not is_stored:
             self.refused = self._refusal(target, pointer)
-        return content.running(pointer if here else None)
+        return content.running(pointer if is_stored else None)
 
     def _schedule(self, own: objects.Admission | None, wanted: mirror.Content) -> deferral.Schedule | None:
         """Return when the maintenance window allows the `wanted` revision to start, or None if the revision may
@@ -145,8 +145,8 @@ class Running:
             return None
         if wanted.version <= self.content.version:
             return None
-        reader, shelf = authorization.Reader(), self._intake.shelf
-        old, new = (reader.read(one.digest, shelf.get(one.digest)) for one in (self.content, wanted))
+        reader, bodies = authorization.Reader(), self._intake.shelf
+        old, new = (reader.read(one.digest, bodies.get(one.digest)) for one in (self.content, wanted))
         if old is None or new is None:
             return None
         return deferral.schedule(window, own, wanted.version.revision, old, new)
@@ -154,10 +154,10 @@ class Running:
     def _refusal(
         self, target: objects.Target, pointer: objects.Pointer
     ) -> tuple[names.Version, names.Digest, intake.Refusal] | None:
-        held = self._intake.holding
-        if held.stage is not prepared_body.Stage.REFUSED or held.refusal is None:
+        prepared = self._intake.holding
+        if prepared.stage is not prepared_body.Stage.REFUSED or prepared.refusal is None:
             return None
-        return effective.version(target, pointer), pointer.digest, held.refusal
+        return effective.version(target, pointer), pointer.digest, prepared.refusal
 
     @property
     def reverted(self) -> str:

@@ -100,23 +100,23 @@ def load(place: Place, book: ledger.Ledger) -> tuple[mirror.Content, encoding.Bo
     stored = book.load()
     keyring = signing.Keyring.trusting(place.trust, place.identity.cluster)
     first = mirror.Content(mirror.SignedTrust(place.trust, keyring.body))
-    shelf = encoding.BodyCache()
+    bodies = encoding.BodyCache()
     try:
         content = mirror.from_ledger({mirror.TRUST_KEY: place.trust, **stored.objects}, keyring)
     except errors.SignatureError as problem:
         _LOG.error("the local configuration cache failed verification", reason=problem.message)
-        return first, shelf, stored.accepted
+        return first, bodies, stored.accepted
     if content.target is None:
-        return content, shelf, stored.accepted
+        return content, bodies, stored.accepted
     body = book.body(content.digest)
     if body is None or content.record is None:
         _LOG.error("the document of the accepted revision is missing", revision=content.version.revision)
-        return msgspec.structs.replace(content, target=None, record=None), shelf, stored.accepted
-    shelf.add(content.digest, body)
+        return msgspec.structs.replace(content, target=None, record=None), bodies, stored.accepted
+    bodies.add(content.digest, body)
     for pointer in effective.others(content.target.content):
-        if (kept := book.body(pointer.digest)) is not None:
-            shelf.add(pointer.digest, kept)
-    return content, shelf, stored.accepted
+        if (other_body := book.body(pointer.digest)) is not None:
+            bodies.add(pointer.digest, other_body)
+    return content, bodies, stored.accepted
 
 
 class ServerShell:
@@ -129,14 +129,14 @@ class ServerShell:
         self._place = place
         self._layout = place.layout
         self._book = book
-        content, shelf, floor = load(place, self._book)
+        content, bodies, floor = load(place, self._book)
         me = subscriber.Me(place.identity.cluster, messages.ChildKind.SHELL, "", place.identity.server_id)
         boot = self._book.next_boot()
-        self.machine = core.Shell(me, content, shelf, boot, place.joined, floor)
+        self.machine = core.Shell(me, content, bodies, boot, place.joined, floor)
         if (began := self._book.trial()) is not None:
             self.machine.running.resume(began, procfs.boot_id())
-        if (kept := self._book.kept()) is not None:
-            self.machine.running.restore(kept, self._book.body)
+        if (running_record := self._book.kept()) is not None:
+            self.machine.running.restore(running_record, self._book.body)
         self._mode = compatibility_mode.Mode(place.layout, content)
         self._timed = timed.Timed(self.machine)
         self.driver = driver.Driver(self._timed, place.ground, self._perform, self._book)
@@ -174,8 +174,8 @@ class ServerShell:
         join = functools.partial(self._upward.ask, join_messages.JOIN)
         self._failover = failover.Failover(place.layout, self.machine, place.ground, boot)
         assert place.ground.own is not None
-        door = enrollment.Door(self._shown, join, place.ground.clock)
-        self._door = voter_links.Listener(place.ground.own, self._failover.respond_to_server, door)
+        join_endpoint = enrollment.Door(self._presented_identity, join, place.ground.clock)
+        self._door = voter_links.Listener(place.ground.own, self._failover.respond_to_server, join_endpoint)
         self._tasks: anyio.abc.TaskGroup
         self._stopped = anyio.Event()
         self._listeners = listeners.Listeners(self._listen_at, self._addresses)
@@ -192,11 +192,11 @@ class ServerShell:
         try:
             async with anyio.create_task_group() as tasks:
                 self._tasks = tasks
-                gone = self._adopt()
+                stale_directories = self._adopt()
                 self.driver.start()
-                for (
-                    directory
-                ) in gone:  # before anything starts: these programs may run elsewhere by this time
+                for directory in (
+                    stale_directories
+                ):  # before anything starts: these programs may run elsewhere by this time
                     await self._clear(directory)
                 self.driver.feed(events.Begin())
                 tasks.start_soon(self._keys.run)
@@ -230,7 +230,7 @@ class ServerShell:
         now = self._place.ground.clock.monotonic()
         self.driver.act(self.machine.ask(number, verb, data, now))
 
-    def _shown(self) -> enrollment.Shown:
+    def _presented_identity(self) -> enrollment.Shown:
         """Return this server's identity and CA certificates, which it presents to machines that want to join."""
         own = self._place.ground.own
         identity = own.identity if isinstance(own, credentials.Credentials) else self._place.identity
@@ -327,13 +327,15 @@ class ServerShell:
     async def _promote(self, request: requests.Asked) -> None:
         """Handle `tiercast server promote`."""
         try:
-            asked = msgspec.json.decode(request.data, type=promotion.Request)
+            promotion_request = msgspec.json.decode(request.data, type=promotion.Request)
         except (msgspec.DecodeError, UnicodeDecodeError):
             code, data = "usage", b""
         else:
             code, data = (
                 "",
-                msgspec.json.encode(promotion.respond(self._failover.votes, asked, active_state.now_s())),
+                msgspec.json.encode(
+                    promotion.respond(self._failover.votes, promotion_request, active_state.now_s())
+                ),
             )
             self._failover.notify()
         self.driver.act(
@@ -371,19 +373,19 @@ class ServerShell:
         Return the directories of the worker processes that have exited, for the caller to clean up.
         """
         self._layout.nodes.mkdir(mode=0o700, exist_ok=True)
-        gone = []
+        stale_directories = []
         for directory in sorted(self._layout.nodes.iterdir()):
-            process = _recorded(directory)
+            process = _read_process(directory)
             name = names.NodeName(directory.name)
             if process is not None and self._place.launcher.alive(process):
                 _LOG.info("node adopted", node=name, pid=process.pid)
                 self.driver.feed(events.NodeAdopted(name, process))
                 self._tasks.start_soon(self._await_end, name, process)
             else:
-                gone.append(directory)
-        return tuple(gone)
+                stale_directories.append(directory)
+        return tuple(stale_directories)
 
-    def _order(self, name: names.NodeName) -> anyio.Lock:
+    def _worker_lock(self, name: names.NodeName) -> anyio.Lock:
         """Return the lock that serializes the start, cleanup and removal of one worker process. Tasks acquire the
         lock in the order in which they request it.
         """
@@ -417,9 +419,9 @@ class ServerShell:
             case events.Decided() | requests.Asked():
                 self._tasks.start_soon(self._respond, output)
             case _:
-                self._serve_window(output)
+                self._perform_deferral_output(output)
 
-    def _serve_window(self, output: object) -> None:
+    def _perform_deferral_output(self, output: object) -> None:
         """Perform an output of the state machine that concerns maintenance windows: read the wall clock, or store
         which revision the server is running.
         """
@@ -449,7 +451,7 @@ class ServerShell:
             )
 
     async def _remove(self, name: names.NodeName) -> None:
-        async with self._order(name):
+        async with self._worker_lock(name):
             await anyio.to_thread.run_sync(node_folder.remove, self._directory(name))
 
     async def _clear(self, directory: pathlib.Path) -> None:
@@ -489,7 +491,7 @@ class ServerShell:
         `version` is the version that the server was running when it decided to start the process. If
         `wanted.given_up` is set, the process uses its last good parameters instead of that version.
         """
-        async with self._order(wanted.name):
+        async with self._worker_lock(wanted.name):
             await self._start(wanted, version)
 
     async def _start(self, wanted: events.SpawnNode, version: names.Version) -> None:
@@ -553,14 +555,14 @@ class ServerShell:
     async def _await_end(self, name: names.NodeName, process: effects.ProcessId) -> None:
         ended = await self._place.launcher.wait(process)
         _LOG.info("node ended", node=name, pid=process.pid, status=ended.status)
-        async with self._order(name):
+        async with self._worker_lock(name):
             await self._clear(self._directory(name))
             with contextlib.suppress(FileNotFoundError):
                 (self._directory(name) / PROCESS_FILE).unlink()
         self.driver.feed(events.NodeExited(name, ended))
 
 
-def _recorded(directory: pathlib.Path) -> effects.ProcessId | None:
+def _read_process(directory: pathlib.Path) -> effects.ProcessId | None:
     try:
         return msgspec.json.decode((directory / PROCESS_FILE).read_bytes(), type=effects.ProcessId)
     except (OSError, msgspec.DecodeError):

@@ -38,7 +38,7 @@ _TRACES: Final = (ORDER, SAID, PROCESS, "store", "store.next", "store.late*", "s
 _LOG = logs.Log("servershell")
 
 
-class _Written(msgspec.Struct, frozen=True):
+class _StoredOrder(msgspec.Struct, frozen=True):
     """The content of the file `store.order`, which gives the copying process the addresses from the coordinator's
     instruction to copy the store.
     """
@@ -83,8 +83,8 @@ class StoreOrders:
                 await anyio.to_thread.run_sync(self._drop)
         except errors.TiercastError as refused:
             return refused.code, refused.message.encode()
-        except OSError as wrong:
-            return "refused", redaction.reason(wrong).encode()
+        except OSError as error:
+            return "refused", redaction.reason(error).encode()
         return "", b""
 
     def _has_mic(self) -> bool:
@@ -109,16 +109,16 @@ class StoreOrders:
         the last status message of the copying process. Raises `OSError` on failure.
         """
         root, running = self._layout.root, self._process()
-        written = msgspec.json.encode(_Written(order.address, order.parents))
+        written = msgspec.json.encode(_StoredOrder(order.address, order.parents))
         if running is not None and (root / ORDER).read_bytes() == written:
             return _read(root / SAID)
         if running is not None:
             self._launcher.kill(running, machine.SIGKILL, group=True)
-        said = _read(root / SAID)
+        last_message = _read(root / SAID)
         (root / SAID).unlink(missing_ok=True)
         (root / ORDER).write_bytes(written)
         self._start()
-        return said
+        return last_message
 
     async def keep(self) -> None:
         """Restart the process that copies the coordinator's store whenever it has exited, for example because of a
@@ -133,8 +133,8 @@ class StoreOrders:
                     ordered = (self._layout.root / ORDER).exists()
                     if ordered and self._process() is None and not self._has_mic():
                         await anyio.to_thread.run_sync(self._start)
-                except OSError as wrong:
-                    _LOG.warning("could not resume copying the store", reason=redaction.reason(wrong))
+                except OSError as error:
+                    _LOG.warning("could not resume copying the store", reason=redaction.reason(error))
             await anyio.sleep(AGAIN_S)
 
     def _start(self) -> None:
@@ -163,8 +163,8 @@ class StoreOrders:
 
     def _drop(self) -> None:
         for pattern in _TRACES:
-            for found in self._layout.root.glob(pattern):
-                _remove(found)
+            for path in self._layout.root.glob(pattern):
+                _remove(path)
         _LOG.info("deleted the coordinator's data from this server")
 
 
@@ -174,8 +174,8 @@ def _read(file: pathlib.Path) -> bytes:
     return b""
 
 
-def _remove(found: pathlib.Path) -> None:
-    if found.is_dir():
-        shutil.rmtree(found)
+def _remove(path: pathlib.Path) -> None:
+    if path.is_dir():
+        shutil.rmtree(path)
     else:
-        found.unlink()
+        path.unlink()

@@ -88,11 +88,11 @@ class Window:
         self._seen, self._lines = outlook, {}
         return True
 
-    def _line(self, what: What) -> bytes:
-        if what not in self._lines:
+    def _line(self, subject: What) -> bytes:
+        if subject not in self._lines:
             outlook, document = self._look()
-            self._lines[what] = local_view.line(outlook, document if what == "document" else None)
-        return self._lines[what]
+            self._lines[subject] = local_view.line(outlook, document if subject == "document" else None)
+        return self._lines[subject]
 
     async def serve(
         self, path: str, *, task_status: anyio.abc.TaskStatus[None] = anyio.TASK_STATUS_IGNORED
@@ -123,8 +123,8 @@ class Window:
                     await self._answer(stream)
                 except errors.TiercastError as error:
                     await _refuse(stream, error)
-        except _GONE as gone:
-            _LOG.debug("a local client disconnected", reason=type(gone).__name__)
+        except _GONE as disconnect:
+            _LOG.debug("a local client disconnected", reason=type(disconnect).__name__)
         finally:
             self._open -= 1
 
@@ -142,18 +142,18 @@ class Window:
                 f"too many programs are connected to the server agent's local socket (limit {limits.LOCAL_WATCHERS})"
             )
         request = await _read_request(stream)
-        what = request.get or request.watch
-        assert what is not None, "the request must have exactly one of `get` and `watch`"
-        if what == "keys":
+        subject = request.get or request.watch
+        assert subject is not None, "the request must have exactly one of `get` and `watch`"
+        if subject == "keys":
             await self._answer_keys(stream, request, None if is_owner else uid)
             return
         if not is_owner:
             raise errors.NotAllowedError("only root and the server agent's user may read the configuration")
         self.notify()  # for all clients: those already connected must receive the change too
         if request.watch is None:
-            await stream.send(self._line(what))
+            await stream.send(self._line(subject))
         else:
-            await _while_connected(stream, functools.partial(self._follow, stream, what))
+            await _while_connected(stream, functools.partial(self._follow, stream, subject))
 
     async def _answer_keys(self, stream: anyio.abc.SocketStream, request: Asked, uid: int | None) -> None:
         keys = self._keys
@@ -175,16 +175,16 @@ class Window:
         else:
             await _while_connected(stream, follow)
 
-    async def _follow(self, stream: anyio.abc.SocketStream, what: What) -> None:
+    async def _follow(self, stream: anyio.abc.SocketStream, subject: What) -> None:
         sent: bytes = b""
         while True:
-            news, line = self._news, self._line(what)
+            changed, line = self._news, self._line(subject)
             if line is not sent and line != sent:
                 with anyio.fail_after(STUCK_S):
                     await stream.send(line)
                 sent = line
-            elif news is self._news:
-                await news.wait()
+            elif changed is self._news:
+                await changed.wait()
 
 
 def _uid_of(connected: socket.socket) -> int:
@@ -223,11 +223,11 @@ async def _read_request(stream: anyio.abc.SocketStream) -> Asked:
             while b"\n" not in data and len(data) <= ASK_BYTES:
                 data += await stream.receive(ASK_BYTES)
         request = msgspec.json.decode(data.partition(b"\n")[0], type=Asked)
-    except (*_GONE, msgspec.DecodeError, UnicodeDecodeError) as wrong:
-        why = "no request arrived in time" if isinstance(wrong, _GONE) else redaction.reason(wrong)
+    except (*_GONE, msgspec.DecodeError, UnicodeDecodeError) as error:
+        reason = "no request arrived in time" if isinstance(error, _GONE) else redaction.reason(error)
         raise errors.UsageError(
-            f'the request must be one line of JSON, such as {{"watch": "view"}} ({why})'
-        ) from wrong
+            f'the request must be one line of JSON, such as {{"watch": "view"}} ({reason})'
+        ) from error
     if (request.get is None) == (request.watch is None):
         raise errors.UsageError(
             'the request must be one line of JSON, such as {"watch": "view"} or {"get": "document"}'

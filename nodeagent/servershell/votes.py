@@ -116,14 +116,14 @@ class Votes:
         agree on which instance is active.
         """
         async with self._lock:
-            obeyed = tuple(self._obeyed(decision) for decision in decisions.roles)
+            obeyed = tuple(self._filter_decision(decision) for decision in decisions.roles)
             if not await self._store():
                 obeyed = tuple(replace(decision, mode="") for decision in obeyed)
             return await anyio.to_thread.run_sync(
                 active_roles.carry_out, self._layout, self._homes(), replace(decisions, roles=obeyed)
             )
 
-    def _obeyed(self, decision: activity.Decision) -> activity.Decision:
+    def _filter_decision(self, decision: activity.Decision) -> activity.Decision:
         for name, participant in self.participants.items():
             record = participant.record
             own = next((one for one in participant.local_instances() if one.role == decision.role), None)

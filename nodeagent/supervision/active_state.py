@@ -142,7 +142,7 @@ def states(nodes: pathlib.Path, role: str) -> Iterator[State]:
             state = msgspec.json.decode(path.read_bytes(), type=State)
         except (OSError, msgspec.DecodeError):
             continue
-        if _runs(state.node):
+        if _is_running(state.node):
             yield state
 
 
@@ -181,7 +181,7 @@ def read_followed(
         return known
 
 
-def _runs(process: effects.ProcessId) -> bool:
+def _is_running(process: effects.ProcessId) -> bool:
     stat = procfs.stat(process.pid) if process.boot_id == procfs.boot_id() else None
     return stat is not None and stat.running and stat.start_ticks == process.start_ticks
 

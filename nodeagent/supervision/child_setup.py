@@ -43,7 +43,7 @@ def prepare(bounds: effects.Bounds, starter: int | None) -> Callable[[], None] |
         _reset_signals()
         if bounds.control_group:
             _enter(bounds.control_group)
-        _bound(bounds)
+        _apply_limits(bounds)
         if bounds.group != -1:
             os.setgroups(bounds.groups)
             os.setgid(bounds.group)
@@ -66,7 +66,7 @@ def permits(bounds: effects.Bounds) -> bool:
 
     def attempt() -> None:
         try:
-            _bound(bounds)
+            _apply_limits(bounds)
         except (OSError, ValueError):
             os._exit(1)
         os._exit(0)
@@ -83,7 +83,7 @@ def _reset_signals() -> None:
     signals.pthread_sigmask(signals.SIG_SETMASK, ())
 
 
-def _bound(bounds: effects.Bounds) -> None:
+def _apply_limits(bounds: effects.Bounds) -> None:
     if bounds.open_files:
         hard = max(bounds.open_files, resource.getrlimit(resource.RLIMIT_NOFILE)[1])
         resource.setrlimit(resource.RLIMIT_NOFILE, (bounds.open_files, hard))

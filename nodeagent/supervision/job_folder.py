@@ -88,9 +88,9 @@ class Folder:
         """
         files = self._disk
         files.write(_RECORD, msgspec.json.encode(record))
-        kept = {_OUTPUT + run.id for run in record.status.runs}
+        outputs = {_OUTPUT + run.id for run in record.status.runs}
         handled = {f"{_REQUESTS}{run}.json" for run in record.handled}
-        for name in (set(files.names(_OUTPUT)) - kept) | (set(files.names(_REQUESTS)) & handled):
+        for name in (set(files.names(_OUTPUT)) - outputs) | (set(files.names(_REQUESTS)) & handled):
             files.remove(name)
 
     def save_output(self, run: str, output: bytes) -> None:

@@ -57,14 +57,14 @@ class _Part:
     """The current or the rotated log file, with its position in the program's whole output."""
 
     def __init__(self, path: pathlib.Path, open_files: contextlib.ExitStack) -> None:
-        self.text: int = _opened(path, open_files)
-        self.index = log_index.Index(_opened(log_index.beside(path), open_files, missing="/dev/null"))
+        self.text: int = _open(path, open_files)
+        self.index = log_index.Index(_open(log_index.beside(path), open_files, missing="/dev/null"))
         stat = os.fstat(self.text)
         self.size, self.inode = stat.st_size, stat.st_ino
         self.position: int = self.index.position
 
 
-def _opened(path: pathlib.Path, open_files: contextlib.ExitStack, missing: str = "") -> int:
+def _open(path: pathlib.Path, open_files: contextlib.ExitStack, missing: str = "") -> int:
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except FileNotFoundError:
@@ -162,7 +162,7 @@ def _span(log: _Log, wanted: Wanted) -> tuple[int, int | None, bool]:
     the log), and whether earlier lines have been deleted.
     """
     if wanted.after:
-        return _resumed(log, wanted.after)
+        return _span_from_cursor(log, wanted.after)
     start, end, lost = log.begin, None, False
     if wanted.previous:
         runs = log.beginnings()
@@ -179,7 +179,7 @@ def _span(log: _Log, wanted: Wanted) -> tuple[int, int | None, bool]:
     return start, end, lost
 
 
-def _resumed(log: _Log, after: str) -> tuple[int, int | None, bool]:
+def _span_from_cursor(log: _Log, after: str) -> tuple[int, int | None, bool]:
     birth, position, end = (int(word) if word else None for word in (after + "..").split(".")[:3])
     if birth != log.birth or position is None or not log.begin <= position <= log.end:
         return log.begin, None if end is None or birth != log.birth else end, True

@@ -39,7 +39,7 @@ class Writer:
         and a later line in the log reports their number.
         """
         try:
-            self._ready(len(data), wall_ms)
+            self._prepare_write(len(data), wall_ms)
         except OSError:
             self._lost += len(data)
             self.close()
@@ -57,7 +57,7 @@ class Writer:
         """
         self.said_bytes = 0
         with contextlib.suppress(OSError):
-            self._ready(1, wall_ms)
+            self._prepare_write(1, wall_ms)
             if self._end and os.pread(self._text, 1, self._end - 1) not in {b"\n", b""}:
                 self._append(b"\n", wall_ms)
             self._note(log_index.ENTRY.pack(self._end, 0, wall_ms))
@@ -77,7 +77,7 @@ class Writer:
                 written = os.write(self._text, rest)
                 end = os.lseek(self._text, 0, os.SEEK_CUR)
                 if end < self._end + written:  # another program has truncated it
-                    self._renew(0, wall_ms)
+                    self._reset_index(0, wall_ms)
                 self._end, rest = end, rest[written:]
                 self._note(log_index.ENTRY.pack(end - written, written, wall_ms))
         return len(rest)
@@ -85,7 +85,7 @@ class Writer:
     def _note(self, entry: bytes) -> None:
         self._entries += os.write(self._times, entry)
 
-    def _ready(self, more: int, wall_ms: int) -> None:
+    def _prepare_write(self, more: int, wall_ms: int) -> None:
         """Prepare the log and its index for a write of `more` bytes. Raises `OSError` on failure.
 
         Open the files if they are closed, or if the log has been renamed or deleted. Rotate the files if the write
@@ -117,11 +117,11 @@ class Writer:
         last = index[len(index) - 1] if len(index) else log_index.Piece(0, 0, 0)
         torn = (self._entries - log_index.HEAD.size) % log_index.ENTRY.size
         if self._entries < log_index.HEAD.size or last.start + last.size > self._end:
-            self._renew(0, wall_ms)
+            self._reset_index(0, wall_ms)
         elif torn:
             os.ftruncate(self._times, self._entries - torn)
 
-    def _renew(self, position: int, birth: int) -> None:
+    def _reset_index(self, position: int, birth: int) -> None:
         """Replace the log's index with an empty one. `position` is the offset of the log file in the program's
         whole output, and `birth` is the log's creation time.
         """
@@ -135,4 +135,4 @@ class Writer:
         log_index.beside(self._path).replace(log_index.beside(before))
         self.close()
         self._open(birth)
-        self._renew(position, birth)
+        self._reset_index(position, birth)

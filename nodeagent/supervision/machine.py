@@ -258,17 +258,17 @@ class Machine:
             case Action.TAKE:
                 return self._take(_process_of(event), adopted=isinstance(event, Adopted), now=now)
             case Action.STRAY:
-                return self._stray(_process_of(event))
+                return self._kill_stray(_process_of(event))
             case Action.ASK:
-                return self._ask(now)
+                return self._request_stop(now)
             case Action.KILL | Action.END:
                 return self._kill(action, now)
             case Action.CRASH:
                 return self._crash(event, now)
             case Action.ENDED:
-                return self._ended(event)
+                return self._handle_requested_exit(event)
             case Action.REST:
-                return self._rest()
+                return self._enter_stopped()
 
     def _spawn(self) -> tuple[Output, ...]:
         self._enter(State.STARTING, None)
@@ -280,13 +280,13 @@ class Machine:
         self.process = process
         self._since = now
         self._enter(State.RUNNING, None)
-        stop = self._ask(now) if self.wanted is Wanted.STOPPED else ()
+        stop = self._request_stop(now) if self.wanted is Wanted.STOPPED else ()
         return (ReportUp(process), *stop)
 
-    def _stray(self, process: effects.ProcessId) -> tuple[Output, ...]:
+    def _kill_stray(self, process: effects.ProcessId) -> tuple[Output, ...]:
         return () if process == self.process else (Signal(process, SIGKILL, group=True),)
 
-    def _ask(self, now: float) -> tuple[Output, ...]:
+    def _request_stop(self, now: float) -> tuple[Output, ...]:
         assert self.process is not None
         self._enter(State.STOPPING, now + self.policy.stop_timeout_s)
         return (Signal(self.process, self.policy.stop_signal, group=False),)
@@ -305,11 +305,11 @@ class Machine:
         wanted.
         """
         detail = event.detail if isinstance(event, SpawnFailed) else _end_of(event)
-        rest = self._bury()
+        rest = self._kill_remaining_group()
         if self.wanted is Wanted.STOPPED:
-            return (*rest, *self._rest(), ReportDown(wanted=True, detail=detail))
+            return (*rest, *self._enter_stopped(), ReportDown(wanted=True, detail=detail))
         if isinstance(event, Exited) and self._is_done(event.exit.status):
-            self._rest()
+            self._enter_stopped()
             self._enter(State.DONE, None)
             return (*rest, Finished(event.exit.status, detail))
         if self.state is State.RUNNING and now - self._since >= self.policy.window_s:
@@ -328,19 +328,19 @@ class Machine:
         restart = self.policy.restart
         return restart is Restart.NEVER or (restart is Restart.ON_FAILURE and status == 0)
 
-    def _ended(self, event: Input) -> tuple[Output, ...]:
-        rest = self._bury()
+    def _handle_requested_exit(self, event: Input) -> tuple[Output, ...]:
+        rest = self._kill_remaining_group()
         down = ReportDown(wanted=True, detail=_end_of(event))
-        self._rest()
+        self._enter_stopped()
         again = self._spawn() if self.wanted is Wanted.RUNNING else ()
         return (*rest, down, *again)
 
-    def _rest(self) -> tuple[Output, ...]:
+    def _enter_stopped(self) -> tuple[Output, ...]:
         self._forget_crashes()
         self._enter(State.STOPPED, None)
         return ()
 
-    def _bury(self) -> tuple[Output, ...]:
+    def _kill_remaining_group(self) -> tuple[Output, ...]:
         dead, self.process = self.process, None
         return () if dead is None else (Signal(dead, SIGKILL, group=True),)
 

@@ -88,22 +88,22 @@ def find(directory: pathlib.Path, role: str | None = None) -> tuple[effects.Proc
         if stat.pid == os.getpid():
             continue
         present.append(stat)
-        given = procfs.environment(stat.pid)
+        environment = procfs.environment(stat.pid)
         process = process_tree.identify(stat)
-        if marks.issubset(given):
-            of_role = any(word.startswith(_OF_ROLE) for word in given)
+        if marks.issubset(environment):
+            of_role = any(word.startswith(_OF_ROLE) for word in environment)
             (result if of_role else starters).add(process)
         elif stat.pid in grouped:
             result.add(process)
-        elif stat.parent == os.getpid() and not any(word.startswith(_ANY_MARK) for word in given):
+        elif stat.parent == os.getpid() and not any(word.startswith(_ANY_MARK) for word in environment):
             unmarked.append(stat)
-    result.update(_escaped(directory, role, unmarked))
+    result.update(_unmarked_orphans(directory, role, unmarked))
     result.update(process_tree.descendants([process.pid for process in result], present))
     rest = sorted(result - starters, key=lambda process: process.pid)
     return (*sorted(starters, key=lambda process: process.pid), *rest)
 
 
-def _escaped(
+def _unmarked_orphans(
     directory: pathlib.Path, role: str | None, unmarked: list[procfs.Stat]
 ) -> Iterator[effects.ProcessId]:
     """Yield the orphaned processes that this worker process has adopted as a subreaper, and whose environment does

@@ -125,7 +125,7 @@ def piped(command: effects.Command) -> Iterator[int]:
     """
     place = pathlib.Path(command.log_path)
     is_file = place.is_file() or not place.exists()
-    yield from _lent(command, _pipe(command.log_path) if is_file else _opened(command.log_path))
+    yield from _lend(command, _pipe(command.log_path) if is_file else _open_for_append(command.log_path))
 
 
 @contextlib.contextmanager
@@ -134,14 +134,14 @@ def appended(command: effects.Command) -> Iterator[int]:
     process that must outlive this process. Raises `OSError` on failure.
     """
     rotate(pathlib.Path(command.log_path), limits.LOG_ROTATE_BYTES)
-    yield from _lent(command, _opened(command.log_path))
+    yield from _lend(command, _open_for_append(command.log_path))
 
 
-def _opened(path: str) -> int:
+def _open_for_append(path: str) -> int:
     return os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
 
 
-def _lent(command: effects.Command, descriptor: int) -> Iterator[int]:
+def _lend(command: effects.Command, descriptor: int) -> Iterator[int]:
     try:
         if command.bounds.user != -1 and stat.S_ISFIFO(os.fstat(descriptor).st_mode):
             os.fchown(descriptor, command.bounds.user, command.bounds.group)  # it may reopen /dev/stderr

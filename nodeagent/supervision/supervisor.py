@@ -18,19 +18,19 @@ from nodeagent.supervision import machine
 Notice = machine.ReportUp | machine.ReportDown | machine.CrashLooping | machine.Finished
 
 
-def _nothing() -> None:
+def _default_sweep() -> None:
     """Do nothing. This function is the default for the `sweep` callback of `Keeper`, which cleans up after a
     process has exited.
     """
 
 
-def _untold(_ended: effects.Exit) -> None:
+def _default_ended(_ended: effects.Exit) -> None:
     """Do nothing. This function is the default for the `ended` callback of `Keeper`, which is called when a process
     exits.
     """
 
 
-async def _at_once() -> None:
+async def _default_prepare() -> None:
     """Do nothing. This function is the default for the `prepare` callback of `Keeper`, which runs before a process
     starts.
     """
@@ -49,9 +49,9 @@ class Keeper:
         on_notice: Callable[[Notice], None],
         *,
         policy: machine.Policy | None = None,
-        sweep: Callable[[], Awaitable[None] | None] = _nothing,
-        prepare: Callable[[], Awaitable[None]] = _at_once,
-        ended: Callable[[effects.Exit], None] = _untold,
+        sweep: Callable[[], Awaitable[None] | None] = _default_sweep,
+        prepare: Callable[[], Awaitable[None]] = _default_prepare,
+        ended: Callable[[effects.Exit], None] = _default_ended,
     ) -> None:
         """Create the supervisor of one process.
 
@@ -117,7 +117,7 @@ class Keeper:
                 await self._work(tasks)
         finally:
             self.over = True
-            self._tell_moved()
+            self._notify_waiters()
 
     async def _work(self, tasks: anyio.abc.TaskGroup) -> None:
         while True:
@@ -125,7 +125,7 @@ class Keeper:
             while self._inbox:
                 self._take(self._inbox[0], tasks)
                 self._inbox.popleft()
-            self._tell_moved()
+            self._notify_waiters()
             await self._sleep(self._wake)
             self._take(machine.Tick(), tasks)
 
@@ -143,7 +143,7 @@ class Keeper:
 
     def _perform(self, act: machine.Output, tasks: anyio.abc.TaskGroup) -> None:
         match act:
-            case machine.Spawn() if self._prepare is _at_once:
+            case machine.Spawn() if self._prepare is _default_prepare:
                 self._spawn(tasks)
             case machine.Spawn():
                 tasks.start_soon(self._spawn_prepared, tasks)
@@ -182,7 +182,7 @@ class Keeper:
         if self._wake is not None:
             self._wake.set()
 
-    def _tell_moved(self) -> None:
+    def _notify_waiters(self) -> None:
         if self._moved is not None:
             self._moved.set()
             self._moved = None

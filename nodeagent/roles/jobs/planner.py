@@ -85,7 +85,7 @@ class Planner:
         tolerated_s, self._tolerated_s = self._tolerated_s, CLOCK_STEP_S
         if self._schedule is None:
             return ""
-        covered = self._covered(now)
+        covered = self._handled_until(now)
         first = self._schedule.next_after(covered)
         trigger = ""
         if first is not None and first <= now:
@@ -101,7 +101,7 @@ class Planner:
         self._show_next_run()
         return trigger
 
-    def _covered(self, now: float) -> float:
+    def _handled_until(self, now: float) -> float:
         """Return the time up to which the job's schedule has already been handled, so that no scheduled time causes
         two runs.
 

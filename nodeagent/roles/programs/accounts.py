@@ -30,7 +30,7 @@ def find(user: str | None, group: str | None) -> Account:
     """
     if user is None and group is None:
         return Account()
-    named, number = ("", -1) if group is None else (group, _group(group))
+    group_name, number = ("", -1) if group is None else (group, _group(group))
     if user is None:
         account = Account(group=number)
     else:
@@ -46,7 +46,7 @@ def find(user: str | None, group: str | None) -> Account:
     if os.geteuid() != 0 and (
         account.user not in {-1, os.geteuid()} or account.group not in {-1, os.getegid()}
     ):
-        recipient = f"user {user!r}" if user is not None else f"group {named!r}"
+        recipient = f"user {user!r}" if user is not None else f"group {group_name!r}"
         raise role.RoleRefusedError(
             "not_root", f"the server agent must run as root to start a program as {recipient}"
         )
@@ -87,7 +87,7 @@ def hand_over(folder: pathlib.Path, root: pathlib.Path, account: Account) -> Non
             continue
         if parent == root or root in parent.parents:
             parent.chmod((mode & 0o7777) | 0o011)
-        elif not _passes(parent, account):
+        elif not _can_traverse(parent, account):
             detail = f"the user {account.name or account.user} cannot reach {folder}, because the user has no permission to enter {parent}"
             raise role.RoleRefusedError("directory_not_reachable", detail)
 
@@ -100,7 +100,7 @@ def open_path(folder: pathlib.Path, root: pathlib.Path) -> None:
             path.chmod(mode | 0o011)
 
 
-def _passes(parent: pathlib.Path, account: Account) -> bool:
+def _can_traverse(parent: pathlib.Path, account: Account) -> bool:
     stat = parent.stat()
     if stat.st_uid == account.user:
         return bool(stat.st_mode & 0o100)

@@ -62,7 +62,7 @@ class Activity:
         """Why the program could not be promoted."""
         self._hands = hands
         self._directory = pathlib.Path(hands.now().context.state_directory)
-        interrupted = None if present == ACTIVE else self._interrupted()
+        interrupted = None if present == ACTIVE else self._read_interrupted_fence()
         self._duty = duty.Duty(present, procfs.boot_id(), interrupted)
         self._timer = timer or lease_timer.LeaseTimer()
         self._may_be_active = present == ACTIVE
@@ -126,7 +126,7 @@ class Activity:
 
     def first(self) -> bool:
         """Enter the role's initial mode (active, standby or stopped), and return whether the program should run."""
-        wanted = self._wanted() if self._tell(Mode.CHANGING) else STOPPED
+        wanted = self._wanted() if self._write_state(Mode.CHANGING) else STOPPED
         self._enter(wanted if self._prepare(wanted) else STOPPED)
         return self.present != STOPPED
 
@@ -169,8 +169,8 @@ class Activity:
 
     def ended(self) -> None:
         """Note that the role has stopped and that no process of its program is left."""
-        self._stopped()
-        self._tell(Mode.STOPPED)
+        self._mark_stopped()
+        self._write_state(Mode.STOPPED)
 
     # --- following the grant ----------------------------------------------------------------------------------------
 
@@ -187,7 +187,7 @@ class Activity:
                 elif self._duty.in_handover or active_state.now_s() >= checked_s + SYNCED_EVERY_S:
                     checked_s = active_state.now_s()
                     await self._check_unless_changed()
-                self._tell(wanted.mode)
+                self._write_state(wanted.mode)
             await anyio.sleep(SYNCED_EVERY_S if self.problem else LOOK_S)
 
     async def _enforce_lease(self) -> None:
@@ -225,7 +225,7 @@ class Activity:
 
     async def _change(self, wanted: Part) -> None:
         current = self._hands.now()
-        if not self._tell(Mode.CHANGING) and wanted != STOPPED:
+        if not self._write_state(Mode.CHANGING) and wanted != STOPPED:
             return  # the voters would believe the outdated state file
         if self._wanted() != wanted:
             return  # a newer grant was written before the state file, which may already have been read
@@ -240,7 +240,7 @@ class Activity:
         else:
             await self._stop()
         if not self.problem and self.present == wanted:
-            self._tell(wanted.mode)
+            self._write_state(wanted.mode)
         self._hands.changed()
 
     async def _promote(self, words: tuple[str, ...]) -> None:
@@ -258,7 +258,7 @@ class Activity:
                 self._enter(ACTIVE)
                 return
             self._failed += 1
-            self._tell(Mode.CHANGING)
+            self._write_state(Mode.CHANGING)
             self._hands.changed()
             await anyio.sleep(SYNCED_EVERY_S)
         await self._stop()
@@ -276,9 +276,9 @@ class Activity:
                 self._stop_problem
                 or f"the program took longer to stop than its stop.timeout of {params.stop.timeout}"
             )
-        self._stopped()
+        self._mark_stopped()
 
-    def _stopped(self) -> None:
+    def _mark_stopped(self) -> None:
         if self.present == ACTIVE and not self._stop_problem:
             with contextlib.suppress(OSError):
                 (self._directory / active_state.RUNNING).unlink()
@@ -323,7 +323,7 @@ class Activity:
     def _fence(self) -> int:
         return 0 if self._duty.grant is None else self._duty.grant.fence
 
-    def _interrupted(self) -> int | None:
+    def _read_interrupted_fence(self) -> int | None:
         try:
             with (self._directory / active_state.RUNNING).open("rb") as file:
                 return int(file.read(32))
@@ -390,7 +390,7 @@ class Activity:
         filled = tuple(word.replace("{active}", self.present.active) for word in words)
         return self._with_fence(self._hands.now().command(filled))
 
-    def _tell(self, mode: Mode) -> bool:
+    def _write_state(self, mode: Mode) -> bool:
         """Report the instance's mode to the server agent by writing its state file. Return False if the file cannot
         be written.
         """

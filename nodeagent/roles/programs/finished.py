@@ -23,7 +23,7 @@ def is_done(target: program.Program) -> bool:
     if target.params.restart_policy == "always":
         return False
     with contextlib.suppress(OSError):
-        return _place(target).read_bytes() == _mark(target)
+        return _marker_path(target).read_bytes() == _mark(target)
     return False
 
 
@@ -32,16 +32,16 @@ def keep(target: program.Program) -> None:
     when its worker process restarts.
     """
     with contextlib.suppress(OSError):
-        _place(target).write_bytes(_mark(target))
+        _marker_path(target).write_bytes(_mark(target))
 
 
 def forget(target: program.Program) -> None:
     """Delete the record that a one-off program has succeeded, so that the program runs again."""
     with contextlib.suppress(OSError):
-        _place(target).unlink(missing_ok=True)
+        _marker_path(target).unlink(missing_ok=True)
 
 
-def _place(target: program.Program) -> pathlib.Path:
+def _marker_path(target: program.Program) -> pathlib.Path:
     return target.state / "files" / f".{target.context.role}.done"
 
 

@@ -21,8 +21,8 @@ def check(word: str, begin: bytes) -> None:
         raise role.RoleRefusedError(
             "command_not_executable", f"the script {word} must begin with a line such as #!/bin/sh"
         )
-    named = begin.removeprefix(b"#!").partition(b"\n")[0].strip(b" \t").partition(b" ")[0]
-    interpreter = os.fsdecode(named) if begin.startswith(b"#!") else ""
+    first_word = begin.removeprefix(b"#!").partition(b"\n")[0].strip(b" \t").partition(b" ")[0]
+    interpreter = os.fsdecode(first_word) if begin.startswith(b"#!") else ""
     if interpreter.startswith("/") and not pathlib.Path(interpreter).is_file():
         ends = " (the script has Windows line endings)" if interpreter.endswith("\r") else ""
         raise role.RoleRefusedError(

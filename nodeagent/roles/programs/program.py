@@ -72,7 +72,7 @@ class Program:
         Placeholders are replaced. If `files` is given, the placeholder `{files}` expands to that directory.
         """
         return effects.Command(
-            argv=tuple(self._filled(word, files) for word in argv),
+            argv=tuple(self._expand(word, files) for word in argv),
             environment=self.environment(files),
             directory=str(self.directory),
             log_path=self.context.log_path,
@@ -86,7 +86,7 @@ class Program:
         which leftover processes are found.
         """
         context = self.context
-        own = {name: self._filled(value, files) for name, value in self.params.environment.items()}
+        own = {name: self._expand(value, files) for name, value in self.params.environment.items()}
         for key, secret in self.params.secrets.items():
             if secret.environment is not None:
                 own[secret.environment] = os.fsdecode(self._secrets[key])
@@ -128,7 +128,7 @@ class Program:
             for name, text in self.texts().items()
         }
         for command in process_params.commands(self.params):
-            executables.check(self._filled(command[0]), search_path, self.directory, planned)
+            executables.check(self._expand(command[0]), search_path, self.directory, planned)
         resource_limits.check(self.params)
 
     async def check_ports(self, *, taken: frozenset[int] = frozenset()) -> None:
@@ -152,16 +152,16 @@ class Program:
         """Return the content, mode and owner of each of the program's files, including the files of its secrets. If
         `files` is given, the placeholder `{files}` expands to that directory.
         """
-        texts = {name: self._text(given, files) for name, given in self.params.files.items()}
+        texts = {name: self._text(entry, files) for name, entry in self.params.files.items()}
         for key, value in self._secrets.items():
             user, group = self.account.user, self.account.group
             texts[secret_files.PREFIX + key] = program_files.Text(value, 0o400, user, group, is_secret=True)
         return texts
 
-    def _text(self, given: str | process_params.File, files: pathlib.Path | None) -> program_files.Text:
-        file = process_params.File(text=given) if isinstance(given, str) else given
+    def _text(self, entry: str | process_params.File, files: pathlib.Path | None) -> program_files.Text:
+        file = process_params.File(text=entry) if isinstance(entry, str) else entry
         owner = self.account if file.owner is None else accounts.find(file.owner, None)
-        text = self._filled(file.text, files) if file.placeholders else file.text
+        text = self._expand(file.text, files) if file.placeholders else file.text
         is_secret = file.placeholders and not placeholders.named(file.text, secret_params.VALUE).isdisjoint(
             self._secrets
         )
@@ -231,7 +231,7 @@ class Program:
             text, {("artifact", key): str(releases.files(digests[key])) for key in digests}
         )
 
-    def _filled(self, text: str, files: pathlib.Path | None = None) -> str:
+    def _expand(self, text: str, files: pathlib.Path | None = None) -> str:
         context = self.context
         values = {
             "files": str(files or self.files.directory),
@@ -249,10 +249,10 @@ class Program:
         """
         if not isinstance(self.files, secret_files.SecretFiles) or "{secret" not in text:
             return text
-        named = {(secret_params.PATH, key): str(self.files.path_of(key, files)) for key in self._secrets}
+        values = {(secret_params.PATH, key): str(self.files.path_of(key, files)) for key in self._secrets}
         for key in placeholders.named(text, secret_params.VALUE).intersection(self._secrets):
-            named[secret_params.VALUE, key] = self._secrets[key].decode(errors="surrogateescape")
-        return placeholders.fill_named(text, named)
+            values[secret_params.VALUE, key] = self._secrets[key].decode(errors="surrogateescape")
+        return placeholders.fill_named(text, values)
 
 
 def _check_port(address: str, port: int) -> None:

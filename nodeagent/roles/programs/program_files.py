@@ -63,11 +63,11 @@ class Files:
                     raise IsADirectoryError(
                         21, "a directory already exists at the path of the file", str(path)
                     )
-                if _holds(path, text):
-                    _beside(path).unlink(missing_ok=True)  # of a change that was not completed
-                elif not _holds(_beside(path), text):
-                    written.append(_beside(path))
-                    write(_beside(path), text)
+                if _matches(path, text):
+                    _staged_path(path).unlink(missing_ok=True)  # of a change that was not completed
+                elif not _matches(_staged_path(path), text):
+                    written.append(_staged_path(path))
+                    write(_staged_path(path), text)
         except OSError:
             for path in written:
                 with contextlib.suppress(OSError):
@@ -78,20 +78,20 @@ class Files:
         """Move the files that `stage` has written into place, and delete the files that the parameters no longer
         list.
         """
-        former = self._recorded()
+        former = self._read_digests()
         for name in {*former, *wanted}:
             path = self.directory / name
-            if name not in wanted or not _holds(path, wanted[name]):
+            if name not in wanted or not _matches(path, wanted[name]):
                 self._clear(path, former.get(name), leaves=name in wanted)
         for path in (self._record, *(self.directory / name for name in wanted)):
-            if os.path.lexists(_beside(path)):
-                _beside(path).replace(path)
+            if os.path.lexists(_staged_path(path)):
+                _staged_path(path).replace(path)
         for path in self.directory.glob(f".*{_FRESH}"):  # staged for a change that was not completed
             path.unlink(missing_ok=True)
 
     def changed(self, wanted: Wanted) -> tuple[str, ...]:
         """Return the names of the program's files that are missing on disk or differ from `wanted`."""
-        return tuple(name for name, text in wanted.items() if not _holds(self.directory / name, text))
+        return tuple(name for name, text in wanted.items() if not _matches(self.directory / name, text))
 
     @contextlib.contextmanager
     def trial(self) -> Iterator[pathlib.Path]:
@@ -113,10 +113,10 @@ class Files:
         """
         for name, text in wanted.items():
             write(place / name, text)
-        ours = {*self._recorded(), *wanted}
+        managed = {*self._read_digests(), *wanted}
         if self.directory.is_dir():
             for path in self.directory.iterdir():
-                if path.name not in ours and not path.name.endswith(_FRESH):
+                if path.name not in managed and not path.name.endswith(_FRESH):
                     (place / path.name).symlink_to(path)
 
     def discard(self) -> None:
@@ -124,7 +124,7 @@ class Files:
         method does nothing.
         """
 
-    def _recorded(self) -> dict[str, str]:
+    def _read_digests(self) -> dict[str, str]:
         """Return the digest of each file that Tiercast last wrote for the program, by file name. The result is
         empty if the stored digests cannot be read.
         """
@@ -144,10 +144,10 @@ class Files:
             return
         try:
             is_our_link = path.is_symlink() and _digest(os.fsencode(path.readlink())) == written
-            ours = is_our_link or _digest(path.read_bytes()) == written
+            is_ours = is_our_link or _digest(path.read_bytes()) == written
         except OSError:
-            ours = False
-        if ours:
+            is_ours = False
+        if is_ours:
             if not leaves:
                 path.unlink()
             return
@@ -165,11 +165,11 @@ def _digest(data: bytes) -> str:
     return hashlib.sha256(data).hexdigest()
 
 
-def _beside(path: pathlib.Path) -> pathlib.Path:
+def _staged_path(path: pathlib.Path) -> pathlib.Path:
     return path.with_name(f".{path.name}{_FRESH}")
 
 
-def _holds(path: pathlib.Path, text: Text) -> bool:
+def _matches(path: pathlib.Path, text: Text) -> bool:
     """Return whether the file at `path` already has the content, mode and owner that `text` specifies."""
     if text.link:
         return path.is_symlink() and str(path.readlink()) == text.link

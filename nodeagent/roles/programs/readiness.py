@@ -173,14 +173,14 @@ class Machine:
             case Reloading() | ReloadReverted() | Reconfigured():
                 return self._follow_change(event, now)
             case Probed(epoch, problem) if epoch == self.epoch:
-                return self._probed(problem, now)
+                return self._handle_probe_result(problem, now)
             case Notified(ready, status) if self.phase is Phase.WAITING and self.params.ready.notify:
                 if ready:
                     return self._enter(Phase.READY, HEALTHY, now)
                 if status:
                     self._report = _not_ready(f"{NOT_NOTIFIED}; it reports: {status}")
             case Tick() if self.deadline is not None and now >= self.deadline:
-                return self._due(now)
+                return self._handle_deadline(now)
             case _:
                 pass
         return ()
@@ -237,7 +237,7 @@ class Machine:
             return _not_ready("the program is still running; it is ready once it has exited with status 0")
         return self._report if self._report.code == "restarting" else STARTING
 
-    def _probed(self, problem: str | None, now: float) -> tuple[Output, ...]:
+    def _handle_probe_result(self, problem: str | None, now: float) -> tuple[Output, ...]:
         if self.phase is Phase.WAITING:
             if problem is None:
                 return self._enter(Phase.READY, HEALTHY, now)
@@ -253,7 +253,7 @@ class Machine:
                 self._report = role.Report(role.Health.DEGRADED, "probe_failed", problem)
         return ()
 
-    def _due(self, now: float) -> tuple[Output, ...]:
+    def _handle_deadline(self, now: float) -> tuple[Output, ...]:
         if self.phase is Phase.READY:
             self._crash_loop = ""
             return ()
