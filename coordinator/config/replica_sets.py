@@ -6,10 +6,10 @@ coordinator and the server agents both use it.
 """
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 
 from coordinator import names
-from coordinator.config import expansion, standby
+from coordinator.config import expansion, standby, topology
 
 SYSTEM, SITE = "system", "site"
 _PROCESS = "process"
@@ -26,6 +26,17 @@ def name_of(expanded: expansion.Expanded, role: expansion.PlacedRole) -> str:
     if template or role.group:
         return template or f"group {role.group}"
     return f"role {role.name}" if role.type == _PROCESS else role.type
+
+
+def others_at_site(
+    expanded: expansion.Expanded, server: names.ServerName, replica_set: str
+) -> Iterator[tuple[names.ServerName, names.RoleName]]:
+    """Yield the server and the role of each replica of a set that runs on another server of the same site."""
+    place = topology.place(expanded.document, server)
+    for other in () if place is None else topology.servers_of(expanded.document, place.site):
+        for role in () if other == server else expanded.by_server.get(other, ()):
+            if role.running and name_of(expanded, role) == replica_set:
+                yield other, role.name
 
 
 def keys(name: str, site: str, keep_per: str) -> tuple[Key, ...]:

@@ -10,10 +10,17 @@ from collections.abc import Callable, Iterable
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import errors, limits, names
 from coordinator.propagation import expected, mirror
 from coordinator.propagation.child import intake, subscriber
-from coordinator.propagation.parent import ack_table, authorization, drain, publisher, requests
+from coordinator.propagation.parent import (
+    ack_table,
+    authorization,
+    drain,
+    publisher,
+    requests,
+    restart_permits,
+)
 from coordinator.propagation.protocol import events, messages, split_acks
 from coordinator.propagation.transfer import encoding
 
@@ -79,6 +86,7 @@ class Relay:
         self._unanswered: set[names.ServerId] = set()
         self._expected = expected.Expected()
         self._drain = drain.Drain()
+        self._permits = restart_permits.Permits()
         self._refusal = ""
         """Why this relay rejected the newest revision, or an empty string."""
 
@@ -389,6 +397,10 @@ class Relay:
         """
         owner = requests.Owner(request.link, request.id)
         if self.publisher.owns(request.link):
+            if request.verb == requests.PERMIT:
+                return self._process(
+                    self.asks.answer(request.link, request.id, *self._permit(request, now)), now
+                )
             if request.verb not in requests.UPWARD_VERBS:
                 return self._process(self.asks.answer(request.link, request.id, "not_allowed", b""), now)
             up = self.subscriber.link
@@ -403,6 +415,26 @@ class Relay:
         child = self.publisher.by_peer(names.ServerId(request.server), messages.ChildKind.SHELL)
         down = None if child is None else child.link
         return self._process(self.asks.ask(owner, down, request.verb, request.server, request.data, now), now)
+
+    def _permit(self, request: requests.Asked, now: float) -> tuple[str, bytes]:
+        """Return the error code and the data of the response to a server that wants to restart its replicas."""
+        child = self.publisher.children[request.link]
+        if child.hello.kind is not messages.ChildKind.SHELL or not child.placed:
+            return "not_allowed", b""
+        try:
+            wanted = msgspec.msgpack.decode(request.data, type=restart_permits.Request)
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            return errors.ProtocolError.code, b""
+        expanded = authorization.Reader().read(wanted.digest, self.intake.shelf.get(wanted.digest))
+        if expanded is None:
+            return errors.NotFoundError.code, b""
+
+        def row(name: names.ServerName) -> messages.Row | None:
+            return self.table.row(ids[name]) if name in ids else None
+
+        ids = {signed.content.name: server for server, signed in self.content.admissions.items()}
+        ids |= {other.admit.server: other.peer for other in self.publisher.children.values()}
+        return "", self._permits.decide(child.admit.server, wanted, expanded, row, now).encode()
 
 
 def _keeps_rights(before: mirror.Content, after: mirror.Content) -> bool:

@@ -6,7 +6,7 @@ cannot disagree about a role.
 
 import enum
 
-from coordinator import role
+from coordinator import limits, names, role
 from coordinator.propagation.protocol import messages
 
 
@@ -42,3 +42,11 @@ def of(ack: messages.RoleAck) -> State:
     if ack.outcome is not messages.Outcome.OK:
         return State.FAILED
     return State.HEALTHY if ack.level is messages.Level.READY else State.PROGRESSING
+
+
+def not_ready(ack: messages.AckState) -> frozenset[names.RoleName] | None:
+    """Return the roles that a server's ack reports as not ready, or None if no role is known to be ready."""
+    ready = (messages.Level.READY, messages.Outcome.OK)
+    if not 0 < len(ack.roles) < limits.ACK_ROLES:
+        return frozenset() if (ack.level, ack.outcome) == ready else None
+    return frozenset(listed.role for listed in ack.roles if (listed.level, listed.outcome) != ready)

@@ -17,7 +17,7 @@ from collections.abc import Iterable
 import msgspec
 
 from coordinator import errors, limits, names, program
-from coordinator.config import expansion, site_heartbeat
+from coordinator.config import expansion, site_heartbeat, topology
 from coordinator.propagation import mirror
 from coordinator.propagation.child import intake, prepared_body, subscriber
 from coordinator.propagation.parent import authorization, publisher, requests
@@ -296,6 +296,8 @@ class Shell:
         for changed in inner:
             if isinstance(changed, hop.Store):
                 outputs += (*self._keep(), changed)
+            elif isinstance(changed, requests.Answered) and changed.id < 0:
+                outputs += self._permit_answered(changed, now)
             elif isinstance(changed, _OUTWARD):
                 outputs.append(changed)
             elif isinstance(changed, requests.Asked):
@@ -376,6 +378,24 @@ class Shell:
             self.subscriber.follow(parents, now, unplaced=not self.placed), now
         )
 
+    def _ask_for_permit(self, now: float) -> list[Output]:
+        """Ask the site relay whether this server may restart its replicas, if the server's turn has come.
+
+        These requests have negative numbers, which distinguishes their responses from those for the I/O layer.
+        """
+        own, expanded, parent = self.admission, self.expanded, self.subscriber.parent
+        if own is None or expanded is None or not (due := self.running.deferral.next_request(now)):
+            return []
+        relays = {(relay.address, relay.port) for relay in topology.ics(expanded, own.name)}
+        link = self.subscriber.link if parent and (parent.address, parent.port) in relays else None
+        owner, data = requests.Owner(None, -due[0]), msgspec.msgpack.encode(due[1])
+        return self._through(self.asks.ask(owner, link, requests.PERMIT, "", data, now), now)
+
+    def _permit_answered(self, answer: requests.Answered, now: float) -> list[Output]:
+        replicas_down = None if answer.code else answer.data.decode(errors="replace")
+        self.running.deferral.answered(-answer.id, replicas_down, now)
+        return self._changed(now) if self.running.deferral.is_due else []
+
     def _keep(self) -> list[Output]:
         record = self.running.to_keep()
         return [] if record is None else [events.Keep(record)]
@@ -394,7 +414,7 @@ class Shell:
                 return []
             case events.WallClock(wall):
                 self.running.deferral.read(wall, now)
-                return self._changed(now) if self.running.deferral.is_due else []
+                return self._changed(now) if self.running.deferral.is_due else self._ask_for_permit(now)
             case events.StopNodes():
                 self.crew.stop()
                 return []

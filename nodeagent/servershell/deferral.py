@@ -1,21 +1,25 @@
 """Decides when this server starts a revision that must wait for a maintenance window. The module is pure.
 
-The decision needs only the signed target, the two documents and the server's own clocks, so it does not depend on
-a connection. The wall clock decides whether the window is open. It is read anew every second, so daylight saving
-time and corrections of the clock take effect immediately. The wait for the server's turn uses the monotonic
-clock.
+The decision does not depend on the coordinator. The server waits for three things in order:
+
+- The window must be open. The wall clock is read every second, so daylight saving time and corrections of the clock
+  take effect immediately.
+- The server's turn must have come, which is measured with the monotonic clock.
+- If the site has other replicas of the server's roles, the site relay must permit the restart.
 """
 
 import math
 
 import msgspec
 
-from coordinator import names
+from coordinator import limits, names
 from coordinator.config import expansion, replica_sets, rollout_settings, topology
+from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import messages, objects
 
 READ_S = 1.0
-TURN_S = 60.0  # most programs restart within this time; the coordinator holds the next turn for a slower one
+ASK_S = 2.0  # between requests for a permit
+TURN_S = 60.0  # most programs restart within this time; the site relay delays the next turn for a slower one
 GRACE_S = 600.0  # a server that was held for another replica still follows that replica just after the window closes
 
 
@@ -28,12 +32,14 @@ class Schedule(msgspec.Struct, frozen=True):
     zone: str
     turn: int = 0
     is_held: bool = False
+    permit: restart_permits.Request | None = None
+    """The request that the site relay must grant before the restart, or None if no permit is needed."""
 
 
 def schedule(
     window: objects.Window,
     own: objects.Admission,
-    revision: int,
+    pointer: objects.Pointer,
     current: expansion.Expanded,
     wanted: expansion.Expanded,
 ) -> Schedule | None:
@@ -45,12 +51,35 @@ def schedule(
         return None
     document = wanted.document if own.site in wanted.document.sites else current.document
     return Schedule(
-        revision,
+        pointer.revision,
         window.period,
         rollout_settings.zone_name(document, names.SiteName(own.site)),
         replica_sets.turns(wanted, window.keep, window.keep_per, window.promoted).get(own.name, 0),
         window.hold.everyone or own.server_id in window.hold.servers,
+        _permit(window, own, pointer, current, wanted),
     )
+
+
+def _permit(
+    window: objects.Window,
+    own: objects.Admission,
+    pointer: objects.Pointer,
+    current: expansion.Expanded,
+    wanted: expansion.Expanded,
+) -> restart_permits.Request | None:
+    """Return the request for the site relay's permit, or None if `--keep` protects no replica at this site."""
+    if not window.keep or window.keep_per == replica_sets.SYSTEM or own.server_id in window.exempt:
+        return None
+    changed = (
+        (role.name, replica_sets.name_of(current, role))
+        for role in current.by_server.get(own.name, ())
+        if role.running and role != wanted.roles.get(role.name)
+    )
+    restarts = tuple(item for item in changed if any(replica_sets.others_at_site(wanted, own.name, item[1])))
+    if not restarts or not topology.ics(current, own.name):
+        return None
+    keep = replica_sets.to_keep(("", own.site), window.keep, window.keep_per)
+    return restart_permits.Request(pointer.revision, pointer.digest, keep, restarts)
 
 
 class Deferral:
@@ -69,6 +98,11 @@ class Deferral:
         self._is_open: bool | None = None
         self._open_until = -math.inf
         self._turns_began: float | None = None
+        self._ask_at: float | None = None
+        """When to ask for a permit next. It is None before the server's turn, and infinite during a request."""
+        self._requests = 0
+        self._replicas_down = ""
+        """The replicas because of which the site relay last denied the permit."""
 
     @property
     def is_undecided(self) -> bool:
@@ -83,6 +117,7 @@ class Deferral:
             return
         if wanted is None or self.schedule is None or wanted.revision != self.schedule.revision:
             self._open_until = -math.inf
+        self._ask_at, self._replicas_down = None, ""
         self.schedule, self.is_due, self._is_open, self._turns_began = wanted, False, None, None
         self.deadline = None if wanted is None else now
 
@@ -95,24 +130,69 @@ class Deferral:
 
     def read(self, wall: float, now: float) -> None:
         """Check against the current wall-clock time whether the maintenance window is open. Once the servers have
-        begun to restart one after another, they continue even if the window closes.
+        begun to restart one after another, they continue even if the window closes. A server that has no permit
+        within `GRACE_S` of its turn waits for the next window.
         """
         if self.schedule is None:
             return
         period, zone = self.schedule.period, rollout_settings.zone_named(self.schedule.zone)
         if not period or (zone is not None and rollout_settings.Window.parse(period).is_open(wall, zone)):
             self._open_until = now + GRACE_S
-        self._is_open = now < self._open_until or self._turns_began is not None
-        if self._is_open and not self.schedule.is_held:
+        self._is_open = now < self._open_until or now < self._turn_at + GRACE_S
+        if not self._is_open:
+            self._turns_began = self._ask_at = None
+        elif not self.schedule.is_held:
             self._turns_began = now if self._turns_began is None else self._turns_began
-            self.is_due = now >= self._turns_began + self.schedule.turn * TURN_S
+            if now >= self._turn_at:
+                self.is_due |= self.schedule.permit is None
+                self._ask_at = now if self._ask_at is None else self._ask_at
+
+    @property
+    def _turn_at(self) -> float:
+        """The monotonic time of this server's turn, or minus infinity if the turns have not begun."""
+        if self.schedule is None or self._turns_began is None:
+            return -math.inf
+        return self._turns_began + self.schedule.turn * TURN_S
+
+    def next_request(self, now: float) -> tuple[int, restart_permits.Request] | None:
+        """Return a numbered request for the site relay, if it is time to ask for a permit."""
+        if (
+            self.schedule is None
+            or self.schedule.permit is None
+            or self._ask_at is None
+            or now < self._ask_at
+        ):
+            return None
+        self._ask_at, self._requests = math.inf, self._requests + 1
+        return self._requests, self.schedule.permit
+
+    def answered(self, number: int, replicas_down: str | None, now: float) -> None:
+        """Handle the site relay's response. `replicas_down` is empty for a permit, and None if the request failed.
+
+        If no relay responds for a whole turn, the server restarts without a permit, unless a relay has denied it.
+        """
+        if number != self._requests or self._ask_at != math.inf:
+            return  # the schedule has changed, or the window has closed
+        self._ask_at = now + ASK_S
+        if replicas_down is None:
+            self.is_due = not self._replicas_down and now >= self._turn_at + TURN_S
+        else:
+            self._replicas_down, self.is_due = (
+                replicas_down[: limits.DETAIL_CHARACTERS // 2],
+                not replicas_down,
+            )
 
     @property
     def remark(self) -> tuple[str, str]:
         """The code and the text with which the server's ack reports the wait. Both are empty if nothing is waiting."""
         if self.schedule is None or self._is_open is None:
             return "", ""
-        revision, period, zone, turn, is_held = msgspec.structs.astuple(self.schedule)
+        revision, period, zone, turn, is_held, _ = msgspec.structs.astuple(self.schedule)
+        if self._is_open and self._replicas_down:
+            return messages.REPLICAS_DOWN, (
+                f"revision {revision} cannot start until {self._replicas_down} is ready (--keep); "
+                "`tiercast rollout skip` overrides this"
+            )
         if self._is_open:
             cause = (
                 "the rollout holds it back" if is_held else f"{turn * TURN_S:.0f} s after the first replicas"

@@ -149,7 +149,9 @@ class Running:
         old, new = (reader.read(one.digest, bodies.get(one.digest)) for one in (self.content, wanted))
         if old is None or new is None:
             return None
-        return deferral.schedule(window, own, wanted.version.revision, old, new)
+        return deferral.schedule(
+            window, own, objects.Pointer(wanted.version.revision, wanted.digest), old, new
+        )
 
     def _refusal(
         self, target: objects.Target, pointer: objects.Pointer

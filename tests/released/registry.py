@@ -49,6 +49,7 @@ from coordinator.propagation import bundles, stopwatch
 from coordinator.propagation.failover import records as failover_records
 from coordinator.propagation.keys import messages as key_messages
 from coordinator.propagation.keys import records as key_records
+from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import (
     activity,
     effective,
@@ -266,6 +267,7 @@ _JSON: dict[str, Any] = {
     "trace request": stopwatch.Asked,
     "trace of a tier": stopwatch.Took,
     "metrics of a server": tuple[measurements.Family, ...],
+    "restart permit request": restart_permits.Request,
     "ports request": port_messages.Asked,
     "held ports": port_messages.Held,
     "log request": servershell_programs.AskedLog,

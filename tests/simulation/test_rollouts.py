@@ -14,6 +14,7 @@ from coordinator.config import rollout_settings
 from coordinator.mic.config import returning
 from coordinator.mic.rollout import decide
 from coordinator.mic.state import rollout_store
+from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import effective
 from nodeagent.servershell import deferral
 from tests.support import branches
@@ -48,7 +49,10 @@ class Run:
         options = {"stages": rng.choice(STAGES), "stage_s": 6.0, "keep": rng.randint(1, 4), "steps": -1}
         options |= {"by": rng.choice(("", "site")), "keep_per": rng.choice(("", "system", "site"))}
         options |= {"auto_revert": self.chance(0.4), "confirm_s": rng.choice((0.0, 0.0, 40.0, 900.0))}
-        options |= {"window": "22:00-05:00"} if self.chance(0.25) else {}
+        options |= {"window": "22:00-05:00"} if self.chance(0.4) else {}
+        chain.start_s = (1.0, 40.0) if "window" in options else (1.0, 5.0)  # often longer than a turn
+        if "window" in options and self.chance(0.7):  # at 10:00 UTC, the windows of all sites are closed
+            chain.world.clock.now += (10 * 3600 - chain.world.clock.wall()) % 86400
         before = chain.ctx.state.document
         hosts = {
             name: int(before.servers[name].interfaces["lan"].rpartition(".")[2]) for name in branches.SERVERS
@@ -64,6 +68,8 @@ class Run:
         if code:
             return
         self.goal = rollout_settings.portable(goal)
+        if "window" in options and self.chance(0.7):
+            await self.day_without_lines()
         for _ in range(rng.randrange(40)):
             await self.disturb()
             await self.tick()
@@ -93,6 +99,18 @@ class Run:
             action = self.rng.choice(("pause", "resume", "resume", "retry", "abort", "confirm"))
             self.story.append((action, (await self.operate(action))[0]))
 
+    async def day_without_lines(self):
+        for _ in range(3):
+            await self.tick()
+        chain, site = self.chain, self.rng.choice(list(branches.ZONES))
+        self.story.append((site, "the only site that is online for a day"))
+        for agent in chain.agents.values():
+            agent.line_is_up = agent.site in {site, chain.agents["c1"].site}
+        for _ in range(4):
+            await self.tick(6 * 3600.0)
+            for _ in range(10):
+                await self.tick(5.0)
+
     async def operate(self, action):
         if action != "confirm":
             return await self.chain.steer(action)
@@ -111,7 +129,7 @@ class Run:
             await self.tick(1800.0 if chain.waiting == "window" else 30.0 if is_slow else 2.0)
             if record is None:
                 if all(agent.pointer == chain.target.active for agent in chain.agents.values()):
-                    await chain.run(6)
+                    await chain.run(chain.start_s[1] + 1)
                     return
                 if any(agent.deferral.remark[0] == "window_closed" for agent in chain.agents.values()):
                     chain.world.clock.now += 1800.0
@@ -175,6 +193,12 @@ class Run:
         is_gradual = record.steps[-1].is_gradual and record.in_progress
         if is_gradual and agent in online and agent.line_is_up and agent.is_up(chain.now):
             self.check_keep(record.policy, agent, online, {agent})
+        if record.steps[-1].is_gradual and record.policy.keep_per != "system" and agent.is_up(chain.now):
+            at_site = [other for other in chain.agents.values() if other.site == agent.site]
+            assert all(other.is_up(chain.now) or other.is_cut_off for other in at_site), (
+                f"--keep is violated within the site of {agent.name}"
+            )
+            self.seen["offline keep"] += not agent.line_is_up
 
     def check_keep(self, policy, agent, online, restarting):
         at_site = [other for other in online if other.site == agent.site]
@@ -201,10 +225,16 @@ async def test_every_server_ends_on_one_revision_and_keep_always_holds():
     seen = Counter()
     for seed in range(SEEDS):
         seen += await play(seed)
-    assert all(seen[event] >= 5 for event in ("done", "aborted", "keep", "window")), seen
+    assert all(seen[event] >= 5 for event in ("done", "aborted", "keep", "window", "offline keep")), seen
 
 
 async def test_a_violation_of_keep_is_found(monkeypatch):
     monkeypatch.setattr(decide, "_short_of", lambda *_: [])
     with pytest.raises(AssertionError, match="--keep is violated"):
+        await test_every_server_ends_on_one_revision_and_keep_always_holds()
+
+
+async def test_a_violation_of_keep_in_an_offline_site_is_found(monkeypatch):
+    monkeypatch.setattr(restart_permits.Permits, "decide", lambda *_: "")
+    with pytest.raises(AssertionError, match="--keep is violated within the site"):
         await test_every_server_ends_on_one_revision_and_keep_always_holds()

@@ -36,7 +36,7 @@ def disturb(stage):
         stage.engine.after(rng.uniform(0.1, 1.0), server.power_on)
 
 
-def play(seed):
+def branch(seed):
     design = documents.Design({documents.MASTER_SITE: [documents.MASTER], "north": list(BRANCH)}, {}, {})
     stage = world.World(seed, design)
     for name in BRANCH:
@@ -46,6 +46,11 @@ def play(seed):
     stage.run(2.0)
     stage.apply()
     stage.settle(60.0)
+    return stage, design
+
+
+def play(seed):
+    stage, design = branch(seed)
     before = programs(stage)
 
     set_time(stage, NOON)
@@ -92,6 +97,43 @@ def _short_turns(monkeypatch):
 @pytest.mark.parametrize("number", range(4))
 def test_a_branch_restarts_at_night_without_its_line(number):
     play(number)
+
+
+def test_without_its_line_a_branch_keeps_a_replica_when_the_first_one_fails():
+    stage, design = branch(0)
+    before = programs(stage)
+    set_time(stage, NOON)
+    stage.office.window = objects.Window("22:00-05:00", keep=1)
+    design.turn(1)
+    design.params["r2"]["mode"] = "fail"  # n2 has the first turn
+    stage.apply()
+    stage.run(3.0)
+    heal = stage.network.cut(list(BRANCH), [documents.MASTER])
+    set_time(stage, NIGHT)
+    stage.run(3 * deferral.TURN_S)
+    assert programs(stage)["n1", "r1"] == before["n1", "r1"]
+
+    heal()
+    second = stage.servers["n1"].id
+    assert stage.engine.run(stage.engine.now + 60, lambda: "r2 on n2" in stage.picture.reason(second))
+    design.well()
+    stage.apply()
+    stage.settle(90.0)
+    assert programs(stage) == wanted_programs(stage)
+
+
+def test_a_branch_restarts_although_its_relay_is_down():
+    stage, design = branch(0)
+    set_time(stage, NOON)
+    stage.office.window = objects.Window("22:00-05:00", keep=1)
+    design.turn(1)
+    stage.apply()
+    stage.run(3.0)
+    stage.network.cut(list(BRANCH), [documents.MASTER])
+    stage.servers["n1"].power_off()
+    set_time(stage, NIGHT)
+    stage.run(2 * deferral.TURN_S + 5)
+    assert programs(stage)["n2", "r2"] == wanted_programs(stage)["n2", "r2"]
 
 
 def test_an_agent_that_forgets_its_revision_is_found(monkeypatch):

@@ -13,7 +13,7 @@ from coordinator import names
 from coordinator.apitypes import base, stages
 from coordinator.config import expansion, model
 from coordinator.mic.rollout import controller
-from coordinator.propagation.parent import requests
+from coordinator.propagation.parent import requests, restart_permits
 from coordinator.propagation.protocol import effective, messages
 from nodeagent.servershell import deferral, trial
 from tests.support import builders, mic_world
@@ -72,7 +72,7 @@ class Agent:
     def __init__(self, name, server_id):
         self.name, self.id, self.site = name, server_id, "central" if name == "c1" else name[0]
         self.line_is_up = True
-        self.target = self.pointer = self.shop = self.reported = None
+        self.target = self.pointer = self.shop = self.reported = self.ack = None
         self.trial = trial.Trial(None)
         self.deferral = deferral.Deferral()
         self.speaks = messages.PROTOCOL
@@ -96,6 +96,9 @@ class Chain:
         self.world = mic_world.World()
         self.agents = {}
         self.documents = {}
+        self.permits = {site: restart_permits.Permits() for site in ZONES}
+        self.start_s = (1.0, 5.0)
+        """The range of the time that a shop needs to become ready."""
         self.before_restart = lambda _agent, _pointer: None
         self.role_outcome = messages.Outcome.FAILED
         """How a failing role is reported."""
@@ -200,7 +203,7 @@ class Chain:
             if self._may_start(agent, pointer):
                 if shop != agent.shop:
                     self.before_restart(agent, pointer)
-                    agent.shop, agent.ready_at = shop, self.now + self.rng.uniform(1.0, 5.0)
+                    agent.shop, agent.ready_at = shop, self.now + self.rng.uniform(*self.start_s)
                 agent.pointer = pointer
             self._report(agent)
         self.ctx.master.convergence.tick(self.now)
@@ -210,14 +213,23 @@ class Chain:
         if agent.target.window and pointer.revision > agent.pointer.revision:
             own = self.ctx.state.content.admissions[agent.id].content
             old, new = self.documents[agent.pointer.digest], self.documents[pointer.digest]
-            schedule = deferral.schedule(agent.target.window, own, pointer.revision, old, new)
+            schedule = deferral.schedule(agent.target.window, own, pointer, old, new)
         agent.deferral.follow(schedule, self.now)
         agent.deferral.read(self.world.clock.wall(), self.now)
+        if due := agent.deferral.next_request(self.now):
+            replicas_down = self.permits[agent.site].decide(agent.name, due[1], new, self._row, self.now)
+            agent.deferral.answered(due[0], replicas_down, self.now)
         if agent.deferral.is_due:
             agent.deferral.follow(None, self.now)
         return agent.deferral.schedule is None
 
+    def _row(self, name):
+        """Return what the relay of a site knows about a server. A broken line does not separate the two."""
+        agent = self.agents[name]
+        return messages.Row(agent.id, not agent.is_cut_off, agent.ack)
+
     def _report(self, agent):
+        agent.ack = self._ack(agent)
         if not agent.line_is_up or agent.is_cut_off:
             if agent.id in self.tree.links:
                 self.tree.leave(agent.id)
@@ -225,6 +237,11 @@ class Chain:
         if agent.id not in self.tree.links:
             self.tree.connect(agent.id)
             agent.reported = None
+        if agent.ack != agent.reported:
+            agent.reported, self._acks = agent.ack, self._acks + 1
+            self.tree.say(agent.id, msgspec.structs.replace(agent.ack, epoch=names.Epoch(1, self._acks)))
+
+    def _ack(self, agent):
         level = messages.Level.READY if self.now >= agent.ready_at else messages.Level.APPLIED
         shop = f"shop{agent.name}"
         failing = (
@@ -235,7 +252,7 @@ class Chain:
         if failing and level is not messages.Level.READY:
             roles.append(messages.RoleAck(shop, level, messages.Outcome.OK))
         code, detail = agent.deferral.remark
-        ack = messages.AckState(
+        return messages.AckState(
             effective.version(agent.target, agent.pointer),
             agent.pointer.digest,
             level,
@@ -246,6 +263,3 @@ class Chain:
             roles=tuple(roles),
             speaks=agent.speaks,
         )
-        if ack != agent.reported:
-            agent.reported, self._acks = ack, self._acks + 1
-            self.tree.say(agent.id, msgspec.structs.replace(ack, epoch=names.Epoch(1, self._acks)))

@@ -76,6 +76,7 @@ def operation_senders():
             senders[operation].append(SENDERS[asker])
     for operation in requests.UPWARD_VERBS:
         senders[operation].append("any child of a site relay")
+    senders[requests.PERMIT].append("a server agent of the site")
     for operation in service.BY_LINK:
         senders[operation].append(f"the `{operation.partition('.')[0]}` role")
     return senders
@@ -89,11 +90,14 @@ def operation_purposes():
 
 def protocol_operations():
     purposes = operation_purposes()
+    handlers = dict.fromkeys(requests.UPWARD_VERBS | service.BY_LINK, "Coordinator") | {
+        requests.PERMIT: "Site relay"
+    }
     rows = [
         (
             f"`{operation}`",
             ", ".join(senders).capitalize(),
-            "Coordinator" if operation in requests.UPWARD_VERBS | service.BY_LINK else "Server agent",
+            handlers.get(operation, "Server agent"),
             purposes.get(operation, ""),
         )
         for operation, senders in sorted(operation_senders().items())

@@ -141,7 +141,8 @@ def outcome(ctx: context.RequestContext, revision: int) -> str:
         return str(now(ctx, rollout).state)
     if rollout.overtaken not in _BAD and rollout.converged_ms is not None:
         return str(convergence.RolloutState.CONVERGED)
-    return str(rollout.overtaken or rollout.state)
+    is_interrupted = rollout.overtaken == convergence.RolloutState.RUNNING
+    return str(rollout.state if is_interrupted else rollout.overtaken or rollout.state)
 
 
 def _of_revision(ctx: context.RequestContext, revision: int) -> state_records.Rollout | None:

@@ -113,8 +113,9 @@ async def _decided(
             record = await engine.activate_prepared(txn, record)
         case decide.Advance():
             record = rollout_record.advanced(record)
-        case decide.Skip(servers):
-            record = msgspec.structs.replace(record, skipped=(*record.skipped, *servers))
+        case decide.Skip(servers, overrides_keep):
+            exempt = engine.exempt(txn, servers) if overrides_keep else record.exempt
+            record = msgspec.structs.replace(record, skipped=(*record.skipped, *servers), exempt=exempt)
         case decide.Stop(reason):
             record = rollout_record.with_state(record, State.STOPPED, reason)
         case decide.Revert(reason, is_expired):

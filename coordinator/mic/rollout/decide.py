@@ -17,7 +17,7 @@ from coordinator.host import durations
 from coordinator.mic.rollout import cohorts
 from coordinator.mic.state import rollout_record
 from coordinator.mic.state.rollout_record import OnFailure, Record, State
-from coordinator.propagation.protocol import objects
+from coordinator.propagation.protocol import messages, objects
 from coordinator.support import wording
 
 DEADLINE_S = 600.0  # a server that is still not ready after this long will not recover without help
@@ -62,8 +62,8 @@ class Server(msgspec.Struct, frozen=True):
     """The server has reported that it runs the new revision."""
     turn: int = 0
     """The position of the server in the order in which servers restart during a maintenance window."""
-    is_window_closed: bool = False
-    """The server has reported that its maintenance window is closed."""
+    code: str = ""
+    """The code in the server's ack, which explains why a waiting server has not started the new revision."""
 
     @property
     def is_online(self) -> bool:
@@ -91,6 +91,8 @@ class Skip(msgspec.Struct, frozen=True):
     """The decision to stop waiting for these servers."""
 
     servers: tuple[names.ServerId, ...]
+    overrides_keep: bool = False
+    """Whether the servers may also restart without a permit from their site relay."""
 
 
 class Stop(msgspec.Struct, frozen=True):
@@ -402,10 +404,13 @@ def _wait_for(code: str, servers: Sequence[Server], purpose: str) -> Wait:
 
 
 def _wait_for_window(record: Record, observed: Observed, waiting: Sequence[Server]) -> Wait:
-    due = [server for server in waiting if not server.is_window_closed]
+    due = [server for server in waiting if server.code != messages.WINDOW_CLOSED]
     for server in due:
+        override = Skip((server.id,), overrides_keep=True)
         if short := _short_of(record, observed, observed.replicas_up, server):
-            return Wait("keep", _shortage(record, observed, server, short[0]), SKIP, Skip((server.id,)))
+            return Wait("keep", _shortage(record, observed, server, short[0]), SKIP, override)
+        if server.code == messages.REPLICAS_DOWN:
+            return Wait("keep", str(server), SKIP, override)
     if due:
         return _wait_for("turn", due, "to restart in turn")
     sites = wording.listing(dict.fromkeys(server.site for server in waiting), 3)

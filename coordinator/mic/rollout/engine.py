@@ -7,7 +7,7 @@ import functools
 
 import msgspec
 
-from coordinator import errors, names
+from coordinator import errors, limits, names
 from coordinator.config import model
 from coordinator.config.migration import rendering, steps
 from coordinator.mic.config import document_source, plan
@@ -123,6 +123,14 @@ def open_window(txn: transaction.Transaction) -> None:
     record = txn.state.latest_rollout.in_progress
     if record is not None and record.policy.window and not record.ignores_window:
         txn.save(msgspec.structs.replace(record, ignores_window=True))
+
+
+def exempt(txn: transaction.Transaction, servers: tuple[names.ServerId, ...]) -> tuple[names.ServerId, ...]:
+    """Let servers restart in their maintenance window even if that violates `--keep`. Return all exempt servers."""
+    earlier = () if txn.target.window is None else txn.target.window.exempt
+    servers = tuple(dict.fromkeys((*earlier, *servers)))[-limits.EARLY_SERVERS :]
+    txn.change_window(exempt=servers)
+    return servers
 
 
 def supersede(

@@ -111,7 +111,7 @@ class Observer:
                 ),
                 _has_started(facts, record),
                 self._turns.get(entry.name, 0),
-                facts.ack is not None and facts.ack.code == messages.WINDOW_CLOSED,
+                "" if facts.ack is None else facts.ack.code,
             )
         target = ctx.state.content.target
         window = None if target is None else target.content.window

@@ -3,15 +3,12 @@
 from collections import Counter
 from collections.abc import Collection, Iterator
 
-from coordinator import limits, names
+from coordinator import names
 from coordinator.config import expansion, replica_sets
 from coordinator.config.changes import diff
 from coordinator.mic.request import context
 from coordinator.mic.state import membership
-from coordinator.propagation import convergence
-from coordinator.propagation.protocol import messages
-
-_READY = (messages.Level.READY, messages.Outcome.OK)
+from coordinator.propagation import convergence, role_states
 
 
 def restarts(
@@ -51,9 +48,7 @@ def down(facts: convergence.Facts, *, is_untouched: bool = False) -> frozenset[n
         return frozenset()
     if ack is None or not (is_untouched or facts.sync in {convergence.Sync.FAILED, convergence.Sync.HELD}):
         return None
-    if not 0 < len(ack.roles) < limits.ACK_ROLES:
-        return frozenset() if (ack.level, ack.outcome) == _READY else None
-    return frozenset(role.role for role in ack.roles if (role.level, role.outcome) != _READY)
+    return role_states.not_ready(ack)
 
 
 def on_server(

@@ -5,7 +5,16 @@ import msgspec
 from coordinator import errors, names
 from coordinator.apitypes import migration, prepare, stages
 from coordinator.mic.request import context, idempotency
-from coordinator.mic.rollout import controller, decide, engine, guards, observation, transaction, views
+from coordinator.mic.rollout import (
+    controller,
+    decide,
+    engine,
+    guards,
+    observation,
+    transaction,
+    views,
+    windows,
+)
 from coordinator.mic.state import failover, rollout_record, rollout_summaries
 from coordinator.mic.state.rollout_record import Record, State
 from coordinator.mic.views import status
@@ -41,7 +50,16 @@ async def steer(
             )
         if request.action == "abort" and request.any_kind and views.is_unfinished(ctx, record):
             record = rollout_record.with_state(record, State.RUNNING)
-        if not (request.now and record.state is State.DONE):
+        if (
+            request.action == "skip"
+            and not record.in_progress
+            and (servers := windows.short_of_replicas(ctx))
+        ):
+            txn = transaction.Transaction(ctx, caller)
+            txn.detail = f"revision {record.version.revision}: skipped the wait for replicas"
+            engine.exempt(txn, servers)
+            await txn.commit()
+        elif not (request.now and record.state is State.DONE):
             await _act(ctx, caller, record, request.action)
         if request.now:
             txn = transaction.Transaction(ctx, caller)

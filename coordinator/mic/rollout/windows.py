@@ -13,7 +13,7 @@ from coordinator.mic.request import context
 from coordinator.mic.rollout import request
 from coordinator.mic.state import failover
 from coordinator.mic.state.rollout_record import Record
-from coordinator.propagation.protocol import activity, effective, objects
+from coordinator.propagation.protocol import activity, effective, messages, objects
 from coordinator.support import wording
 
 
@@ -26,7 +26,9 @@ def instruction(record: Record, hold: objects.Hold | None = None) -> objects.Win
         "" if record.ignores_window else policy.window,
         0 if record.restarts_together else policy.keep,
     )
-    return objects.Window(period, keep, policy.keep_per, hold or objects.Hold(), record.promoted)
+    return objects.Window(
+        period, keep, policy.keep_per, hold or objects.Hold(), record.promoted, record.exempt
+    )
 
 
 def promoted(ctx: context.RequestContext) -> tuple[names.ServerName, ...]:
@@ -48,6 +50,15 @@ def left_over(ctx: context.RequestContext) -> dict[names.ServerId, tuple[str, ..
     view, earlier = ctx.master.convergence, ctx.state.latest_rollout.record
     restarts = {} if earlier is None else earlier.restarts
     return {server: restarts.get(server, ()) for server in view.asked if view.defers(server)}
+
+
+def short_of_replicas(ctx: context.RequestContext) -> tuple[names.ServerId, ...]:
+    """Return the connected servers whose site relay denies their restart, because too few other replicas are up."""
+    return tuple(
+        server
+        for server, facts in ctx.master.convergence.facts.items()
+        if facts.links and facts.ack is not None and facts.ack.code == messages.REPLICAS_DOWN
+    )
 
 
 def awaited(ctx: context.RequestContext) -> str:

@@ -160,6 +160,8 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     """An operator has allowed the remaining servers to restart at any time of day."""
     promoted: tuple[names.ServerName, ...] = ()
     """The value of `objects.Window.promoted`. It is fixed when the steps are chosen, so that the turns stay stable."""
+    exempt: tuple[names.ServerId, ...] = ()
+    """Servers that an operator has allowed to restart in their maintenance window even if that violates `--keep`."""
 
     @property
     def in_progress(self) -> bool:

@@ -45,7 +45,8 @@ class Table:
         """Return a copy of the table's rows, one for each server."""
         return {server: _whole(server, entry) for server, entry in self._entries.items()}
 
-    def _row(self, server: names.ServerId) -> messages.Row | None:
+    def row(self, server: names.ServerId) -> messages.Row | None:
+        """Return the row of one server, or None if the server has never contacted the relay."""
         entry = self._entries.get(server)
         return None if entry is None else _whole(server, entry)
 
@@ -57,7 +58,7 @@ class Table:
 
     def refused(self, server: names.ServerId, reason: str, now: float) -> None:
         """Record that the server's connection attempt was denied."""
-        previous = self._row(server)
+        previous = self.row(server)
         if previous is None or not previous.linked:
             self._put(messages.Row(server, False, None if previous is None else previous.ack, reason), now)
 
@@ -69,13 +70,13 @@ class Table:
 
     def remarked(self, server: names.ServerId, remark: str, now: float) -> None:
         """Update the warning about the server's connection."""
-        previous = self._row(server)
+        previous = self.row(server)
         if previous is not None and previous.linked:
             self._put(messages.Row(server, True, previous.ack, remark), now)
 
     def unlinked(self, server: names.ServerId, now: float) -> None:
         """Record that the server has disconnected. Its last ack is kept."""
-        previous = self._row(server)
+        previous = self.row(server)
         if previous is not None:
             self._put(messages.Row(server, False, previous.ack), now)
 
@@ -90,7 +91,7 @@ class Table:
         rows, changed, row, any_changed = self._entries, self._changed, messages.Row, False
         progress_only = awaited >= limits.ROLLUP_MANY
         for server, ack in acks:
-            previous = self._row(server)
+            previous = self.row(server)
             progress_only = progress_only and _is_progress(previous, ack)
             if previous is None:
                 new = row(server, True, ack)
@@ -128,7 +129,7 @@ class Table:
         self._flush_by(since + (limits.ROLLUP_PROGRESS_S if progress_only else limits.ROLLUP_FLUSH_S))
 
     def _put(self, row: messages.Row, now: float) -> None:
-        if self._row(row.server) != row:
+        if self.row(row.server) != row:
             self._replace(row, now)
 
     def _replace(self, row: messages.Row, now: float) -> None:

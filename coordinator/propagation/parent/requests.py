@@ -55,6 +55,8 @@ their state.
 """
 STORE = "store"
 """Sends a server agent a signed order to copy the coordinator's store, or to delete its local coordinator data."""
+PERMIT = "permit"
+"""Asks a site relay whether a server may restart its replicas now; see `restart_permits`."""
 NO_NODE = "no_node"
 """The error code for a role whose worker process is not running."""
 

@@ -87,7 +87,9 @@ rest of the ack describes the revision that is still running.
 """
 TURN_PENDING = "turn_pending"
 """Like `WINDOW_CLOSED`, but the window is open and the server waits for other replicas or for an operator."""
-DEFERRING = frozenset({WINDOW_CLOSED, TURN_PENDING})
+REPLICAS_DOWN = "replicas_down"
+"""Like `TURN_PENDING`, but the site relay has denied the restart because too few other replicas are up."""
+DEFERRING = frozenset({WINDOW_CLOSED, TURN_PENDING, REPLICAS_DOWN})
 ARTIFACT_DAMAGED = "artifact_damaged"
 """The ack code of a server that is repairing an artifact from which a program is running."""
 

@@ -80,6 +80,8 @@ class Window(msgspec.Struct, frozen=True, array_like=True):
     hold: Hold = Hold()
     promoted: tuple[names.ServerName, ...] = ()
     """The servers on which a standby has become the active instance. They restart after the other instances."""
+    exempt: tuple[names.ServerId, ...] = ()
+    """The servers that an operator has allowed to restart even if that violates `keep`."""
 
 
 class Target(msgspec.Struct, frozen=True, array_like=True):

@@ -165,6 +165,35 @@ async def test_a_change_follows_one_that_waits_for_the_window(chain):
     assert "the servers that wait for one restart now: a1, a2, b1" in response["plan_text"]
     await at_utc(chain, 13)
     assert chain.versions() == "v1 v1 v1 v1 v3 v3"
+    outcomes, back = await chain.outcomes()
+    assert (outcomes[3], back) == ("superseded", 2)
+
+
+@pytest.mark.parametrize("has_ended", [True, False])
+async def test_a_failed_replica_keeps_the_other_one_from_restarting_until_it_is_skipped(chain, has_ended):
+    branch = [chain.agents["a1"], chain.agents["a2"]]
+    await at_utc(chain, 11)
+    await started(chain, document("v2"), 10, window="22:00-05:00")
+    for agent in branch:
+        agent.line_is_up = not has_ended
+    await at_utc(chain, 13)
+    branch[0].failing_roles = ("shopa1",)
+    await at_utc(chain, 21)
+    assert chain.versions().startswith("v2 v1")
+    for agent in branch:
+        agent.line_is_up = True
+    await chain.run(4)
+    if not has_ended:
+        assert chain.record.state == "stopped"
+        await chain.steer("retry")
+        await chain.run(2)
+        await chain.steer("skip")  # the failed server
+        await chain.run(80)
+        assert chain.waiting == "keep"
+    assert (branch[1].ack.code, chain.record.in_progress) == (messages.REPLICAS_DOWN, not has_ended)
+    assert (await chain.steer("skip"))[0] == ""
+    await chain.run(80)
+    assert chain.versions().startswith("v2 v2")
 
 
 @pytest.mark.parametrize("cause", ["pause", "freeze", "failure"])
@@ -286,7 +315,7 @@ async def test_an_urgent_change_replaces_a_paused_rollout(chain):
     await started(chain, document("v3"), 10, replace=True)
     assert (chain.versions(), await chain.outcomes()) == (
         "v3 v3 v3 v3 v3 v3",
-        ({1: "running", 2: "converged", 3: "aborted", 4: "converged"}, 2),
+        ({1: "superseded", 2: "converged", 3: "aborted", 4: "converged"}, 2),
     )
 
 

@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from coordinator.config import expansion, replica_sets
+from coordinator.propagation.parent import restart_permits
 from nodeagent.servershell import deferral
 from tests.support import branches
 
@@ -90,3 +91,40 @@ def test_a_standby_takes_its_turn_before_the_active_instance(keep, keep_per, pro
     expanded = expansion.expand(branches.document(change=branches.with_standby))
     found = replica_sets.turns(expanded, keep, keep_per, promoted)
     assert (found["a1"], found["a2"]) == turns
+
+
+def answers(*responses):
+    """Respond to a server's requests for a permit, repeating the last response, and return when it may start."""
+    machine, remaining = deferral.Deferral(), list(responses)
+    machine.follow(replace(NIGHTLY, permit=restart_permits.Request(5, "", 1, ())), 0.0)
+    for now in range(0, 3600, 2):
+        machine.read(utc("2026-01-10 03:59") + now, now)
+        if due := machine.next_request(now):
+            machine.answered(due[0], remaining.pop(0) if len(remaining) > 1 else remaining[0], now)
+        if machine.is_due:
+            return now
+    return machine.remark[0]
+
+
+@pytest.mark.parametrize(
+    ("responses", "result"),
+    [
+        (("",), 0),
+        (("shop on a1", None, ""), 4),
+        ((None,), deferral.TURN_S),  # no relay
+        (("shop on a1", None), "window_closed"),  # a lost relay does not lift its denial
+        (("shop on a1",) * 600 + ("",), "window_closed"),  # the replica recovers in the morning
+    ],
+)
+def test_a_replica_restarts_with_a_permit_from_its_relay(responses, result):
+    assert answers(*responses) == result
+
+
+def test_a_permit_for_an_earlier_schedule_is_ignored():
+    machine, schedule = deferral.Deferral(), replace(NIGHTLY, permit=restart_permits.Request(5, "", 1, ()))
+    machine.follow(schedule, 0.0)
+    machine.read(utc("2026-01-10 03:00"), 0.0)
+    number, _ = machine.next_request(0.0)
+    machine.follow(replace(schedule, is_held=True), 1.0)
+    machine.answered(number, "", 1.0)
+    assert not machine.is_due

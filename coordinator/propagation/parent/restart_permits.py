@@ -1,0 +1,93 @@
+"""Enforces `--keep` within one site during a maintenance window, without the coordinator. The module is pure.
+
+Before a server agent restarts a replica, it asks its site relay for a permit. The relay knows the latest ack of each
+server that is connected to it, and grants the permit only if enough other replicas of the site are up. The relay
+handles one request at a time and remembers the permits, so two servers cannot both count on each other.
+"""
+
+from collections.abc import Callable
+
+import msgspec
+
+from coordinator import limits, names
+from coordinator.config import expansion, replica_sets
+from coordinator.propagation import role_states
+from coordinator.propagation.protocol import messages
+from coordinator.support import wording
+
+RESTART_S = (
+    600.0  # a server that disconnects while it restarts counts as down for this long, and then as offline
+)
+UNUSED_S = 30.0  # a server that is still waiting this long after its permit has not used the permit
+CONNECT_S = (
+    2 * limits.SILENT_S
+)  # after a relay has started, the servers of its site need this long to connect
+
+
+class Request(msgspec.Struct, frozen=True, array_like=True):
+    """A server's request for a permit to start a revision."""
+
+    revision: int
+    digest: names.Digest
+    """The digest of the revision's document, in which the relay looks up the other replicas."""
+    keep: int
+    """How many replicas of each replica set must stay up at the site."""
+    restarts: tuple[tuple[names.RoleName, str], ...]
+    """The roles that the revision changes on the server, each with the name of its replica set."""
+
+
+Rows = Callable[[names.ServerName], messages.Row | None]
+"""Returns the relay's record of a server, or None if the server has never connected to the relay."""
+
+
+class Permits:
+    """Decides which servers of a site may restart their replicas now."""
+
+    def __init__(self) -> None:
+        self._granted: dict[names.ServerName, tuple[int, float]] = {}
+        """The revision and the time of each server's latest permit."""
+        self._first_request_at: float | None = None
+
+    def decide(
+        self, server: names.ServerName, request: Request, expanded: expansion.Expanded, rows: Rows, now: float
+    ) -> str:
+        """Grant a permit and return an empty string, or return the replicas for which the server must wait.
+
+        Replicas on offline servers are not counted. A replica that is already down may always restart.
+        """
+        if self._first_request_at is None:
+            self._first_request_at = now
+        self._granted.pop(server, None)
+        own = rows(server)
+        own_down = None if own is None or own.ack is None else role_states.not_ready(own.ack)
+        for name in sorted({name for role, name in request.restarts if role not in (own_down or ())}):
+            up, down = 0, []
+            for other, role in replica_sets.others_at_site(expanded, server, name):
+                is_up = self._is_up(other, role, rows(other), now)
+                if is_up is False:
+                    down.append(f"{role} on {other}")
+                up += bool(is_up)
+                if up >= request.keep:
+                    break
+            if down and up < request.keep:
+                return wording.listing(down, 2)
+        self._granted[server] = request.revision, now
+        return ""
+
+    def _is_up(
+        self, server: names.ServerName, role: names.RoleName, row: messages.Row | None, now: float
+    ) -> bool | None:
+        """Return whether a replica is up and is not about to restart, or None if its server is offline."""
+        if row is None or row.ack is None:
+            assert self._first_request_at is not None
+            return False if now - self._first_request_at < CONNECT_S else None
+        if server in self._granted:
+            revision, granted_at = self._granted[server]
+            has_started = row.linked and row.ack.version.revision >= revision
+            is_waiting = row.linked and row.ack.code in messages.DEFERRING
+            if not has_started and now - granted_at < (UNUSED_S if is_waiting else RESTART_S):
+                return False
+        if not row.linked:
+            return None
+        down = role_states.not_ready(row.ack)
+        return down is not None and role not in down

@@ -1,0 +1,60 @@
+"""The site relay's permits for restarting replicas during a maintenance window."""
+
+import pytest
+
+from coordinator import names
+from coordinator.config import expansion
+from coordinator.propagation.parent import restart_permits
+from coordinator.propagation.protocol import messages
+from tests.support import branches
+
+EXPANDED = expansion.expand(branches.document())
+Level, Outcome = messages.Level, messages.Outcome
+
+
+def row(revision=4, level=Level.READY, failing="", *, linked=True):
+    roles = (messages.RoleAck(failing, Level.APPLIED, Outcome.FAILED),) if failing else ()
+    outcome, code = Outcome.FAILED if failing else Outcome.OK, messages.TURN_PENDING if revision == 4 else ""
+    ack = messages.AckState(
+        names.Version(1, revision), "", level, outcome, names.Epoch(1, 1), code, roles=roles
+    )
+    return messages.Row("id", linked, ack)
+
+
+def is_permitted(permits, server, now, **rows):
+    request = restart_permits.Request(5, "", 1, ((f"shop{server}", "shop"),))
+    return not permits.decide(server, request, EXPANDED, rows.get, now)
+
+
+@pytest.mark.parametrize(
+    ("other", "own", "expected"),
+    [
+        (row(), row(), True),
+        (row(5, Level.APPLIED), row(), False),
+        (row(5, failing="shopa1"), row(), False),
+        (row(5, failing="unrelated"), row(), True),
+        (row(5, failing="shopa1"), row(failing="shopa2"), True),
+        (row(linked=False), row(), True),
+    ],
+    ids=["ready", "starting", "failed", "another role has failed", "both have failed", "offline"],
+)
+def test_a_replica_may_restart_unless_that_takes_the_last_one_down(other, own, expected):
+    assert is_permitted(restart_permits.Permits(), "a2", 0.0, a1=other, a2=own) is expected
+
+
+@pytest.mark.parametrize(
+    ("first", "blocks_s"),
+    [(row(), restart_permits.UNUSED_S), (row(linked=False), restart_permits.RESTART_S)],
+    ids=["unused", "disconnected"],
+)
+def test_a_permit_keeps_the_other_replica_from_restarting_for_a_limited_time(first, blocks_s):
+    permits = restart_permits.Permits()
+    assert is_permitted(permits, "a1", 0.0, a1=row(), a2=row())
+    assert not is_permitted(permits, "a2", blocks_s - 1, a1=first, a2=row())
+    assert is_permitted(permits, "a2", blocks_s, a1=first, a2=row())
+
+
+def test_a_relay_that_has_just_started_waits_for_the_other_servers_to_connect():
+    permits = restart_permits.Permits()
+    assert not is_permitted(permits, "a2", 100.0, a2=row())
+    assert is_permitted(permits, "a2", 100.0 + restart_permits.CONNECT_S, a2=row())
