@@ -387,6 +387,11 @@ the current module may use the same name for something else.
 """
 
 ATTRIBUTES: dict[str, str] = {
+    "coordinator.cli.commands.configuration.apply:Change": "coordinator.cli.commands.configuration.change:Change",
+    "coordinator.cli.commands.configuration.apply:Choice": "coordinator.cli.commands.configuration.review:Choice",
+    "coordinator.cli.commands.configuration.apply:agrees": "coordinator.cli.commands.configuration.review:agrees",
+    "coordinator.cli.commands.configuration.apply:must_be_able_to_ask": "coordinator.cli.commands.configuration.review:must_be_able_to_ask",
+    "coordinator.cli.commands.configuration.apply:planned_by": "coordinator.cli.commands.configuration.review:planned_by",
     "coordinator.cli.commands.keys.kv_requests:coded": "coordinator.cli.http.key_requests:coded",
     "coordinator.cli.commands.keys.kv_requests:get": "coordinator.cli.http.key_requests:get",
     "coordinator.cli.commands.keys.kv_requests:key_bytes": "coordinator.cli.http.key_requests:key_bytes",

@@ -15,7 +15,6 @@ from coordinator.host import contexts
 
 PATH = f"{api_client.CFG}/migration"
 POLL_S = 10.0
-PAUSE_S = 0.5
 TRY_S = 3.0  # how long a new address of the API is tried, and how soon again
 CONTINUES = "the migration continues: tiercast migration show --watch"
 
@@ -57,7 +56,6 @@ class Waiter:
         self._wanted = wanted
         self._first = first
         self._view: migration.MigrationView | None = None
-        self._body = b"null"
         self._was_returning: bool | None = None
         self._reached: set[str] = set()
 
@@ -66,29 +64,38 @@ class Waiter:
         clock = self._console.clock
         deadline = clock.monotonic() + timeout_s
         try:
-            while self._is_running and clock.monotonic() < deadline:
-                self._poll(deadline)
+            for latest in self._poller.watch(
+                PATH, migration.MigrationView, deadline, self._poll_s, self._is_current
+            ):
+                self._report(latest)
+                self._switch_to(latest.asks)
+                if not self._is_running:
+                    break
         except KeyboardInterrupt:
             self._console.message(f"detached; {CONTINUES}")
-            return Waited(self._view, exits.Exit.INTERRUPTED, self._body)
+            return Waited(self._view, exits.Exit.INTERRUPTED, self._poller.body)
         view = self._view
         if view is None or self._is_running:
             self._console.message(CONTINUES)
             is_offline = (
                 view and view.waits_for and all(row.sync in migrations.OFFLINE for row in view.waits_for)
             )
-            return Waited(view, exits.Exit.ABSENT if is_offline else exits.Exit.TIMED_OUT, self._body)
+            return Waited(view, exits.Exit.ABSENT if is_offline else exits.Exit.TIMED_OUT, self._poller.body)
         if view.state in {"paused", "stopped"}:
-            return Waited(view, exits.Exit.OK if view.state == "paused" else exits.Exit.FAILED, self._body)
+            return Waited(
+                view, exits.Exit.OK if view.state == "paused" else exits.Exit.FAILED, self._poller.body
+            )
         if (
             not self._is_wanted(view)
             or view.back != self._was_returning
             or (view.state == "cancelled") != view.back
         ):
-            return Waited(view, exits.Exit.FAILED if view.failed else exits.Exit.SUPERSEDED, self._body)
+            return Waited(
+                view, exits.Exit.FAILED if view.failed else exits.Exit.SUPERSEDED, self._poller.body
+            )
         waiter = rollout_wait.Waiter(self._console, self._poller.client, view.rollout)
         rollout = waiter.wait(level, max(1.0, deadline - clock.monotonic()))
-        return Waited(view, exits.Exit.FAILED if view.failed else rollout.exit, self._body, rollout)
+        return Waited(view, exits.Exit.FAILED if view.failed else rollout.exit, self._poller.body, rollout)
 
     def _is_wanted(self, view: migration.MigrationView) -> bool:
         return self._wanted in {"", view.id}
@@ -100,25 +107,20 @@ class Waiter:
             view.state == "running" and view.waiting_for != "confirmation" and self._is_wanted(view)
         )
 
-    def _poll(self, deadline: float) -> None:
-        clock, last = self._console.clock, self._view
-        started = clock.monotonic()
-        wait_s = min(TRY_S if last and last.asks else POLL_S, deadline - started)
-        response = self._poller.get(PATH, last.index if last else None, wait_s)
-        view = None if response is None else response.as_(migration.MigrationView)
-        if response is None or view is None or (not self._is_wanted(view) and view.version < self._first):
-            self._poller.pause(PAUSE_S, deadline)  # no response, or a cached view of an earlier migration
-            return
-        self._view, self._body = view, response.body
+    def _poll_s(self) -> float:
+        return TRY_S if self._view and self._view.asks else POLL_S
+
+    def _is_current(self, view: migration.MigrationView) -> bool:
+        return self._is_wanted(view) or view.version >= self._first
+
+    def _report(self, view: migration.MigrationView) -> None:
+        self._view = view
         self._was_returning = view.back if self._was_returning is None else self._was_returning
         blocking = [(row.server, row.sync) for row in view.waits_for]
         state = (
             f"{view.state} {view.done} {view.back} {blocking} {view.waits} {view.problem} {view.waiting_for}"
         )
-        self._poller.report(migrations.line(view, clock.wall()), state)
-        self._switch_to(view.asks)
-        if clock.monotonic() - started < rollout_wait.PAUSE_MIN_S:
-            self._poller.pause(rollout_wait.PAUSE_MIN_S, deadline)
+        self._poller.report(migrations.line(view, self._console.clock.wall()), state)
 
     def _switch_to(self, urls: tuple[str, ...]) -> None:
         """Switch to the new addresses of the API. The migration's next step waits for this switch, because that

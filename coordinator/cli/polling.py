@@ -1,12 +1,27 @@
 """Polls the API while a change is in progress, and keeps going while the server that responds restarts."""
 
+from collections.abc import Callable, Iterator
+from typing import Protocol, TypeVar
+
 from coordinator import errors
 from coordinator.cli import session
 from coordinator.cli.http import api_client
+from coordinator.host import durations
+from coordinator.support import backoff
 
+PAUSE_MIN_S = 0.2
+PAUSE_MAX_S = 1.0  # a restart takes seconds, and a longer pause would add to them
 SLACK_S = 10.0  # the response to a long poll may arrive this much later than requested
 TEMPORARY = frozenset({"no_quorum", "no_coordinator", "busy", "timed_out", "unreachable", "lost", "slow"})
 """The codes of errors that say nothing about the outcome of a rollout."""
+
+
+class _Indexed(Protocol):
+    @property
+    def index(self) -> int: ...
+
+
+_View = TypeVar("_View", bound=_Indexed)
 
 
 def retrying(client: api_client.Client, error: errors.TiercastError) -> str:
@@ -25,6 +40,37 @@ class Poller:
         self.client = client
         self._console = console
         self._reported = ""
+        self.body = b"null"
+        """The JSON of the view that `watch` yielded last."""
+
+    def watch(
+        self,
+        path: str,
+        kind: type[_View],
+        deadline: float,
+        poll_s: Callable[[], float],
+        is_current: Callable[[_View], bool] = lambda _view: True,
+    ) -> Iterator[_View]:
+        """Yield each new state of a resource until the monotonic `deadline`, and at least every `poll_s()` seconds.
+
+        Temporary errors are retried after a pause. So are views that `is_current` rejects, which a web role may still
+        have cached from an earlier change.
+        """
+        clock, index, pauses = self._console.clock, None, 0
+        started = clock.monotonic()
+        while (now := clock.monotonic()) < deadline:
+            response = self.get(
+                path, index, min(poll_s(), deadline - now), f"{durations.written(now - started)}  "
+            )
+            if response is not None and is_current(view := response.as_(kind)):
+                has_changed, index, self.body = view.index != index, view.index, response.body
+                yield view
+                if has_changed or clock.monotonic() - now >= PAUSE_MIN_S:
+                    pauses = 0
+                    continue
+            pause_s = backoff.delay_s(pauses, PAUSE_MIN_S, PAUSE_MAX_S)
+            self._console.sleep(min(pause_s, max(0.0, deadline - clock.monotonic())))
+            pauses += 1
 
     def get(
         self, path: str, index: int | None = None, wait_s: float = 0.0, prefix: str = ""
@@ -48,7 +94,3 @@ class Poller:
         if self._console.terminal or (state or line) != self._reported:
             self._console.progress(line)
         self._reported = state or line
-
-    def pause(self, seconds: float, deadline: float) -> None:
-        """Sleep, but not beyond the deadline."""
-        self._console.sleep(min(seconds, max(0.0, deadline - self._console.clock.monotonic())))

@@ -13,13 +13,9 @@ from coordinator.apitypes import base
 from coordinator.cli import exits, polling, session
 from coordinator.cli.http import api_client
 from coordinator.cli.output import rollouts
-from coordinator.host import durations
-from coordinator.support import backoff
 
 POLL_S = 2.0  # a terminal shows the elapsed time at least this often
 POLL_LOG_S = 20.0  # a log only shows changes
-PAUSE_MIN_S = 0.2
-PAUSE_MAX_S = 1.0  # a restart takes seconds, and a longer pause would add to them
 PASSING, SLACK_S, retrying = polling.TEMPORARY, polling.SLACK_S, polling.retrying
 _ENDED = frozenset({"converged", "failed", "aborted", "superseded"})
 
@@ -53,7 +49,6 @@ class Waiter:
         self._poller = polling.Poller(console, client)
         self._rollout = rollout
         self._view: base.RolloutView | None = None
-        self._body = b"null"
 
     def wait(self, level: Level, timeout_s: float) -> Waited:
         """Wait until the servers that `level` selects run the revision, or until the timeout. Raises
@@ -63,34 +58,24 @@ class Waiter:
             self._until(level, timeout_s)
         except KeyboardInterrupt:
             self._console.message(f"detached; the rollout continues: tiercast status {self._rollout} -w")
-            return Waited(self._view, exits.Exit.INTERRUPTED, self._body)
+            return Waited(self._view, exits.Exit.INTERRUPTED, self._poller.body)
         if self._view is None:
             return Waited(None, exits.Exit.TIMED_OUT)
         return Waited(
-            self._view, exits.of_state(self._view.state, absent_matter=level is Level.ALL), self._body
+            self._view, exits.of_state(self._view.state, absent_matter=level is Level.ALL), self._poller.body
         )
 
     def _until(self, level: Level, timeout_s: float) -> None:
         clock, is_terminal = self._console.clock, self._console.terminal
         path = f"{api_client.CFG}/rollouts/{urllib.parse.quote(self._rollout, safe='')}?by_site=false"
-        started, pauses = clock.monotonic(), 0
-        while (now := clock.monotonic()) < started + timeout_s:
-            index = self._view.index if self._view else None
-            wait_s = min(POLL_S if is_terminal else POLL_LOG_S, started + timeout_s - now)
-            response = self._poller.get(path, index, wait_s, f"{durations.written(now - started)}  ")
-            if response is not None:
-                view = self._view = response.as_(base.RolloutView)
-                self._body = response.body
-                self._report(view, clock.monotonic() - started)
-                if view.state in _ENDED or (view.state == "reached" and level is not Level.ALL):
-                    return
-                if not self._for_window and rollouts.waits_for_windows(view):
-                    return
-                if view.index != index or clock.monotonic() - now >= PAUSE_MIN_S:
-                    pauses = 0
-                    continue
-            self._poller.pause(backoff.delay_s(pauses, PAUSE_MIN_S, PAUSE_MAX_S), started + timeout_s)
-            pauses += 1
+        started, poll_s = clock.monotonic(), POLL_S if is_terminal else POLL_LOG_S
+        for view in self._poller.watch(path, base.RolloutView, started + timeout_s, lambda: poll_s):
+            self._view = view
+            self._report(view, clock.monotonic() - started)
+            if view.state in _ENDED or (view.state == "reached" and level is not Level.ALL):
+                return
+            if not self._for_window and rollouts.waits_for_windows(view):
+                return
 
     def _report(self, view: base.RolloutView, elapsed_s: float) -> None:
         first = view.blocking[0] if view.blocking else None

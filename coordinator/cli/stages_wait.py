@@ -8,7 +8,6 @@ from coordinator.cli.output import stages as stages_text
 
 PATH = f"{api_client.CFG}/stages"
 POLL_S = 20.0
-PAUSE_S = 1.0
 _HALTED = {"stopped": exits.Exit.FAILED, "aborted": exits.Exit.FAILED, "paused": exits.Exit.TIMED_OUT}
 
 
@@ -53,12 +52,9 @@ class Waiter:
 
     def _until(self, deadline: float, *, for_window: bool) -> tuple[exits.Exit, str]:
         last: stages.StagesView | None = None
-        while (remaining_s := deadline - self._console.clock.monotonic()) > 0:
-            response = self._poller.get(self._path, last.index if last else None, min(POLL_S, remaining_s))
-            view = None if response is None else response.as_(stages.StagesView)
-            if view is None or view.version.revision < self._revision:  # a cached view of an earlier rollout
-                self._poller.pause(PAUSE_S, deadline)
-                continue
+        for view in self._poller.watch(
+            self._path, stages.StagesView, deadline, lambda: POLL_S, self._is_current
+        ):
             if view.version.revision != self._revision:
                 raise errors.ConflictError(
                     f"revision {view.version.revision} has replaced revision {self._revision}",
@@ -78,6 +74,9 @@ class Waiter:
             self._explain(last)
         self._console.message("still running; the rollout continues: tiercast rollout")
         return exits.Exit.TIMED_OUT, ""
+
+    def _is_current(self, view: stages.StagesView) -> bool:
+        return view.version.revision >= self._revision
 
     def _explain(self, view: stages.StagesView) -> None:
         self._console.message(f"{stages_text.headline(view)}; {view.reason}")

@@ -19,7 +19,7 @@ from coordinator.artifacts import manifest, pack, retention, worker
 from coordinator.artifacts import messages as artifact_messages
 from coordinator.cli import local_socket, plan_file
 from coordinator.cli.commands import domains, enroll
-from coordinator.cli.commands.configuration import apply, plan
+from coordinator.cli.commands.configuration import plan, review
 from coordinator.cli.commands.keys import kv_copy
 from coordinator.cli.http import api_client
 from coordinator.config import model, standby
@@ -321,11 +321,11 @@ NOT_STORED = {
     "part of a document": (job_role._Sites,),
     "only its digest is stored": (rollout_summaries.Summaries,),
     "first part of any format": (format_number._Array,),
-    "options of a command": (settings.Settings, apply.Choice, plan._Shape, parameters._Kind),
+    "options of a command": (settings.Settings, review.Choice, plan._Shape, parameters._Kind),
     "OpenID Connect": (provider._Failure,),
     "API of etcd": (etcd_messages.Refusal, etcd_messages.WatchLine),
     "compiled before it is stored or sent; only its text is kept": (source.SourceDocument,),
-    "part of a plan": (apply._Removing, removal_guard.Removals),
+    "part of a plan": (review._Removing, removal_guard.Removals),
     "second decoder of the configuration document": (model._Outline,),
     "second decoders of what is registered": (clean._Status, node_folder._Good, secret_sync._LastGood),
 }

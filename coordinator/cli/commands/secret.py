@@ -14,7 +14,7 @@ import msgspec
 from coordinator import errors, limits
 from coordinator.apitypes import secrets
 from coordinator.cli import exits, options, password_prompt, session, sources
-from coordinator.cli.commands.configuration import apply, rollout_options
+from coordinator.cli.commands.configuration import change, review, rollout_options
 from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
 from coordinator.host import command_group
@@ -69,13 +69,13 @@ def put(name: str, misplaced: tuple[str, ...], file: str | None, *, generate: bo
     if generate and file is not None:
         raise errors.UsageError("--generate and --from-file cannot be used together")
     rollout = rollout_options.fields(given)
-    choice = msgspec.convert({**given, "if_revision": None, "allow_removals": None}, apply.Choice)
+    choice = msgspec.convert({**given, "if_revision": None, "allow_removals": None}, review.Choice)
     client = console.client()
     value = _generated() if generate else _read(console, name, file)
     request = {"name": name, "value": value, "message": choice.message, "dry_run": choice.dry_run, **rollout}
-    change = apply.Change(console, client, msgspec.structs.replace(choice, yes=False), apply.SINCE)
-    change.undo = apply.ABORT
-    answer = change.send(SECRETS, request, sources.Named())
+    sender = change.Change(console, client, msgspec.structs.replace(choice, yes=False), change.SINCE)
+    sender.undo = change.ABORT
+    answer = sender.send(SECRETS, request, sources.Named())
     stored = answer.as_(secrets.Stored)
     verb = "already has this value as" if stored.unchanged else "would get" if choice.dry_run else "now has"
     console.message(
@@ -85,7 +85,7 @@ def put(name: str, misplaced: tuple[str, ...], file: str | None, *, generate: bo
         _print_structured(console, choice.form, answer)
         return exits.Exit.OK
     try:
-        return change.follow(answer, stored.applied)
+        return sender.follow(answer, stored.applied)
     except api_client.ProblemError as problem:
         if api_client.code_of(problem) != errors.NotAllowedError.code:
             raise

@@ -13,7 +13,7 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.cli import exits, options, session, sources
-from coordinator.cli.commands.configuration import apply, in_steps, rollout_options
+from coordinator.cli.commands.configuration import change, in_steps, review, rollout_options
 from coordinator.cli.http import api_client
 from coordinator.cli.output import document_text, findings, printing
 from coordinator.cli.text_editor import Texts
@@ -43,8 +43,8 @@ def edit(**given: Any) -> int:  # noqa: ANN401 click's options, each typed where
     """
     console = session.current()
     rollout = rollout_options.fields(given)
-    choice = msgspec.convert({**given, "if_revision": None, "dry_run": False}, apply.Choice)
-    apply.must_be_able_to_ask(console, choice)
+    choice = msgspec.convert({**given, "if_revision": None, "dry_run": False}, review.Choice)
+    review.must_be_able_to_ask(console, choice)
     client = console.client()
     active = client.call(api_client.Ask(path=f"{api_client.CFG}/revisions/active/document")).as_(base.Shown)
     assert active.revision is not None, "one is active"
@@ -72,7 +72,7 @@ def _files(active: base.Shown) -> Sequence[sources.File]:
 def _edited(
     console: session.Session,
     client: api_client.Client,
-    choice: apply.Choice,
+    choice: review.Choice,
     fetched: tuple[base.RevisionView, Texts],
     rollout: dict[str, Any],
 ) -> int:
@@ -92,7 +92,7 @@ def _edited(
             raise rejection
         named = sources.Named(files=texts.files)
         try:
-            planned = apply.planned_by(client, named, rollout)
+            planned = review.planned_by(client, named, rollout)
         except findings.InvalidError as invalid:
             console.message(findings.lines(invalid.findings, invalid.texts))
             rejection = invalid
@@ -108,7 +108,7 @@ def _edited(
                 f"nothing to apply: your edit does not change the configuration; your text is saved in {texts.folder}"
             )
             return exits.Exit.OK
-        if not choice.yes and not apply.agrees(console, planned, choice):
+        if not choice.yes and not review.agrees(console, planned, choice):
             console.message(f"your text is saved in {texts.folder}")
             return exits.Exit.OK
         return _applied(console, client, choice, (active, texts), planned, rollout)
@@ -117,7 +117,7 @@ def _edited(
 def _applied(
     console: session.Session,
     client: api_client.Client,
-    choice: apply.Choice,
+    choice: review.Choice,
     fetched: tuple[base.RevisionView, Texts],
     planned: base.Planned,
     rollout: dict[str, Any],
@@ -135,5 +135,5 @@ def _applied(
     }
     if not choice.yes:
         request |= in_steps.fields(planned, choice.step, choice.strand)
-    change = apply.Change(console, client, choice, apply.SINCE, planned)
-    return change.carry_out(f"{api_client.CFG}/apply", request, named, texts.remove)
+    sender = change.Change(console, client, choice, change.SINCE, planned)
+    return sender.carry_out(f"{api_client.CFG}/apply", request, named, texts.remove)

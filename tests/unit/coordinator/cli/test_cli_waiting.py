@@ -8,7 +8,7 @@ import pytest
 
 from coordinator import errors, names
 from coordinator.apitypes import base
-from coordinator.cli import rollout_wait
+from coordinator.cli import polling
 from coordinator.cli.output import stages
 from tests.support import fake_mic, fake_mic_holds, terminal
 
@@ -70,7 +70,7 @@ def test_pauses_between_attempts_grow_and_stay_short(driven: terminal.Terminal) 
     assert done.exit == 6
     assert "no answer about rollout ro-7 in time" in done.out
     assert driven.clock.slept[:4] == [0.2, 0.4, 0.8, 1.0]
-    assert max(driven.clock.slept) == rollout_wait.PAUSE_MAX_S
+    assert max(driven.clock.slept) == polling.PAUSE_MAX_S
     assert done.talk.count("retrying") == 1, "one line for one trouble, where nobody watches"
 
 

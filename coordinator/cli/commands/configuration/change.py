@@ -1,0 +1,315 @@
+"""Sends a change to the coordinator, waits for its rollout and prints the result."""
+
+from collections.abc import Callable
+from typing import Any
+
+import click
+import msgspec
+
+from coordinator import errors
+from coordinator.apitypes import base
+from coordinator.apitypes import prepare as apitypes_prepare
+from coordinator.cli import (
+    exits,
+    migration_wait,
+    polling,
+    rollout_wait,
+    session,
+    sources,
+    stages_wait,
+)
+from coordinator.cli.commands.configuration import in_steps, plan, prepared, review
+from coordinator.cli.http import api_client
+from coordinator.cli.output import findings, plan_text, printing, rollouts
+from coordinator.config.changes import removal_guard
+from coordinator.host import durations
+from coordinator.support import trace_context
+
+AGAIN_S = 30.0  # a request without a response is repeated for this long, with the same idempotency key
+AGAIN_PAUSE_S = 1.0
+TRACEPARENT = "TRACEPARENT"
+"""The environment variable in which a pipeline passes its trace context to the commands that it runs."""
+SINCE = "tiercast diff --full"
+"""The command that compares the active revision with the previous one."""
+ABORT = "tiercast rollout abort"
+"""The command that undoes a failed rollout. Unlike a rollback, it also restores the previous values of secrets."""
+_AGAIN = frozenset({"unknown_outcome", "unreachable", "lost", "no_coordinator", "no_quorum", "busy"})
+
+_UNSAID = {
+    "allow_removals": (removal_guard.NO_SITE, removal_guard.UNSAID, removal_guard.UNGUARDED),
+    "at_once": (True,),
+}
+"""Fields that can be omitted for an older coordinator without changing the request's meaning, provided that they
+have one of these values.
+"""
+
+
+def _for_an_older_system(ask: api_client.Ask, refused: errors.TiercastError) -> api_client.Ask | None:
+    """Return the request without the field that an older coordinator rejected as unknown. Return None if the
+    error has another cause, or if omitting the field would change the request's meaning.
+    """
+    field = api_client.unknown_field(refused)
+    if field is None or field not in _UNSAID:
+        return None
+    request = msgspec.json.decode(ask.body)
+    if request.pop(field, None) not in _UNSAID[field]:
+        return None
+    return msgspec.structs.replace(ask, body=msgspec.json.encode(request))
+
+
+def _has_timeout() -> bool:
+    """Return whether the user has set `--timeout`, which makes the command wait for maintenance windows too."""
+    return (
+        click.get_current_context().get_parameter_source("timeout") is click.core.ParameterSource.COMMANDLINE
+    )
+
+
+class Change:
+    """Sends one change and waits for its rollout."""
+
+    undo = "tiercast rollback"
+    """The command that is suggested if the rollout fails."""
+
+    def __init__(
+        self,
+        console: session.Session,
+        client: api_client.Client,
+        choice: review.Choice,
+        whole: str,
+        planned: base.Planned | None = None,
+    ) -> None:
+        """Prepare to send a change. `whole` is the command that prints the complete plan, and `planned` is the
+        plan that the user has seen.
+        """
+        known = None if choice.yes else planned
+        self._seen = f"{known.text}\n{findings.lines(known.findings, {})}" if known else ""
+        self._console = console
+        self._client = client
+        self._choice = choice
+        self._whole = whole
+        self._confirm_s = 0.0
+        self._began: float | None = None
+        """The monotonic time at which a rollout with several steps began."""
+
+    def carry_out(
+        self,
+        path: str,
+        request: dict[str, Any],
+        named: sources.Named,
+        done: Callable[[], None] = lambda: None,
+    ) -> int:
+        """Send the request and return the exit code. `done` is called once the coordinator has accepted it."""
+        try:
+            answer = self.send(path, request, named)
+        except errors.TiercastError as refused:
+            if "steps" in request or not in_steps.is_refusal(refused):
+                raise
+            answer = self._in_steps(path, request, named, refused)
+        applied = answer.as_(base.Applied)
+        done()
+        return self.follow(answer, applied)
+
+    def send(self, path: str, request: dict[str, Any], named: sources.Named) -> api_client.Answer:
+        """Send a request, and repeat it if the response is lost."""
+        self._confirm_s = request.get("confirm_s", 0.0)
+        return self._sent(
+            api_client.post(path, msgspec.json.encode(request), self._console.random.token(16)), named
+        )
+
+    def follow(self, answer: api_client.Answer, applied: base.Applied) -> int:
+        """Print the warnings and the plan of an accepted change, wait for it, and return the exit code."""
+        page = applied.plan_text if self._choice.dry_run or self._choice.yes else ""
+        for warning in applied.warnings:
+            if f"warning {warning}" not in f"{page}\n{self._seen}":
+                self._console.message(f"warning: {warning}")
+        if page:
+            plan_text.tell(self._console, page, applied.left_out, self._whole)
+        if not self._confirm_s or applied.unchanged or self._choice.dry_run:
+            return self._followed(answer, applied)
+        allowed = durations.written(self._confirm_s)
+        self._console.message(
+            f"the change is reverted unless you run `tiercast rollout confirm` within {allowed}"
+        )
+        code = self._followed(answer, applied)
+        if code == exits.Exit.OK and self._choice.level is not rollout_wait.Level.NONE:
+            self._console.message("to keep the change, run `tiercast rollout confirm`")
+        return code
+
+    def _followed(self, answer: api_client.Answer, applied: base.Applied) -> int:
+        """Wait for whatever the change has started."""
+        if applied.migration and not self._choice.dry_run:
+            return self._migrating(answer, applied)
+        if applied.staged or (applied.auto_revert and not self._choice.dry_run):
+            return self._staged(answer, applied)
+        if applied.unchanged:
+            return self._unchanged(answer, applied)
+        if self._choice.dry_run:
+            return self._without(answer, "dry run: nothing was changed")
+        self._console.message(f"revision {applied.version.revision} is active; rollout {applied.rollout}")
+        if self._choice.level is rollout_wait.Level.NONE:
+            return self._without(answer, f"started: rollout {applied.rollout}")
+        return self._awaited(answer, applied)
+
+    def _in_steps(
+        self, path: str, request: dict[str, Any], named: sources.Named, refused: errors.TiercastError
+    ) -> api_client.Answer:
+        """Send a rejected change again as a migration. Raises `refused` if no migration can make the change."""
+        planned = review.planned_by(self._client, named, {"replace": True} if request.get("replace") else {})
+        if not planned.steps:
+            raise refused
+        if self._choice.yes:
+            in_steps.check(planned)
+        request = {**request, **in_steps.fields(planned, None, ())}
+        return self.send(path, request, named)
+
+    def _migrating(self, answer: api_client.Answer, applied: base.Applied) -> int:
+        """Wait for a migration."""
+        self._console.message(f"migration {applied.migration} is in progress")
+        if self._choice.level is rollout_wait.Level.NONE:
+            return self._without(answer, f"started: migration {applied.migration}")
+        waiter = migration_wait.Waiter(self._console, self._client, applied.migration, applied.version)
+        self._began = self._console.clock.monotonic()
+        waited = waiter.wait(self._choice.level, self._choice.timeout)
+        rollout = waited.rollout
+        line = (
+            waited.line(self._console.clock.wall())
+            if rollout is None or rollout.view is None
+            else self._closing(rollout.view)
+        )
+        self._print(answer.body, b"null" if rollout is None else rollout.body, line, waited.body)
+        return waited.exit
+
+    def _staged(self, answer: api_client.Answer, applied: base.Applied) -> int:
+        """Wait for the stages, and then for the remaining servers."""
+        revision, choice, clock = applied.version.revision, self._choice, self._console.clock
+        kind = "staged rollout" if applied.staged else "rollout"
+        action = "joined the" if applied.unchanged else "started a"
+        self._console.message(f"{action} {kind} of revision {revision}; follow it with `tiercast rollout`")
+        if choice.level is rollout_wait.Level.NONE or choice.dry_run:
+            return self._without(answer, f"started: {kind} of revision {revision}")
+        self._began = clock.monotonic()
+        deadline = self._began + choice.timeout
+        waiter = stages_wait.Waiter(self._console, self._client, revision, any_kind=applied.auto_revert)
+        code, rollout = waiter.wait(choice.timeout, for_window=_has_timeout())
+        if not rollout:
+            self._print(answer.body, b"null", f"the rollout of revision {revision} is not complete")
+            return code
+        if applied.unchanged:  # the command has joined a rollout that began earlier
+            self._began = min(self._began, clock.monotonic() - (clock.wall() - waiter.started))
+        remaining_s = max(1.0, deadline - clock.monotonic())
+        return self._awaited(answer, msgspec.structs.replace(applied, rollout=rollout), timeout_s=remaining_s)
+
+    def _unchanged(self, answer: api_client.Answer, applied: base.Applied) -> int:
+        """Handle an apply that changed nothing, because the active revision already has the submitted document.
+        Report the state of that revision, and return the exit code.
+        """
+        line = f"unchanged: revision {applied.version.revision} already has this document"
+        waits = self._choice.level is not rollout_wait.Level.NONE and not self._console.compatible
+        if self._choice.dry_run or not waits or not applied.rollout:
+            return self._without(answer, line)
+        return self._awaited(answer, applied, f"{line}; ")
+
+    def prepare(self, request: dict[str, Any], named: sources.Named) -> int:
+        """Distribute the revision, and wait until the servers have checked it."""
+        ask = api_client.post(
+            f"{api_client.CFG}/prepare", msgspec.json.encode(request), self._console.random.token(16)
+        )
+        answer = self._sent(ask, named)
+        report = answer.as_(apitypes_prepare.Prepared)
+        if report.plan_text and (self._choice.dry_run or self._choice.yes):
+            plan_text.tell(self._console, report.plan_text, report.left_out, self._whole)
+        if report.unchanged and report.version == report.base:
+            return self._unshipped(
+                answer, f"unchanged: revision {report.version.revision} already has this document"
+            )
+        if self._choice.dry_run:
+            return self._unshipped(answer, "dry run: nothing was changed")
+        already = " already" if report.unchanged else ""
+        self._console.message(
+            f"revision {report.version.revision} is{already} prepared; no server runs it yet"
+        )
+        waiter = prepared.Waiter(self._console, self._client, answer, self._choice.form)
+        return waiter.wait(self._choice.level, self._choice.timeout)
+
+    def _unshipped(self, answer: api_client.Answer, line: str) -> int:
+        """Print the response to a request that prepared no revision."""
+        printing.say_structured(self._console, self._choice.form, prepared.whole(answer.body, b"null"))
+        self._console.message(line)
+        return exits.Exit.OK
+
+    def _sent(self, ask: api_client.Ask, named: sources.Named) -> api_client.Answer:
+        if trace := self._console.environment.get(TRACEPARENT, ""):
+            ask = msgspec.structs.replace(ask, headers={**ask.headers, trace_context.HEADER: trace})
+        end = self._console.clock.monotonic() + AGAIN_S
+        lost: errors.TiercastError | None = None
+        while True:
+            try:
+                return plan.judged(self._client, ask, named)
+            except errors.TiercastError as error:
+                code = api_client.code_of(error)
+                if (plain := _for_an_older_system(ask, error)) is not None:
+                    ask = plain
+                    continue
+                lost = error if code == "unknown_outcome" else lost
+                if lost is None or code not in _AGAIN:
+                    if api_client.unknown_field(error) is not None:
+                        error.hint = (
+                            f"the coordinator runs an older version; omit that option, or {api_client.OLDER}"
+                        )
+                    raise
+                if self._console.clock.monotonic() >= end:
+                    raise lost from None
+                self._console.progress(polling.retrying(self._client, error))
+                self._console.sleep(AGAIN_PAUSE_S)
+
+    def _without(self, answer: api_client.Answer, line: str) -> int:
+        """Print the result of a change without waiting for its rollout."""
+        self._print(answer.body, b"null", line)
+        return exits.Exit.OK
+
+    def _awaited(
+        self,
+        answer: api_client.Answer,
+        applied: base.Applied,
+        before: str = "",
+        timeout_s: float | None = None,
+    ) -> int:
+        waiter = rollout_wait.Waiter(self._console, self._client, applied.rollout, for_window=_has_timeout())
+        waited = waiter.wait(self._choice.level, self._choice.timeout if timeout_s is None else timeout_s)
+        line = (
+            self._closing(waited.view)
+            if waited.view
+            else f"no answer about rollout {applied.rollout} in time"
+        )
+        self._print(answer.body, waited.body, before + line)
+        if waited.view and (ways_on := rollouts.ways_on(waited.view, self.undo)):
+            self._console.message(f"  hint: {ways_on}")
+        if waited.exit is exits.Exit.TIMED_OUT:
+            self._console.message(
+                f"still running; the rollout continues: tiercast status {applied.rollout} -w"
+            )
+        return waited.exit
+
+    def _closing(self, view: base.RolloutView) -> str:
+        return rollouts.closing(
+            view, None if self._began is None else self._console.clock.monotonic() - self._began
+        )
+
+    def _print(self, applied: bytes, rollout: bytes, line: str, migration: bytes = b"") -> None:
+        parts = {"applied": msgspec.Raw(applied), "rollout": msgspec.Raw(rollout)}
+        whole = msgspec.json.encode(parts | ({"migration": msgspec.Raw(migration)} if migration else {}))
+        is_printed = printing.say_structured(self._console, self._choice.form, whole)
+        (self._console.message if is_printed else self._console.say)(line)
+
+
+class Rollback(Change):
+    """A change that restores an earlier document. It changes nothing if the only changes since that document were
+    rotations of secrets.
+    """
+
+    def _unchanged(self, answer: api_client.Answer, applied: base.Applied) -> int:
+        self._console.message(
+            "nothing was rolled back; to go further back, choose a revision from `tiercast history` and pass it to --to"
+        )
+        self.undo = ABORT
+        return super()._unchanged(answer, applied)

@@ -1,0 +1,97 @@
+"""Shows the plan of a change, and asks the user to confirm it."""
+
+from typing import Any
+
+import msgspec
+
+from coordinator import errors
+from coordinator.apitypes import base
+from coordinator.cli import (
+    rollout_wait,
+    session,
+    sources,
+)
+from coordinator.cli.commands.configuration import in_steps, plan
+from coordinator.cli.http import api_client
+from coordinator.cli.output import findings, plan_text
+from coordinator.config.changes import removal_guard
+
+
+class Choice(msgspec.Struct, frozen=True, kw_only=True):
+    """The command-line options that `apply` and `rollback` share."""
+
+    level: rollout_wait.Level
+    timeout: float
+    if_revision: int | None
+    allow_removals: int | None
+    message: str
+    yes: bool
+    dry_run: bool
+    form: str
+    step: int | None = None
+    strand: tuple[str, ...] = ()
+
+    @property
+    def removing(self) -> int:
+        """Return the value of the request's `allow_removals` field. If the user gave no number, the value forbids
+        removing a whole site, except in the compatibility mode.
+        """
+        if self.allow_removals is not None:
+            return self.allow_removals
+        if session.current().compatible:
+            return removal_guard.UNGUARDED
+        return removal_guard.NO_SITE
+
+
+def must_be_able_to_ask(console: session.Session, choice: Choice) -> None:
+    if not (choice.yes or choice.dry_run or console.terminal):
+        raise errors.UsageError(
+            "this command changes the system, and there is no terminal to ask for confirmation",
+            hint="add --yes",
+        )
+
+
+def planned_by(
+    client: api_client.Client, named: sources.Named, rollout: dict[str, Any] | None = None
+) -> base.Planned:
+    """Return the coordinator's plan. If an older coordinator rejects rollout options in a plan request, request
+    the plan without them.
+    """
+    try:
+        return plan.requested(client, named, rollout or {}).as_(base.Planned)
+    except errors.TiercastError as error:
+        if not rollout or api_client.unknown_field(error) is None:
+            raise
+    return plan.requested(client, named, {}).as_(base.Planned)
+
+
+class _Removing(msgspec.Struct, frozen=True):
+    """The part of a plan that lists what the change removes. An older coordinator does not report it."""
+
+    removals: removal_guard.Removals = removal_guard.Removals()
+
+
+def agrees(
+    console: session.Session, planned: base.Planned, choice: Choice, verb: str = "apply", whole: str = ""
+) -> bool:
+    """Print the plan, and return whether the user confirms it. The user is not asked if nothing changes. Raises
+    `RefusedError` if a change rule rejects the change.
+    """
+    plan_text.tell(console, planned.text, planned.left_out, whole)
+    if planned.findings:
+        console.message(findings.lines(planned.findings, {}))
+    if planned.verdict == "unchanged":
+        return True
+    if planned.verdict == "refused" and not planned.steps:
+        raise errors.RefusedError(
+            "the change is rejected by the rules listed above", hint="follow the steps listed there"
+        )
+    if planned.steps:
+        verb = in_steps.question(planned, choice.step)
+    if bytes(planned.plan) != b"null":  # a saved plan has no data, and the coordinator checks it again
+        removals = msgspec.json.decode(planned.plan, type=_Removing).removals
+        removal_guard.check(removals, choice.removing)
+    if not console.confirmed(f"{verb} on top of revision {planned.base.revision}?"):
+        console.message("nothing was changed")
+        return False
+    return True
