@@ -58,7 +58,7 @@ async def _measure(servers: int) -> tuple[float, float]:
         msgspec.structs.replace(document, templates={"service": template})
     ) as system:
         system.everyone(linked=True)
-        system.served.ctx.ask = functools.partial(_respond)  # type: ignore[method-assign]  # there are no real servers
+        system.served.ctx.servers.ask = functools.partial(_respond)  # type: ignore[method-assign]  # there are no real servers
         for _ in range(REPEATS):
             began, cpu_began = time.monotonic(), time.process_time()
             await _run(system, roles)

@@ -29,7 +29,7 @@ from coordinator.mic.migration import ways_in
 from coordinator.mic.monitoring import rollout_trace
 from coordinator.mic.people import domain_roster, login_attempts
 from coordinator.mic.programs import active_roles, followers
-from coordinator.mic.request import authentication, context, controllers, permissions, store_loss
+from coordinator.mic.request import authentication, context, controllers, freshness, permissions, store_loss
 from coordinator.mic.rollout import controller as rollout_controller
 from coordinator.mic.secrets import upkeep
 from coordinator.mic.servers import enroll, rotate_keys, ws_certificate
@@ -87,6 +87,7 @@ async def _renewed(office: leadership.Office) -> None:
 CONTROLLERS = (
     controllers.Controller("lease", _renew_lease, needs_writable=False),
     controllers.Controller("store loss", store_loss.check, needs_writable=False),
+    controllers.Controller("heartbeat", freshness.sign, needs_writable=False),
     controllers.Controller("jobs", collector.reconcile),
     controllers.Controller("rollout", rollout_controller.reconcile, wakes_on_change=True),
     controllers.Controller("rollout traces", rollout_trace.reconcile),
@@ -154,8 +155,7 @@ class Mic:
 
     def attach(self, act: Act) -> None:
         """Attach the driver: outputs of the state machine go to `act` from here on."""
-        self.ctx.act = act
-        self.ctx.publish()
+        self.ctx.attach(act)
         wall, now = self.ctx.clock.wall(), self.ctx.clock.monotonic()
         self.ctx.master.convergence.seen(
             last_seen.remembered(self.ctx), now, wall, self.ctx.deps.previous_leader_until
@@ -168,9 +168,9 @@ class Mic:
                 self._inbox.append(output)
                 self._wake.set()
             case requests.Answered(number, code, data):
-                self.ctx.answered(number, code, data)
+                self.ctx.servers.answered(number, code, data)
             case master.NeedsRecovery(version, reason):
-                store_loss.require_recovery(self.ctx, version, reason)
+                self.ctx.require_recovery(version, reason)
             case master.Drained():
                 self._drained.set()
             case _:
@@ -186,7 +186,6 @@ class Mic:
         """Run until cancelled, or raise the reason why this coordinator must step down."""
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._settle)
-            tasks.start_soon(self._freshen)
             tasks.start_soon(self._work, tasks)
             tasks.start_soon(self._count)
             tasks.start_soon(self._depart)
@@ -227,8 +226,7 @@ class Mic:
             while not returning.all_linked(self.ctx.master.convergence):
                 await self.ctx.notifier.wait()
                 await anyio.sleep(SETTLE_LOOK_S)  # thousands report within a second
-        self.ctx.settled = True
-        self.ctx.notifier.notify()
+        self.ctx.settle()
 
     async def _depart(self) -> None:
         """Step down after the store has moved and the response to the request that moved it has been sent."""
@@ -244,25 +242,6 @@ class Mic:
                 errors.NoQuorumError
             ):  # the store has closed, so this coordinator is stepping down
                 await self.ctx.kv.usage.follow()
-
-    async def _freshen(self) -> None:
-        count = 0
-        while True:
-            held, content = self.ctx.office, self.ctx.state.content
-            if held is not None and held.left_s and not self.ctx.recovery:
-                count += 1
-                numbers = content.numbers
-                fresh = objects.Fresh(
-                    content.version.generation,
-                    held.term,
-                    count,
-                    numbers.target,
-                    numbers.trust,
-                    self.ctx.clock.wall(),
-                    store_loss.point(self.ctx),
-                )
-                self.ctx.master.freshen(self.ctx.sign(objects.Kind.FRESH, fresh))
-            await store_loss.until_moved(self.ctx, limits.FRESH_S)
 
     async def _work(self, tasks: anyio.abc.TaskGroup) -> None:
         while True:

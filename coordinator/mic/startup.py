@@ -65,7 +65,7 @@ async def open_mic(means: context.Dependencies, store: port.Store, memory: Memor
     _check_key(ctx)
     await compatibility_mode.settle(ctx)
     await login_attempts.recall(ctx)
-    await merging.adopt_older_changes(ctx, held)
+    await merging.adopt_older_changes(ctx)
     await _serve_previous(ctx)
     await _keep(held)
     _LOG.info("in office", term=held.term, version=str(past.version))

@@ -61,7 +61,7 @@ async def test_nothing_that_it_signs_is_heeded_once_the_command_has_returned() -
             told = msgspec.json.decode(data)
             assert code == "unauthenticated" or told.get("name") == "n1", (verb, told)
         assert served.ctx.state.content == before
-        assert await served.ctx.ask(server, "status") == (requests.UNREACHABLE, b"")
+        assert await served.ctx.servers.ask(server, "status") == (requests.UNREACHABLE, b"")
         assert server not in {one.id for one in unplaced.views(served.ctx)}
         await _ic_speaks_for(served, tree, server)
 

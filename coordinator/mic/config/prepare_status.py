@@ -12,13 +12,13 @@ import msgspec
 
 from coordinator import names
 from coordinator.apitypes import prepare
-from coordinator.mic.request import context
+from coordinator.mic.request import context, server_requests
 from coordinator.mic.state import membership, prepare_answers
 from coordinator.mic.state import state as state_state
 from coordinator.propagation import master
 from coordinator.propagation.parent import requests
 
-AT_ONCE = 64  # concurrent requests, each of which ends within `context.ASK_S`
+AT_ONCE = 64  # concurrent requests, each of which ends within `server_requests.TIMEOUT_S`
 LOOK_S = 1.0  # a response up to this age is reused
 NAMED = 200  # servers in one view, those with problems first
 
@@ -40,14 +40,14 @@ async def ask(ctx: context.RequestContext, prepared: state_state.Prepared) -> No
         links = [relay.link for relay in ctx.master.relays]
         known.relays = {link: known.relays.get(link, "not asked yet") for link in links}
         slots = anyio.CapacityLimiter(AT_ONCE)
-        with anyio.move_on_after(context.ASK_S):
+        with anyio.move_on_after(server_requests.TIMEOUT_S):
             async with anyio.create_task_group() as tasks:
                 for link in links:
                     if _state(known.relays[link], digest) != "held":
-                        tasks.start_soon(_ask, ctx.ask_relay, link, known.relays, slots)
+                        tasks.start_soon(_ask, ctx.servers.ask_relay, link, known.relays, slots)
                 for server in _linked(ctx):
                     if _state(known.servers.get(server), digest) != "held":
-                        tasks.start_soon(_ask, ctx.ask, server, known.servers, slots)
+                        tasks.start_soon(_ask, ctx.servers.ask, server, known.servers, slots)
         known.time = ctx.clock.monotonic()  # the requests that waited for this lock need not repeat it
 
 

@@ -136,7 +136,9 @@ async def results(
         wanted = job_messages.ResultRequest(
             job.role, request.runs[job.role], max(0.0, until - ctx.clock.monotonic())
         )
-        responses[job.role] = await ctx.ask(job.server_id, job_messages.RESULT, msgspec.json.encode(wanted))
+        responses[job.role] = await ctx.servers.ask(
+            job.server_id, job_messages.RESULT, msgspec.json.encode(wanted)
+        )
 
     await servers.each(selected, ask, WITHIN_S)
     missing = (requests.TIMED_OUT, b"")

@@ -84,7 +84,7 @@ async def refresh(ctx: context.RequestContext, job: Job) -> None:
     state = ack(ctx, job)
     if state is None or state.speaks < PROTOCOL:
         return
-    code, data = await ctx.ask(job.server_id, job_messages.STATUS)
+    code, data = await ctx.servers.ask(job.server_id, job_messages.STATUS)
     if code:
         return
     with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError):
@@ -102,6 +102,6 @@ async def start(ctx: context.RequestContext, job: Job, run: str) -> str:
     known(ctx).orders += 1
     number = orders.Number(ctx.state.version.generation, ctx.office.term, known(ctx).orders)
     order = orders.JobOrder(job.server_id, state.epoch.boot, number, job.role, run)
-    code, _ = await ctx.ask(job.server_id, job_messages.START, orders.signed(ctx.signer, order))
+    code, _ = await ctx.servers.ask(job.server_id, job_messages.START, orders.signed(ctx.signer, order))
     known(ctx).expect(job.server, ctx.clock.monotonic())
     return code

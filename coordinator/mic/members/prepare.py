@@ -348,7 +348,7 @@ async def order(ctx: context.RequestContext, server: names.ServerId, address: st
     )
     parents = tuple((one.address, one.port) for one in known) if address else ()
     made = orders.StoreOrder(server, ack.epoch.boot, number, address, parents)
-    code, data = await ctx.ask(server, requests.STORE, orders.signed(ctx.signer, made))
+    code, data = await ctx.servers.ask(server, requests.STORE, orders.signed(ctx.signer, made))
     if code == "not_allowed":
         return "runs a version that is too old for this, and must be upgraded first"
     if code:

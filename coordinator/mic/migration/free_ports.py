@@ -54,7 +54,7 @@ async def _held(
     ctx: context.RequestContext, server: names.ServerId, wanted: frozenset[endpoints.Endpoint]
 ) -> Mapping[endpoints.Endpoint, str]:
     asked = port_messages.Asked(tuple(sorted((one.host, one.port) for one in wanted)))
-    code, answer = await ctx.ask(server, requests.PORTS, msgspec.json.encode(asked))
+    code, answer = await ctx.servers.ask(server, requests.PORTS, msgspec.json.encode(asked))
     if code:  # an older server does not support this request
         return {}
     try:

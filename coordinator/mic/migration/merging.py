@@ -16,7 +16,7 @@ from coordinator.config.changes import text_merge
 from coordinator.config.migration import merge
 from coordinator.mic.config import document_source, kept_source, plan, revision_traces
 from coordinator.mic.request import context
-from coordinator.mic.state import leadership, migrations, rollout_record, rollout_store
+from coordinator.mic.state import migrations, rollout_record, rollout_store
 from coordinator.support import wording
 
 _NO_SOURCE_AT_END = "this source lacks the change that the migration is making, so the result of the migration will have no source"
@@ -121,7 +121,7 @@ def _updated(
     return migrations.Documents(result.goal, result.base, destination_texts, origin_texts)
 
 
-async def adopt_older_changes(ctx: context.RequestContext, office: leadership.Office) -> None:
+async def adopt_older_changes(ctx: context.RequestContext) -> None:
     """Merge the revisions that a 0.1.0 coordinator issued during this migration. Release 0.1.0 does not support
     migrations.
 
@@ -144,8 +144,9 @@ async def adopt_older_changes(ctx: context.RequestContext, office: leadership.Of
         record = rollout_record.with_state(record, rollout_record.State.PAUSED, reason)
     documents = _updated(migration, result, documents.texts_of(result.base), documents.texts_of(result.goal))
     after = before.with_record(documents.named_in(record), documents)
-    await office.commit(rollout_store.writes(before, after))
-    ctx.state = msgspec.structs.replace(ctx.state, latest_rollout=after)
+    state = msgspec.structs.replace(ctx.state, latest_rollout=after)
+    async with ctx.write_lock:
+        await ctx.commit(context.Change(rollout_store.writes(before, after), state))
 
 
 async def _last_known(ctx: context.RequestContext, start: int) -> int:

@@ -72,7 +72,7 @@ async def metrics(
 
 async def _of_server(ctx: context.RequestContext, name: names.ServerName) -> tuple[measurements.Family, ...]:
     server = places.server(ctx, name)
-    code, data = await ctx.ask(server, requests.METRICS)
+    code, data = await ctx.servers.ask(server, requests.METRICS)
     if code in places.AWAY:
         raise errors.UnreachableError(f"{name} is not responding ({code})", hint=f"tiercast describe {name}")
     if code:
@@ -95,7 +95,7 @@ async def _count(ctx: context.RequestContext) -> None:
     async def count(server: names.ServerId) -> None:
         async with room:
             ack = facts[server].ack
-            code, data = await ctx.ask(server, requests.COUNTS)
+            code, data = await ctx.servers.ask(server, requests.COUNTS)
             now = ctx.clock.monotonic()
             if ack is None or code in places.AWAY:
                 totals.missed(server, now)

@@ -193,11 +193,11 @@ async def _asked(
     ways: dict[str, Way] = {}
 
     async def ask(server: names.ServerId, way: Way) -> None:
-        code, data = await ctx.ask(server, requests.TRACE, _encoded(version))
+        code, data = await ctx.servers.ask(server, requests.TRACE, _encoded(version))
         ways[way.server] = msgspec.structs.replace(ways[way.server], at_server=_read(code, data))
 
     async def ask_relay(link: names.LinkId, server: names.ServerId, way: Way) -> None:
-        code, data = await ctx.ask_relay(link, requests.TRACE, _encoded(version, server))
+        code, data = await ctx.servers.ask_relay(link, requests.TRACE, _encoded(version, server))
         ways[way.server] = msgspec.structs.replace(ways[way.server], at_ic=_read(code, data))
 
     with anyio.move_on_after(ASKED_WITHIN_S):

@@ -123,8 +123,7 @@ class ActiveRoles:
                 limitations[name] = (contests[name].site, reason)
         if (instances, waits, limitations) != (board.instances, board.waits, board.limitations):
             board.instances, board.waits, board.limitations = instances, waits, limitations
-            ctx.master.convergence.index += 1
-            ctx.notifier.notify()
+            ctx.views_changed()
 
     # --- the document and the servers -------------------------------------------------------------------------------
 
@@ -183,7 +182,7 @@ class ActiveRoles:
                 reports=records.encode(message.reports),
             )  # fmt: skip
             with anyio.move_on_after(ANSWER_S):
-                code, data = await ctx.ask(
+                code, data = await ctx.servers.ask(
                     contact.server_id, requests.ACTIVITY, activity.signed(ctx.signer, request)
                 )
         self._polling.discard(server)

@@ -49,7 +49,7 @@ def _without_secrets(params: expansion.Params) -> expansion.Params:
 
 async def _state(ctx: context.RequestContext, place: places.Place) -> tuple[str, base.RoleView | None, str]:
     """Return the role's worker process, its state, and the reason if the state is not available."""
-    code, data = await ctx.ask(place.server_id, "status")
+    code, data = await ctx.servers.ask(place.server_id, "status")
     if code:
         return "", None, f"{place.server} is offline or did not respond ({code})"
     try:

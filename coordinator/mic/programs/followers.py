@@ -115,7 +115,7 @@ class Followers:
             decisions = activity.Decisions(one.server_id, boot, number, 0.0, (), followed)
             code, data = requests.TIMED_OUT, b""
             with anyio.move_on_after(ANSWER_S):
-                code, data = await ctx.ask(
+                code, data = await ctx.servers.ask(
                     one.server_id, requests.ACTIVITY, activity.signed(ctx.signer, decisions)
                 )
         if not code and _follows(data):

@@ -15,7 +15,7 @@ from coordinator.mic.programs import places
 from coordinator.mic.request import context
 from coordinator.propagation.parent import requests
 
-WAIT_S = 6.0  # below `context.ASK_S`, after which an answer is given up
+WAIT_S = 6.0  # below `server_requests.TIMEOUT_S`, after which an answer is given up
 WAITING = 16  # a connection allows 64 concurrent requests; additional followers get an immediate response
 
 
@@ -39,7 +39,7 @@ async def read(
     wanted = msgspec.structs.replace(request, on="", wait_s=max(0.0, wait_s))
     ctx.component(Followers).waiting += wait_s > 0
     try:
-        code, data = await ctx.ask(place.server_id, requests.LOG, msgspec.json.encode(wanted))
+        code, data = await ctx.servers.ask(place.server_id, requests.LOG, msgspec.json.encode(wanted))
     finally:
         ctx.component(Followers).waiting -= wait_s > 0
     if code == requests.NO_LOG and request.follow and (request.after or _runs_there(ctx, place)):

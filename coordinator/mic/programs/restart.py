@@ -25,7 +25,7 @@ async def restart(
         )
     place = places.find(ctx, caller, request.role)
     order = await _order(ctx, caller, place)
-    code, _ = await ctx.ask(place.server_id, requests.RESTART, orders.signed(ctx.signer, order))
+    code, _ = await ctx.servers.ask(place.server_id, requests.RESTART, orders.signed(ctx.signer, order))
     if code in {"lost", "timed_out"}:
         raise errors.UnknownOutcomeError(
             f"{place.server} did not confirm the restart of {place.role}",

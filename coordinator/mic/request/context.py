@@ -18,7 +18,9 @@ import msgspec
 from coordinator import effects, errors, limits, names, role
 from coordinator.config import document_pair, model
 from coordinator.domains import accounts, password_workers
+from coordinator.host import logs
 from coordinator.mic.keyspace import transactions
+from coordinator.mic.request import notifier, server_requests
 from coordinator.mic.state import (
     high_water_mark,
     holds,
@@ -31,7 +33,6 @@ from coordinator.mic.state import (
     state,
 )
 from coordinator.propagation import master
-from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import effective, objects
 from coordinator.propagation.transfer import encoding
 from coordinator.store import commands, port
@@ -39,8 +40,8 @@ from coordinator.support import redaction
 from coordinator.trust import authority, passwords, signing
 
 _DETAIL_BYTES = 480  # keeps an audit entry below limits.AUDIT_ENTRY_BYTES
-ASK_S = 10.0  # the caller's request times out after 30 s
 BODIES_SERVED = 4  # documents kept as bases for deltas: the active one and its predecessors
+_LOG = logs.Log("mic")
 _Component = TypeVar("_Component")
 _Authority = authority.Authority  # from Python 3.14 on, a field hides the module of its name
 
@@ -103,47 +104,6 @@ class Change(msgspec.Struct, frozen=True):
     """Whether the change must be sent to the servers."""
 
 
-class Notifier:
-    """Wakes the tasks that wait for the state to change.
-
-    During a rollout, hundreds of reports arrive that only change the counts. Those reports wake the callers of
-    `wait`, but not the callers of `changed`.
-    """
-
-    def __init__(self) -> None:
-        self._change: anyio.Event | None = None
-        self._anything: anyio.Event | None = None
-
-    def notify(self) -> None:
-        """Announce a significant change, such as a new revision, a new rollout state or a loss of leadership."""
-        change, self._change = self._change, None
-        if change is not None:
-            change.set()
-        self.progressed()
-
-    def progressed(self) -> None:
-        """Announce reports from servers that have not changed the state of the rollout."""
-        anything, self._anything = self._anything, None
-        if anything is not None:
-            anything.set()
-
-    async def wait(self) -> None:
-        """Wait for the next `notify` or `progressed`."""
-        if self._anything is None:
-            self._anything = anyio.Event()
-        await self._anything.wait()
-
-    async def changed(self) -> None:
-        """Wait for the next `notify`."""
-        await self.next_change().wait()
-
-    def next_change(self) -> anyio.Event:
-        """Return the event that the next `notify` sets."""
-        if self._change is None:
-            self._change = anyio.Event()
-        return self._change
-
-
 class RequestContext:
     """The state and services of the active coordinator that all request handlers and controllers share."""
 
@@ -174,7 +134,7 @@ class RequestContext:
         self.state = past
         self.recovery = recovery
         self.write_lock = anyio.Lock()
-        self.notifier = Notifier()
+        self.notifier = notifier.Notifier()
         self.password_workers = password_workers.PasswordWorkers(deps.password_cost, deps.random)
         self.rollout_progress = rollout_progress.Progress()
         self.rollout_progress.follow(past.latest_rollout.in_progress, deps.clock)
@@ -182,7 +142,8 @@ class RequestContext:
         if past.body:
             self.bodies.add(past.content.digest, past.body)
         self.master = master.Master(deps.cluster, deps.server_id, self.served(), self.bodies)
-        self.act: Callable[[Iterable[object]], None] = _nowhere
+        self._driver: Callable[[Iterable[object]], None] = _nowhere
+        self.servers = server_requests.ServerRequests(self.master, deps.clock, self.act)
         self.settled = False
         """Whether the servers have had time to connect to this coordinator. Until then, no server counts as
         offline.
@@ -199,8 +160,6 @@ class RequestContext:
         self.kv = None if held is None else transactions.Keyspace(store, held, deps.clock, self.write_lock)
         """Writes the users' keys. It is None if this coordinator is not the leader."""
         self._components: dict[type, Any] = {}
-        self._numbers = 0
-        self._answers: dict[int, Callable[[str, bytes], None]] = {}
 
     # --- state ----------------------------------------------------------------------------------------------------
 
@@ -283,7 +242,7 @@ class RequestContext:
         """
         return {
             "changes": self.write_lock.statistics().tasks_waiting,
-            "servers": len(self._answers),
+            "servers": len(self.servers),
             "logins": self.password_workers.inside,
         }
 
@@ -397,6 +356,20 @@ class RequestContext:
             raise problem from wrong
         return msgspec.structs.replace(past, target_mod=revision)
 
+    def attach(self, driver: Callable[[Iterable[object]], None]) -> None:
+        """Send the outputs of the state machine to `driver` from now on, and publish the current state."""
+        self._driver = driver
+        self.publish()
+
+    def act(self, outputs: Iterable[object]) -> None:
+        """Carry out outputs of the state machine, such as frames to send."""
+        self._driver(outputs)
+
+    def settle(self) -> None:
+        """Record that the servers have had time to connect to this coordinator."""
+        self.settled = True
+        self.notifier.notify()
+
     def publish(self) -> None:
         """Send the current state to the tree of servers."""
         if self.moving:
@@ -430,6 +403,16 @@ class RequestContext:
         self.moving = True
         self.notifier.notify()
 
+    def require_recovery(self, version: names.Version, reason: str) -> None:
+        """Reject all further changes, also after a restart, until the store has been recovered."""
+        if self.recovery:
+            return
+        _LOG.error("needs recovery", reason=reason)
+        self.recovery = reason
+        if self.mark is not None:
+            self.mark.raise_to(high_water_mark.outdated(self.state.content, version, reason))
+        self.notifier.notify()
+
     def step_down(self, problem: errors.TiercastError) -> None:
         """Stop making changes. The `mic` role then shuts down this coordinator."""
         if self.step_down_reason is None:
@@ -437,46 +420,6 @@ class RequestContext:
         if self.office is not None:
             self.office.end()
         self.notifier.notify()
-
-    # --- requests to servers --------------------------------------------------------------------------------------
-
-    async def ask(self, server: names.ServerId, verb: str, request: bytes = b"") -> tuple[str, bytes]:
-        """Send a request to a server, and return the error code and the data of its response. The code is empty
-        on success.
-        """
-        return await self._request(
-            lambda number, now: self.master.ask(number, server, verb, request, now),
-        )
-
-    async def ask_relay(self, link: names.LinkId, verb: str, request: bytes = b"") -> tuple[str, bytes]:
-        """Send a request to a site relay, like `ask`."""
-        return await self._request(
-            lambda number, now: self.master.ask_relay(number, link, verb, now, request)
-        )
-
-    async def _request(self, send: Callable[[int, float], Iterable[object]]) -> tuple[str, bytes]:
-        self._numbers += 1
-        number, done = self._numbers, anyio.Event()
-        result: list[tuple[str, bytes]] = []
-
-        def answered(code: str, data: bytes) -> None:
-            result.append((code, data))
-            done.set()
-
-        self._answers[number] = answered
-        try:
-            self.act(send(number, self.clock.monotonic()))
-            with anyio.move_on_after(ASK_S):
-                await done.wait()
-        finally:
-            self._answers.pop(number, None)
-        return result[0] if result else (requests.TIMED_OUT, b"")
-
-    def answered(self, number: int, code: str, data: bytes) -> None:
-        """Deliver a response to the `ask` that is waiting for it."""
-        taken = self._answers.pop(number, None)
-        if taken is not None:
-            taken(code, data)
 
 
 def _cut(detail: str) -> str:
@@ -488,4 +431,4 @@ def _nowhere(outputs: Iterable[object]) -> None:
     assert not tuple(outputs)
 
 
-Means, News = Dependencies, Notifier  # their names in 0.2.0
+Means, News = Dependencies, notifier.Notifier  # their names in 0.2.0

@@ -81,7 +81,7 @@ async def publics(ctx: context.RequestContext, members: Iterable[names.ServerId]
 async def _public_key(ctx: context.RequestContext, server: names.ServerId) -> bytes:
     seat = ctx.state.content.admissions.get(server)
     name = server if seat is None else seat.content.name
-    code, data = await ctx.ask(server, "status")
+    code, data = await ctx.servers.ask(server, "status")
     if code:
         raise errors.UnreachableError(
             f"cannot encrypt the new keys for {name}, which runs a coordinator instance ({code})",

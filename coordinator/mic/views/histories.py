@@ -16,7 +16,7 @@ async def asked(
     """Return the exit history, keyed by role. If no role is given, return the history of all roles, but without
     their program output.
     """
-    code, answer = await ctx.ask(server, requests.EXITS, msgspec.json.encode({"role": role}))
+    code, answer = await ctx.servers.ask(server, requests.EXITS, msgspec.json.encode({"role": role}))
     if code:
         return {}
     try:

@@ -404,7 +404,9 @@ async def describe(
     """Request the server's own status over its connection. Raises `NotFoundError` if there is no such server."""
     name = names.ServerName(request.server)
     shown, server = _find(ctx, name)
-    code, data = await ctx.ask(server, "status") if membership.enrolled(server) else ("unreachable", b"")
+    code, data = (
+        await ctx.servers.ask(server, "status") if membership.enrolled(server) else ("unreachable", b"")
+    )
     shell_status, reason = _ShellStatus(), code and f"the status request to the server failed: {code}"
     if not code:
         try:

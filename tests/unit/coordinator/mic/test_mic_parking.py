@@ -151,7 +151,7 @@ async def test_a_full_table_without_it_and_one_that_is_out_show_no_link() -> Non
         assert served.ctx.master.sightings.way(server) is None
         site.tell(messages.Row(server, True, holding(served, server, 1)))
         assert served.ctx.master.sightings.way(server) is None
-        assert await served.ctx.ask(server, "status") == (requests.UNREACHABLE, b"")
+        assert await served.ctx.servers.ask(server, "status") == (requests.UNREACHABLE, b"")
 
 
 async def test_linked_to_mic_itself_it_says_so() -> None:

@@ -11,7 +11,7 @@ from coordinator import names
 from coordinator.apitypes import base, people, prepare
 from coordinator.config import model
 from coordinator.mic import service
-from coordinator.mic.request import context
+from coordinator.mic.request import server_requests
 from coordinator.mic.state import consistency_check, keys
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import messages, objects
@@ -281,7 +281,7 @@ async def relayed(world: mic_world.World, at: service.Mic) -> tuple[list[tuple[A
 async def test_whoever_looks_at_the_same_time_does_not_wait_for_silent_servers_twice(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(context, "ASK_S", 0.05)
+    monkeypatch.setattr(server_requests, "TIMEOUT_S", 0.05)
     world = mic_world.World()
     async with world.running() as (at, tree):
         tree.connect(mic_world.FIRST)

@@ -4,7 +4,7 @@ import anyio
 import anyio.lowlevel
 
 from coordinator import names
-from coordinator.mic.request import context
+from coordinator.mic.request import notifier
 from coordinator.mic.state import membership
 from coordinator.propagation.protocol import events, messages, objects
 from tests.support import builders, mic_world
@@ -53,7 +53,7 @@ def test_a_server_that_repeats_numbers_which_only_its_ic_reported_gets_a_greater
 
 def test_reports_that_only_count_more_servers_wake_those_who_follow_them_and_no_other_task() -> None:
     async def main() -> None:
-        news, woken = context.Notifier(), []
+        news, woken = notifier.Notifier(), []
 
         async def wait(name, wake) -> None:
             await wake()

@@ -1,0 +1,39 @@
+"""Signs the coordinator's heartbeat, from which servers learn that their configuration is current and how far the
+store has advanced.
+"""
+
+from coordinator import limits
+from coordinator.mic.request import context
+from coordinator.propagation.protocol import objects
+
+
+class _Signed:
+    """The latest heartbeat that this coordinator has signed."""
+
+    count = 0
+    at = 0.0
+    store_revision: int | None = None
+
+
+async def sign(ctx: context.RequestContext) -> float:
+    """Sign a new heartbeat if the store has advanced or the last heartbeat is old, and return the seconds until the
+    next check. Only a coordinator that holds the leadership lease signs heartbeats.
+    """
+    latest, lineage, now = ctx.component(_Signed), ctx.deps.lineage, ctx.clock.monotonic()
+    store_revision = None if lineage is None else lineage.revision
+    is_old = not latest.count or now - latest.at >= limits.FRESH_S - limits.HEARTBEAT_S / 2
+    is_due = is_old or store_revision != latest.store_revision
+    if is_due and ctx.office is not None and ctx.office.left_s and not ctx.recovery:
+        latest.count, latest.at, latest.store_revision = latest.count + 1, now, store_revision
+        content, point = ctx.state.content, None if lineage is None else lineage.point()
+        heartbeat = objects.Fresh(
+            content.version.generation,
+            ctx.office.term,
+            latest.count,
+            content.numbers.target,
+            content.numbers.trust,
+            ctx.clock.wall(),
+            None if point is None else objects.StorePoint(point.group, point.index, point.term),
+        )
+        ctx.master.freshen(ctx.sign(objects.Kind.FRESH, heartbeat))
+    return limits.HEARTBEAT_S
