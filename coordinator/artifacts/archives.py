@@ -92,7 +92,7 @@ class _Members:
             limits.ARCHIVE_RATIO_FROM_BYTES, limits.ARCHIVE_RATIO * self._archive_bytes
         ):
             raise errors.TooLargeError(
-                f"the archive's compression ratio is too high: with {manifest.quoted(name)}, "
+                f"the archive's compression ratio is too high: up to and including the file {manifest.quoted(name)}, "
                 f"{units.written_size(self._archive_bytes)} expand to {units.written_size(self._total_bytes)} "
                 f"(limit {limits.ARCHIVE_RATIO}:1)",
                 hint="if you trust the archive, unpack it yourself and upload the folder",
@@ -137,7 +137,7 @@ class _Budgeted:
         self.left -= len(data)
         self.position += len(data)
         if self.left < 0:
-            raise tarfile.ReadError("oversized header")
+            raise tarfile.ReadError("a header in the tar archive is too large")
         return data
 
 
@@ -152,9 +152,9 @@ def _read_tar(stream: IO[bytes], members: _Members) -> None:
         budgeted.left = limits.ARCHIVE_RATIO_FROM_BYTES
         while padding := archive.fileobj.read(_READ_BYTES):
             if padding.strip(b"\0"):
-                raise tarfile.ReadError("data after the end")
+                raise tarfile.ReadError("the tar archive contains data after its end-of-archive marker")
         if budgeted.position < archive.offset + tarfile.BLOCKSIZE:
-            raise tarfile.ReadError("no end marker")
+            raise tarfile.ReadError("the tar archive has no end-of-archive marker")
 
 
 def _add_tar_member(archive: tarfile.TarFile, member: tarfile.TarInfo, members: _Members) -> None:
@@ -186,7 +186,7 @@ def _read_zip(file: IO[bytes], members: _Members) -> None:
         for member, path in listed:
             if member.flag_bits & _ZIP_ENCRYPTED:
                 raise errors.UsageError(
-                    f"{manifest.quoted(path)} is encrypted",
+                    f"the file {manifest.quoted(path)} in the zip archive is encrypted",
                     hint="unpack the archive yourself and upload the folder",
                 )
             mode = member.external_attr >> 16 if member.create_system == _ZIP_UNIX else 0

@@ -63,7 +63,9 @@ def verify(artifacts: store.Store, digest: str) -> Summary:
 def _compare(source: sources.Source) -> None:
     for entry in source.entries:
         if not _matches(source, entry):
-            raise errors.DamagedError(f"{manifest.quoted(entry.path)} is missing or has been modified")
+            raise errors.DamagedError(
+                f"the artifact's file {manifest.quoted(entry.path)} is missing or has been modified"
+            )
 
 
 def _matches(source: sources.Source, entry: Entry) -> bool:
@@ -114,7 +116,9 @@ def _load_base(artifacts: store.Store, base: str) -> sources.Source | None:
     try:
         return load(artifacts, base) if base else None
     except errors.DamagedError as error:
-        raise pack.DamagedBaseError(f"the previous version is damaged: {error.message}") from error
+        raise pack.DamagedBaseError(
+            f"the previous version of the artifact is damaged: {error.message}"
+        ) from error
 
 
 def import_pack(artifacts: store.Store, path: pathlib.Path, digest: str, name: str) -> Summary:
@@ -210,7 +214,7 @@ def _receive(reader: pack.Reader, entry: Entry, place: bytes, base: sources.Sour
 def _check_base(base: sources.Source, entry: Entry) -> None:
     if entry.kind is Kind.FILE and not pack.is_intact(base, entry):
         raise pack.DamagedBaseError(
-            f"{manifest.quoted(entry.path)} of the previous version has been modified"
+            f"the file {manifest.quoted(entry.path)} in the previous version of the artifact has been modified"
         )
 
 
@@ -222,7 +226,9 @@ def _reuse(
 ) -> None:
     (entry, place), origin = new, source.locate(original)
     if original.size != entry.size:
-        raise pack.DamagedPackError(f"{manifest.quoted(entry.path)} does not have the announced size")
+        raise pack.DamagedPackError(
+            f"the file {manifest.quoted(entry.path)} does not have the size that the artifact's list of files states"
+        )
     has_same_mode = os.lstat(origin).st_mode == stat.S_IFREG | _protected(entry)
     (duplicate if has_same_mode else shutil.copyfile)(origin, place)
     os.chmod(place, _protected(entry))  # noqa: PTH101 paths are bytes

@@ -63,9 +63,9 @@ def encode(manifest: Manifest) -> bytes:
     encoded = msgspec.msgpack.encode(manifest)
     if len(encoded) > limits.ARTIFACT_MANIFEST_BYTES:
         raise errors.TooLargeError(
-            f"the list of files is too large: {units.written_size(len(encoded))} "
+            f"the artifact's list of files is too large: {units.written_size(len(encoded))} "
             f"(limit {units.written_size(limits.ARTIFACT_MANIFEST_BYTES)})",
-            hint="split the artifact into several",
+            hint="split the artifact into several smaller artifacts",
         )
     return encoded
 
@@ -75,7 +75,7 @@ def decode(encoded: bytes) -> Manifest:
     try:
         manifest: Manifest = msgspec.msgpack.decode(encoded, type=Manifest)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise errors.DamagedError("the artifact's list of files cannot be read") from error
+        raise errors.DamagedError("the artifact's list of files is damaged and cannot be decoded") from error
     check(manifest)
     return manifest
 
@@ -100,7 +100,7 @@ def quoted(path: bytes) -> str:
 
 def check_size(entries: int, total_bytes: int) -> None:
     """Raise `TooLargeError` if an artifact with at least this much content exceeds a limit."""
-    hint = "leave out what the program does not need, or split the artifact into several"
+    hint = "leave out the files that the program does not need, or split the artifact into several smaller artifacts"
     if entries > limits.ARTIFACT_ENTRIES:
         raise errors.TooLargeError(
             f"the artifact has too many files and folders (limit {limits.ARTIFACT_ENTRIES:,})",
@@ -141,10 +141,12 @@ def check(manifest: Manifest) -> None:
     for entry in manifest:
         check_path(entry.path)
         if entry.path <= previous:
-            raise errors.UsageError(f"{quoted(entry.path)} is listed twice or out of order")
+            raise errors.UsageError(
+                f"{quoted(entry.path)} is listed twice or out of order in the artifact's list of files"
+            )
         if _parent(entry.path) not in folders:
             raise errors.UsageError(
-                f"{quoted(entry.path)} is inside {quoted(_parent(entry.path))}, which is not a folder"
+                f"the artifact's entry {quoted(entry.path)} is inside {quoted(_parent(entry.path))}, which is not a folder"
             )
         if entry.kind is Kind.FOLDER:
             folders.add(entry.path)
@@ -152,7 +154,9 @@ def check(manifest: Manifest) -> None:
     links = {entry.path: entry.content for entry in manifest if entry.kind is Kind.LINK}
     for path, target in links.items():
         if not target or b"\0" in target or len(target) > limits.ARTIFACT_PATH_BYTES:
-            raise errors.UsageError(f"the link {quoted(path)} has an invalid target")
+            raise errors.UsageError(
+                f"the symbolic link {quoted(path)} has an invalid target: the target is empty, is too long or contains a NUL byte"
+            )
         if _escapes(path, links):
             raise errors.UsageError(
                 f"the link {quoted(path)} points outside the artifact, to {quoted(target)}",

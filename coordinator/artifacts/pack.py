@@ -96,7 +96,7 @@ def check(path: pathlib.Path) -> None:
             digest.update(data)
             left -= len(data)
         if file.read() != digest.digest():
-            raise DamagedPackError("the transferred data does not match its checksum")
+            raise DamagedPackError("the transferred artifact does not match its checksum")
 
 
 # --- writing ----------------------------------------------------------------------------------------------------------
@@ -166,7 +166,9 @@ def _pieces(source: sources.Source, entry: Entry) -> Iterator[tuple[int, bytes]]
             yield size, piece
             size += len(piece)
     if (size, digest.digest()) != (entry.size, entry.content):
-        raise errors.DamagedError(f"{manifest.quoted(entry.path)} has been modified")
+        raise errors.DamagedError(
+            f"the file {manifest.quoted(entry.path)} has been modified since its checksum was computed"
+        )
 
 
 class _Similar:
@@ -223,7 +225,9 @@ def _read_reference(base: sources.Source | None, ranges: Sequence[_Range]) -> by
     parts = []
     for index, offset, length in ranges:
         if base is None or index >= len(base.entries) or base.entries[index].kind is not Kind.FILE:
-            raise DamagedPackError("the transferred data refers to a file that does not exist")
+            raise DamagedPackError(
+                "the transferred patch refers to a file that does not exist in the previous version of the artifact"
+            )
         try:
             with open(base.locate(base.entries[index]), "rb") as file:  # noqa: PTH123 paths are bytes
                 parts.append(os.pread(file.fileno(), length, offset))
@@ -246,7 +250,9 @@ def is_intact(source: sources.Source, entry: Entry) -> bool:
 
 
 def _damaged_base(entry: Entry) -> DamagedBaseError:
-    return DamagedBaseError(f"{manifest.quoted(entry.path)} of the previous version has been modified")
+    return DamagedBaseError(
+        f"the file {manifest.quoted(entry.path)} in the previous version of the artifact has been modified"
+    )
 
 
 # --- reading ----------------------------------------------------------------------------------------------------------
@@ -262,11 +268,13 @@ class Reader:
         self._block = memoryview(b"")
         if file.read(len(MAGIC)) != MAGIC:
             raise DamagedPackError(
-                "the transferred data is not an artifact in a format that this version reads"
+                "the transferred data is not an artifact in a format that this version of Tiercast can read"
             )
         self.header = self._record(Header)
         if self.header.digest != digest:
-            raise DamagedPackError("the transferred data belongs to another artifact")
+            raise DamagedPackError(
+                "the transferred data belongs to a different artifact than the one that was expected"
+            )
 
     def entries(self, base: sources.Source | None) -> manifest.Manifest:
         """Return the verified manifest. `base` must be the artifact that `header.base` names."""
@@ -274,10 +282,14 @@ class Reader:
         old = b"" if base is None else manifest.encode(base.entries)
         encoded = _apply(self.header.patch, old, self.header.size)
         if manifest.digest(encoded) != self.header.digest:
-            raise DamagedPackError("the artifact's list of files does not match its digest")
+            raise DamagedPackError(
+                "the list of files in the transferred artifact does not match the artifact's digest"
+            )
         entries = manifest.decode(encoded)
         if manifest.encode(entries) != encoded:
-            raise DamagedPackError("the artifact's list of files is not in its canonical form")
+            raise DamagedPackError(
+                "the list of files in the transferred artifact is not in the canonical encoding"
+            )
         return entries
 
     def copy(self, entry: Entry, output: IO[bytes]) -> None:
@@ -291,12 +303,16 @@ class Reader:
             output.write(piece)
             left -= len(piece)
         if digest.digest() != entry.content:
-            raise DamagedPackError(f"{manifest.quoted(entry.path)} does not match its digest")
+            raise DamagedPackError(
+                f"the transferred file {manifest.quoted(entry.path)} does not match its digest"
+            )
 
     def _next_block(self) -> bytes:
         block = self._record(Block)
         if sum(length for _, _, length in block.reference) > _REFERENCE_BYTES:
-            raise DamagedPackError("the transferred data refers to too much of the previous version")
+            raise DamagedPackError(
+                "a block of the transferred patch refers to more data from the artifact's previous version than the format allows"
+            )
         return _apply(block.patch, _read_reference(self._base, block.reference), block.size)
 
     def _record(self, kind: type[_Record]) -> _Record:
@@ -306,7 +322,7 @@ class Reader:
                 self._file.read(length) if length <= _RECORD_BYTES else b"", type=kind
             )
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise DamagedPackError("the transferred data cannot be read") from error
+            raise DamagedPackError("the transferred artifact is damaged and cannot be decoded") from error
 
 
 def _apply(patch: bytes, reference: bytes, size: int) -> bytes:
@@ -316,7 +332,9 @@ def _apply(patch: bytes, reference: bytes, size: int) -> bytes:
             patch, size + 1
         )
     except zstd.ZstdError as error:
-        raise DamagedPackError("the transferred data cannot be decompressed") from error
+        raise DamagedPackError("the transferred artifact cannot be decompressed") from error
     if len(data) != size:
-        raise DamagedPackError("the transferred data does not have the announced size")
+        raise DamagedPackError(
+            "a part of the transferred artifact does not decompress to the size that its header states"
+        )
     return data

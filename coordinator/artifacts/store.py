@@ -194,5 +194,7 @@ def unprotect(root: pathlib.Path) -> None:
 def checked_digest(digest: str) -> str:
     """Return a digest that is safe to use as a file name. Raises `UsageError` if the digest is malformed."""
     if not DIGEST.fullmatch(digest):
-        raise errors.UsageError(f"invalid digest {digest[:80]!r}", hint="a digest has 64 hexadecimal digits")
+        raise errors.UsageError(
+            f"invalid digest {digest[:80]!r}", hint="specify the digest as 64 lower-case hexadecimal digits"
+        )
     return digest

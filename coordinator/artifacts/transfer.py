@@ -155,7 +155,9 @@ class Download:
             case messages.Refused(reason):
                 return self._retry(UNREACHABLE, reason, now)
             case _:
-                return self._retry(UNREACHABLE, "the source sent an unexpected response", now)
+                return self._retry(
+                    UNREACHABLE, "the server that provides the artifact sent an unexpected response", now
+                )
 
     def _served(self, now: float) -> None:
         self._heard_at, self._was_served = now, True
@@ -218,7 +220,7 @@ class Download:
                 suspect=True,
             )
         if code in {DAMAGED_BASE, DAMAGED_PACK}:
-            self.progress = messages.Progress(problem=f"{detail}; downloading it again"[:400])
+            self.progress = messages.Progress(problem=f"{detail}; downloading the artifact again"[:400])
         else:
             self.progress = self._halted(detail, "" if code == UNREACHABLE else code)
         if code != UNREACHABLE:

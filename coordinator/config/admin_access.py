@@ -108,7 +108,7 @@ def _none_left(old: tuple[Way, ...]) -> Lost:
 
 def _all_other(answering: tuple[Way, ...], new: tuple[Way, ...]) -> Lost:
     return Lost(
-        f"every working admin endpoint would be removed ({_listed(answering)}) before its replacement has been tested ({_listed(new)})"
+        f"every working admin endpoint would be removed ({_listed(answering)}) before a new endpoint has been tested ({_listed(new)})"
     )
 
 

@@ -61,7 +61,9 @@ def abbreviated(text: str) -> str:
 def check(declared: Mapping[str, str]) -> None:
     """Raise `ValueError` if the value of the `artifacts` parameter is invalid."""
     if len(declared) > limits.ARTIFACTS_PER_ROLE:
-        raise ValueError(f"too many artifacts: {len(declared)} (limit {limits.ARTIFACTS_PER_ROLE})")
+        raise ValueError(
+            f"the role has too many artifacts: {len(declared)} (limit {limits.ARTIFACTS_PER_ROLE})"
+        )
     for key, text in declared.items():
         if _KEY.fullmatch(key) is None:
             raise ValueError(

@@ -28,12 +28,15 @@ class MicParams(role.Params, frozen=True):
     """The coordinator, which stores the revisions and sends them to the sites."""
 
     port: Annotated[
-        Port, msgspec.Meta(description="The port for site relays and for servers that have no site relay.")
+        Port,
+        msgspec.Meta(
+            description="The port on which the coordinator accepts connections from site relays, and from servers that have no site relay."
+        ),
     ] = limits.PORT_MIC
     etcd_port: Annotated[
         Port | None,
         msgspec.Meta(
-            description="The port on which the active coordinator serves users' keys through the etcd v3 API. If it is not set, that API is off."
+            description="The port on which the active coordinator serves users' keys through the etcd v3 API. If no port is set, the etcd API is disabled."
         ),
     ] = None
     etcd_certificates: Annotated[
@@ -53,13 +56,13 @@ class IcParams(role.Params, frozen=True):
     etcd_port: Annotated[
         Port | None,
         msgspec.Meta(
-            description="The port on which the relay serves the site's published keys through the etcd v3 API. It requires `schema: tiercast/2`."
+            description="The port on which the relay serves the site's published keys through the etcd v3 API. This parameter requires `schema: tiercast/2`."
         ),
     ] = None
     etcd_tokens: Annotated[
         tuple[str, ...],
         msgspec.Meta(
-            description="The IDs of the tokens whose certificates may use `etcd_port`. The site's own servers always may."
+            description="The IDs of the tokens whose client certificates are accepted on `etcd_port`. The certificates of the site's own servers are always accepted."
         ),
     ] = ()
 
@@ -81,7 +84,7 @@ class WsParams(role.Params, frozen=True):
     certificate: Annotated[
         str,
         msgspec.Meta(
-            description="The path of a PEM file on the server with a certificate and its chain. It is presented to clients that request one of its names."
+            description="The path of a PEM file on the server with a certificate and its chain. The web server presents this certificate to clients that request one of the host names in the certificate."
         ),
     ] = ""
     certificate_key: Annotated[

@@ -31,7 +31,9 @@ _WINDOW = re.compile(rf"{_TIME} ?[-\u2013] ?(?:{_TIME}|24:00)", re.ASCII)
 def check_stage_time(seconds: float) -> None:
     """Raise `UsageError` if the time for which a stage must stay healthy is out of range."""
     if not 0 <= seconds <= STAGE_TIME_MAX_S:
-        raise errors.UsageError(f"the stage time must be between 0 s and 7 days, not {seconds:g} s")
+        raise errors.UsageError(
+            f"the stage time of the rollout must be between 0 s and 7 days, not {seconds:g} s"
+        )
 
 
 def check_stages(stages: Sequence[str], *, lenient: bool = False) -> None:
@@ -40,19 +42,19 @@ def check_stages(stages: Sequence[str], *, lenient: bool = False) -> None:
     """
     if len(stages) > limits.ROLLOUT_STAGES:
         raise errors.UsageError(
-            f"too many stages: {len(stages)} (limit {limits.ROLLOUT_STAGES})",
+            f"the rollout has too many stages: {len(stages)} (limit {limits.ROLLOUT_STAGES})",
             hint="combine stages, for example with a percentage or a label",
         )
     for index, stage in enumerate(stages):
         earlier = stages[:index]
         if not _STAGE.fullmatch(stage):
             raise errors.UsageError(
-                f"{stage[:64]!r} is not a stage",
+                f"{stage[:64]!r} is not a valid rollout stage",
                 hint="write 1, 10%, site:NAME, server:NAME, label:KEY=VALUE or rest",
             )
         if REST in earlier:
             raise errors.UsageError(
-                "`rest` must be the last stage", hint=f"move stage {stage[:64]} before it"
+                "`rest` must be the last stage of a rollout", hint=f"move stage {stage[:64]} before `rest`"
             )
         if stage[0].isdigit():
             _check_number(stage, () if lenient else earlier)
@@ -61,12 +63,12 @@ def check_stages(stages: Sequence[str], *, lenient: bool = False) -> None:
 def _check_number(stage: str, earlier: Sequence[str]) -> None:
     number, is_share = int(stage.removesuffix("%")), stage.endswith("%")
     if is_share and number > 100:
-        raise errors.UsageError(f"stage {stage} exceeds 100%")
+        raise errors.UsageError(f"the rollout stage {stage} exceeds 100%")
     for other in earlier:
         if other[0].isdigit() and other.endswith("%") == is_share and int(other.removesuffix("%")) >= number:
             raise errors.UsageError(
-                f"stage {stage} adds no server after stage {other}",
-                hint="a number includes the servers of earlier stages, so the numbers must increase",
+                f"the rollout stage {stage} adds no server, because it is not larger than the earlier stage {other}",
+                hint="make each number larger than the one before it, because a stage's number includes the servers of earlier stages",
             )
 
 
@@ -82,8 +84,8 @@ class Window(msgspec.Struct, frozen=True):
         match = _WINDOW.fullmatch(text)
         if match is None:
             raise errors.UsageError(
-                f"{text[:40]!r} is not a maintenance window",
-                hint="write two times of day, such as 22:00-05:00",
+                f"{text[:40]!r} is not a valid maintenance window",
+                hint="write the start and the end as two times of day, such as 22:00-05:00",
             )
         numbers = [int(group or 0) for group in match.groups()]
         window = cls(dt.time(numbers[0], numbers[1]), dt.time(numbers[2], numbers[3]))

@@ -64,7 +64,7 @@ def _source_components(components: Mapping[str, Any]) -> dict[str, Any]:
     }
     if file := added.get("SourceFile"):
         file["properties"]["template"] = {
-            "description": "The text in Jinja syntax. Use it instead of `text`.",
+            "description": "The content of the file as a Jinja template. Use this key instead of `text`.",
             "type": "string",
         }
     document = copy.deepcopy(components["SourceDocument"])

@@ -91,7 +91,7 @@ def _labelled(labels: Mapping[names.ServerName, Mapping[str, str]], condition: s
     if not values:
         known = sorted({name for own in labels.values() for name in own})
         otherwise = (
-            f"the labels are {wording.listing(known)}"
+            f"the labels in use are {wording.listing(known)}"
             if known
             else "add `labels` to a site or server in the document"
         )
@@ -120,7 +120,7 @@ def _like(templates: Mapping[names.RoleName, str], pattern: str) -> list[names.R
         otherwise = (
             f"the templates in use are {wording.listing(known)}"
             if known
-            else "`tiercast roles` lists the roles"
+            else "run `tiercast roles` to list the roles"
         )
         raise errors.NotFoundError(
             f"no template or role matches {pattern[:QUOTED_CHARACTERS]!r}",

@@ -92,7 +92,11 @@ def _without_dashes(items: Sequence[Any]) -> str:
     first = items[0] if items else None
     if isinstance(first, Mapping) and isinstance(first.get("name"), str):
         return f"write the name as the key, without a dash: {notation.flow(first['name'])}: ..."
-    return "write KEY: VALUE on each line, without a dash" if items else "write an empty map as {}"
+    return (
+        "write a map instead of a list: KEY: VALUE on each line, without a dash"
+        if items
+        else "write an empty map as {}"
+    )
 
 
 def _text(value: str) -> str:

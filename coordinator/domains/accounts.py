@@ -46,7 +46,7 @@ def rank(word: str) -> Rank:
         if rank.word == word:
             return rank
     have = ", ".join(item.word for item in Rank)
-    raise errors.UsageError(f"unknown user role {word[:40]!r}; the roles are {have}")
+    raise errors.UsageError(f"unknown user role {word[:40]!r}; the valid roles are {have}")
 
 
 class Sites(msgspec.Struct, frozen=True, array_like=True):

@@ -59,7 +59,7 @@ def parse(text: str) -> Scope:
     ):
         raise errors.UsageError(
             f"invalid scope {text[:80]!r}",
-            hint="examples of valid scopes: cfg, cfg:r, kv:/app/:rw, secrets:db/:rw, people:operator, people:r, audit:r",
+            hint="write a scope such as cfg, cfg:r, kv:/app/:rw, secrets:db/:rw, people:operator, people:r or audit:r",
         )
     return Scope(area, prefix, access != READ)
 

@@ -58,9 +58,11 @@ def parts_of(file: BinaryIO) -> list[Part]:
     file is damaged.
     """
     if file.read(len(MAGIC)) != MAGIC:
-        raise errors.DamagedError("the file is not a bundle", hint="create one with `tiercast bundle create`")
+        raise errors.DamagedError(
+            "the file is not a bundle", hint="create a bundle with `tiercast bundle create`"
+        )
     damaged = errors.DamagedError(
-        "the bundle was altered or is incomplete", hint="copy it again, or create a new one"
+        "the bundle was altered or is incomplete", hint="copy the bundle file again, or create a new bundle"
     )
     end, checksum = file.seek(0, 2) - _CHECKSUM_BYTES, hashlib.sha256()
     for block in blocks(file, Part("", 0, end)):

@@ -202,7 +202,7 @@ CASES: tuple[Case, ...] = (
         (
             Act(
                 (
-                    "attach each of them to another role: tiercast domains attach NAME --domain DOMAIN --role ROLE",
+                    "attach each entity to another role: tiercast domains attach NAME --domain DOMAIN --role ROLE",
                     "then apply this document",
                 ),
                 {"NAME": "users", "DOMAIN": "branch", "ROLE": "dc1"},

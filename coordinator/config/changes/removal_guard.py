@@ -95,7 +95,10 @@ def check(gone: Removals, allowed: int, *, waived: bool = False) -> None:
     if unsaid:
         reason = f"removing {'most of the system' if gone.most else 'a whole site'} requires a confirmation"
     else:
-        reason = f"that is {wording.count(gone.count, 'removal')} (limit {allowed})"
+        reason = (
+            f"that is {wording.count(gone.count, 'removal')}, but --allow-removals permits only {allowed}"
+        )
     raise errors.RefusedError(
-        f"this change removes {gone}; {reason}", hint=f"if you intend that, add --allow-removals {gone.count}"
+        f"this change removes {gone}; {reason}",
+        hint=f"if the removals are intended, add --allow-removals {gone.count}",
     )

@@ -22,7 +22,7 @@ def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
         running = [one for one in contest.instances if one in old_sets]
         if len({old_sets[one] for one in running}) > 1:
             yield (
-                f"{_listed(running)} have not been replicating each other. The first of them that is active stays active; "
+                f"{_listed(running)} have not been replicating each other's data. The first of these instances that is active stays active; "
                 "the others restart as its standbys, which replaces their data"
             )
 
@@ -44,7 +44,7 @@ def _leaving(contest: standby.Contest, new_sets: dict[standby.Instance, str]) ->
         if staying and one not in new_sets and contest.homes.get(one.role) == one.server:
             yield (
                 f"{one} stops. If it is the active instance, a synced standby ({_listed(staying)}) becomes active "
-                "without a check of its last writes; run `tiercast switchover` first to have them checked"
+                "without a check that it has received the last writes; run `tiercast switchover` first to verify that the standby has those writes"
             )
 
 

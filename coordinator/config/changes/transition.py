@@ -232,12 +232,12 @@ def _override_fault(rule: str, override: model.Override | None, today: dt.date |
     if rule in change_rules.NOT_OVERRIDABLE:
         return f"{rule} cannot be overridden"
     if today is None:
-        return "its override does not apply, because the current date is not known"
+        return f"the override of {rule} does not apply, because the current date is not known"
     if override.expires < today:
-        return f"its override expired on {override.expires}"
+        return f"the override of {rule} expired on {override.expires}"
     days = (override.expires - today).days
     if days > limits.OVERRIDE_DAYS:
-        return f"its override expires in {days} days (limit {limits.OVERRIDE_DAYS})"
+        return f"the override of {rule} expires too late: in {days} days (limit {limits.OVERRIDE_DAYS})"
     return ""
 
 
@@ -314,7 +314,7 @@ def _fate(
 
 def _nowhere(tried: _Endpoints) -> str:
     places = sorted(str(endpoints.Endpoint(address, port)) for _network, address, port in tried)
-    return f"it would connect to {wording.listing(places, NAMED)}, where nothing listens after the change"
+    return f"the server would connect to {wording.listing(places, NAMED)}, where nothing listens after the change"
 
 
 def _answering(world: _World) -> _Endpoints:
@@ -353,7 +353,7 @@ def _stranded(fates: tuple[AbsentServer, ...]) -> tuple[change_rules.Obstacle, .
             f"{listed} would be stranded: offline now, and unable to reconnect because every known address would be gone",
             (
                 f"bring {listed} back online, and wait for the active revision to arrive there",
-                "or keep a server, a site relay or the coordinator at one of the known addresses until then",
+                "or keep a server, a site relay or the coordinator at one of the known addresses until the offline servers have reconnected",
                 f"or accept that the server will not reconnect automatically: tiercast apply --strand {lost[0]}",
             ),
         ),

@@ -161,7 +161,9 @@ def _roles(context: values.Context, like: str | None = None, **criteria: Any) ->
     """Implement `roles(like=..., type=..., site=...)`."""
     shared, own_site = context.shared, context.role.site
     if unknown := criteria.keys() - {"type", "site"}:
-        raise jinja2.TemplateRuntimeError(f"roles() accepts like, type and site, but not {min(unknown)}")
+        raise jinja2.TemplateRuntimeError(
+            f"roles() has no argument named {min(unknown)}; it accepts only like, type and site"
+        )
     if like is not None and like not in shared.document.templates:
         hint = findings.near(str(like), shared.document.templates)
         raise jinja2.TemplateRuntimeError(f"there is no template named {like!r}{hint and f'; {hint}'}")
@@ -213,7 +215,7 @@ def rendered(context: values.Context, leaf: parameters.Leaf) -> str:
         result = ""
     shared.template_steps += meter.steps
     if shared.template_steps > sandbox.STEPS_PER_DOCUMENT:
-        message = f"the file templates together do too much work (limit {sandbox.STEPS_PER_DOCUMENT:,} steps)"
+        message = f"the document's file templates together need too many evaluation steps (limit {sandbox.STEPS_PER_DOCUMENT:,} steps)"
         raise layout.LimitError(context.path(), message, "simplify the templates that many roles use")
     result = shared.intern(result, context.path)
     if leaf.filler is placeholders.Filler.SERVER:
@@ -268,13 +270,15 @@ def _report(context: values.Context, text: str, error: Exception) -> None:
             "type",
         )
         hint = context.shared.collector.near(
-            name, [other for other in known if other != name], "define it under `variables`"
+            name, [other for other in known if other != name], "define the variable under `variables`"
         )
         context.error(
             line[max(line.find(name), 0) :], f"the file template uses {name!r}, which is not defined", hint
         )
     elif missing := _NO_FILTER.search(reason):
-        hint = findings.near(missing[2], sandbox.FILTERS, f"the filters are {', '.join(sandbox.FILTERS)}")
+        hint = findings.near(
+            missing[2], sandbox.FILTERS, f"the available filters are {', '.join(sandbox.FILTERS)}"
+        )
         context.error(
             missing[2],
             f"the file template uses the unknown {missing[1]} {missing[2]!r}",
@@ -284,9 +288,9 @@ def _report(context: values.Context, text: str, error: Exception) -> None:
         context.error(line, f"line {number} of the file template has a syntax error: {reason.rstrip('.')}")
     else:
         reason = reason or (
-            "it divides by zero"
+            "an expression divides by zero"
             if isinstance(error, ZeroDivisionError)
-            else "a value has the wrong type for its use"
+            else "an operation or filter received a value of the wrong type"
         )
         hint = (
             ""

@@ -167,9 +167,9 @@ class _Flattener:
             self._shared.collector.error(
                 "S05",
                 definition.path("run_on"),
-                f"the role {definition.key} is stateful, so labels must not select its servers: "
+                f"the role {definition.key} is stateful, so `run_on` must not select its servers by label: "
                 "a changed label would move the role without its data",
-                "place the role in `structure`",
+                "remove `run_on`, and place the role on a server in `structure`",
             )
 
     def _is_stateful(self, shape: _Shape) -> bool:

@@ -231,7 +231,7 @@ class _Builder:
         """Return the blueprint of a site template, or None after an error."""
         templates = self._document.site_templates
         if name not in templates:
-            hint = self._collector.near(name, templates, "add it to `site_templates`")
+            hint = self._collector.near(name, templates, "define the site template under `site_templates`")
             self._collector.error("S08", path, f"there is no site template named {name!r}", hint)
             return None
         if name in chain:
@@ -247,7 +247,10 @@ class _Builder:
 
     def _check_depth(self, depth: int, path: Path) -> None:
         if depth > limits.NESTING:
-            raise LimitError(path, f"site templates inherit through too many levels (limit {limits.NESTING})")
+            raise LimitError(
+                path,
+                f"the chain of site templates that inherit from each other is too long (limit {limits.NESTING})",
+            )
 
     def _blueprint(self, path: Path, layer: source.SiteTemplate, chain: tuple[str, ...]) -> Blueprint | None:
         base = Blueprint() if layer.like is None else self._template(layer.like, (*path, "like"), chain)
@@ -287,7 +290,7 @@ class _Builder:
             for index, key in enumerate(keys):
                 place = (*path, "structure", server, index)
                 if key not in roles:
-                    hint = self._collector.near(key, roles, f"add it to the `roles` of {path[1]}")
+                    hint = self._collector.near(key, roles, f"add the role to the `roles` of {path[1]}")
                     self._collector.error("S05", place, f"{path[1]} has no role named {key!r}", hint)
                 elif key in servers:
                     self._collector.error("S05", place, f"the role {key} is already on server {servers[key]}")
@@ -299,15 +302,20 @@ class _Builder:
 
     def _both_placements(self, key: str, path: Path) -> None:
         message = f"the role {key} has `run_on`, so it must not be listed in `structure`"
-        self._collector.error("S05", path, message, "remove one of the two")
+        self._collector.error(
+            "S05", path, message, "remove `run_on` from the role, or remove the role from `structure`"
+        )
 
     def _top_level_role(self, definition: Definition) -> None:
         if definition.field("run_on") is not None:
             return
         if definition.field("name") is not None:
-            message = "`name` applies only to roles of a site and to roles with `run_on`"
+            message = "this role cannot have `name`, because `name` applies only to roles that a site defines and to roles with `run_on`"
             self._collector.error(
-                "S03", definition.path("name"), message, "rename the key of the role instead"
+                "S03",
+                definition.path("name"),
+                message,
+                "remove `name`, and change the role's key under `roles` instead",
             )
         self._layout.roles[definition.key] = Role(definition.key, definition)
 
@@ -351,7 +359,7 @@ class _Builder:
             self._collector.error(
                 "S05",
                 ("sites", site.name, "servers") if users and path[0] != "sites" else path,
-                f"the site {site.name} has no server {server_key!r}, which would run {wording.listing(keys)}",
+                f"the site {site.name} has no server {server_key!r}, but `structure` places {wording.listing(keys)} on that server",
                 f"add `{server_key}: ADDRESS` to the site's `servers`, or place these roles on another server",
                 subject=findings.Subject(site.name),
             )
@@ -385,7 +393,7 @@ class _Builder:
             )
             raise LimitError(pattern[1] or ("sites", words["site"]), message)
         if "{" in name and (unknown := _WORD.search(name)):
-            message = f"a naming pattern cannot use {unknown[0]} here"
+            message = f"the placeholder {unknown[0]} is not available in this naming pattern"
             hint = f"use {' and '.join(f'{{{word}}}' for word in words)}"
             self._collector.add(findings.Pointed("S03", "error", pattern[1], message, hint, word=unknown[0]))
         return name
@@ -404,7 +412,7 @@ class _Builder:
             "S03",
             paths[0],
             f"the generated {thing} name {name} is already used by {findings.dotted(paths[1])}",
-            "rename one of them, or choose a naming pattern that gives each a name of its own",
+            f"rename one of the two {thing}s, or choose a naming pattern that gives each {thing} a unique name",
             subject=findings.Subject(site.name if site else ""),
         )
 
@@ -443,7 +451,12 @@ class _Builder:
             selections.append((definition, selected))
             if not selected and not of_site:
                 message = f"`run_on` of the role {definition.key} selects no server"
-                self._collector.warn("S06", definition.path("run_on"), message, "check the labels")
+                self._collector.warn(
+                    "S06",
+                    definition.path("run_on"),
+                    message,
+                    "check that the labels in `run_on` match the labels of a site or server",
+                )
         for definition, selected in selections:
             pattern = (definition.field("name") or SELECTED_PATTERN, definition.path("name"))
             placed_at = definition.path("run_on")

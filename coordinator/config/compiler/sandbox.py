@@ -73,7 +73,7 @@ class Meter:
         """Add steps to the meter. Raises `ExceededError` if the total exceeds the limit."""
         self.steps += steps
         if self.steps > STEPS:
-            raise ExceededError(f"the file template does too much work (limit {STEPS:,} steps)")
+            raise ExceededError(f"the file template needs too many evaluation steps (limit {STEPS:,} steps)")
 
 
 METER: contextvars.ContextVar[Meter] = contextvars.ContextVar("meter")
@@ -104,7 +104,7 @@ class Function:
 def _check_size(size: int) -> None:
     if size > limits.STRING_BYTES:
         raise ExceededError(
-            f"the file template builds too large a value (limit {limits.STRING_BYTES:,} characters)"
+            f"the file template builds a value that is too large (limit {limits.STRING_BYTES:,} characters)"
         )
 
 
@@ -137,7 +137,9 @@ def _looped(items: Iterable[object], steps: int) -> Iterator[object]:
 def _check_format(text: object, values: object) -> None:
     if isinstance(text, str):
         if _WIDE_FORMAT.search(text):
-            raise ExceededError("a format in the file template has too large a width (limit 999)")
+            raise ExceededError(
+                "a format string in the file template has a field width that is too large (limit 999)"
+            )
         _check_size(text.count("%(") * len(str(values)))
 
 
@@ -195,10 +197,12 @@ class _Metering(visitor.NodeTransformer):
     def generic_visit(self, node: nodes.Node, *args: object, **kwargs: object) -> nodes.Node:
         if isinstance(node, nodes.Extends | nodes.Include | nodes.Import | nodes.FromImport | nodes.Block):
             raise jinja2.TemplateSyntaxError(
-                "a file template cannot include, import or extend another", node.lineno
+                "a file template cannot include, import or extend another template", node.lineno
             )
         if isinstance(node, nodes.For) and node.recursive:
-            raise jinja2.TemplateSyntaxError("a loop cannot be recursive; use a macro", node.lineno)
+            raise jinja2.TemplateSyntaxError(
+                "recursive loops are not supported; use a macro instead", node.lineno
+            )
         node = super().generic_visit(node, *args, **kwargs)
         if isinstance(node, nodes.For):
             node.iter = _through("_looped", node.iter, nodes.Const(_weight(node)))
@@ -234,7 +238,7 @@ def _at_run_time(function: Callable[..., object]) -> Callable[..., object]:
 
 def _printed(value: object) -> object:
     if value is None:
-        raise jinja2.TemplateRuntimeError("the expression has no value")
+        raise jinja2.TemplateRuntimeError("an expression evaluates to none, so there is no value to insert")
     return str(value).lower() if isinstance(value, bool) else value
 
 
@@ -303,7 +307,9 @@ def compiled(text: str) -> jinja2.Template:
         tree = _Metering().visit(environment.parse(text))
         code = environment.compile(tree.set_environment(environment), filename=FILE_NAME)
     except (RecursionError, SyntaxError, MemoryError, ValueError):  # the limits of Python's own compiler
-        raise ExceededError("the file template is nested too deeply or has too long an expression") from None
+        raise ExceededError(
+            "the file template is nested too deeply or contains an expression that is too long"
+        ) from None
     return environment.template_class.from_code(environment, code, environment.globals)
 
 
@@ -318,6 +324,6 @@ def rendered(template: jinja2.Template, names: Mapping[str, object], meter: Mete
             pieces.append(piece)
         return "".join(pieces)
     except RecursionError:
-        raise ExceededError("macros in the file template call each other too deeply") from None
+        raise ExceededError("the macro calls in the file template are nested too deeply") from None
     finally:
         METER.reset(token)

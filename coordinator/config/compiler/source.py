@@ -46,7 +46,9 @@ class SourceRole(model.Role, frozen=True):
     variables: Annotated[Variables, described("Variables for this role.")] = {}
     run_on: Annotated[
         Literal["all"] | Selection | None,
-        described("Runs one copy of the role on every selected server. Use it instead of `structure`."),
+        described(
+            "Runs one copy of the role on every selected server. Use this field instead of listing the role in `structure`."
+        ),
     ] = None
     name: Annotated[
         str | None,
@@ -64,7 +66,8 @@ class SiteServer(SourceServer, frozen=True):
     """A server of a site or site template. An address alone is short for `{interfaces: {lan: ADDRESS}}`."""
 
     interfaces: Annotated[
-        Mapping[str, str], described("The server's IP addresses, by interface name. They may use variables.")
+        Mapping[str, str],
+        described("The server's IP addresses, by interface name. The addresses may contain variables."),
     ] = {}
     name: Annotated[str | None, described("The pattern for the generated name of this server.")] = None
 
@@ -74,14 +77,22 @@ class SiteTemplate(_Struct, frozen=True):
 
     like: Annotated[str | None, described("The site template to inherit from.")] = None
     type: Annotated[
-        model.SiteType | None, described("The type of the site. It is required unless it is inherited.")
+        model.SiteType | None,
+        described(
+            "The type of the site. The type is required unless the site inherits it from a site template."
+        ),
     ] = None
     domains: Annotated[tuple[str, ...] | None, described("The domains that the site serves.")] = None
     description: Annotated[
         str | None,
         described("A description for people who read the document. Tiercast does not interpret it."),
     ] = None
-    labels: Annotated[Labels, described("Labels, which are merged over the inherited ones.")] = {}
+    labels: Annotated[
+        Labels,
+        described(
+            "The site's labels. They are merged with the labels of the site template, and the site's values take precedence."
+        ),
+    ] = {}
     timezone: Annotated[
         str | None, described("The IANA time zone of the site, such as `Europe/Berlin`. The default is UTC.")
     ] = None
@@ -94,26 +105,30 @@ class SiteTemplate(_Struct, frozen=True):
     heartbeat: Annotated[
         str | None,
         described(
-            "The interval of the heartbeats between the coordinator and the idle site, from `2s` (the default) to `30s`. A longer interval saves traffic, but the site is seen as offline later."
+            "How often the coordinator and the site exchange heartbeats while the site is idle, from `2s` (the default) to `30s`. A longer interval saves traffic, but the coordinator takes longer to notice that the site is offline."
         ),
     ] = None
     network: Annotated[
         Literal["routed", "private"] | None,
-        described("`private` if the site is behind NAT. The default is `routed`."),
+        described(
+            "The site's kind of network. Use `private` if the site is behind NAT. The default is `routed`."
+        ),
     ] = None
-    names: Annotated[Names, described("Patterns for the generated names.")] = Names()
+    names: Annotated[
+        Names, described("Patterns for the names of the site's generated servers and roles.")
+    ] = Names()
     variables: Annotated[Variables, described("Variables for the roles of the site.")] = {}
     servers: Annotated[Mapping[str, str | SiteServer], described("The site's servers, by short name.")] = {}
     roles: Annotated[
         Mapping[str, SourceRole | None],
         described(
-            "The site's roles, by short name. Each is merged over the inherited one; `null` removes it."
+            "The site's roles, by short name. Each role is merged with the inherited role of the same name. The value `null` removes an inherited role."
         ),
     ] = {}
     structure: Annotated[
         Mapping[str, tuple[str, ...]],
         described(
-            "The roles of each server, by short names. Inherited roles that are not listed stay in place."
+            "Lists the roles that run on each server, using short names. An inherited role that is not listed stays on the server on which the site template places it."
         ),
     ] = {}
 
@@ -122,7 +137,10 @@ class SourceSite(SiteTemplate, frozen=True):
     """A site in a `tiercast/2` document."""
 
     former: Annotated[
-        tuple[names.SiteName, ...], described("Previous names. Tiercast sets this while it renames the site.")
+        tuple[names.SiteName, ...],
+        described(
+            "The site's previous names. Tiercast sets this field during a migration that renames the site."
+        ),
     ] = ()
 
 

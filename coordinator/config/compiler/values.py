@@ -57,7 +57,7 @@ class Shared:
         """
         self._values += values
         if self._values > VALUES:
-            message = f"the roles together have too many values to fill in (limit {VALUES:,})"
+            message = f"the document's roles together contain too many placeholders and list or map items to expand (limit {VALUES:,})"
             raise layout.LimitError(
                 path(),
                 message,
@@ -77,7 +77,7 @@ class Shared:
         """Count a new text against the size limit before the text is built. Raises `LimitError` above the limit."""
         self._characters += characters
         if characters > limits.STRING_BYTES:
-            message = f"the text expands to {characters:,} characters (limit {limits.STRING_BYTES:,})"
+            message = f"the text is too long after its placeholders are filled in: {characters:,} characters (limit {limits.STRING_BYTES:,})"
             raise layout.LimitError(path(), message, "keep large content outside the document")
         if (
             self._characters > 2 * limits.DOCUMENT_BYTES
@@ -89,7 +89,7 @@ def too_large(path: Path) -> layout.LimitError:
     """Return the error for a document that expands beyond the size limit."""
     return layout.LimitError(
         path,
-        f"the document expands to more than the limit of {limits.DOCUMENT_BYTES:,} bytes",
+        f"the document is too large after its templates and variables are expanded (limit {limits.DOCUMENT_BYTES:,} bytes)",
         "move the lines that differ between roles into a small file, so that the roles can share the rest",
     )
 
@@ -178,7 +178,7 @@ class Context:
             return ""
         if len(self._evaluating) >= limits.NESTING:
             raise layout.LimitError(
-                path, f"variables refer to each other through too many levels (limit {limits.NESTING})"
+                path, f"the chain of variables that refer to each other is too long (limit {limits.NESTING})"
             )
         outer, self.path = self.path, lambda: path
         self._evaluating.append(name)
@@ -225,7 +225,9 @@ class Context:
             value = self._variable_slot(slot, filler)
             if isinstance(value, list | dict):
                 message = f"{slot.word} is a list or map, so it cannot be inserted into a text"
-                return self.error(slot.word, message, "loop over it in a file template")
+                return self.error(
+                    slot.word, message, "use a loop in a file template to insert the variable's items"
+                )
             return as_text(value)
         if kind == placeholders.LITERAL:
             return self._literal(slot, filler)
@@ -242,7 +244,7 @@ class Context:
 
     def _bare(self, slot: placeholders.Slot) -> str:
         if slot.kind == placeholders.MALFORMED:
-            hint = "write it as {var:NAME} or {address:ROLE}, without spaces; for a plain opening brace, write {literal:(}"
+            hint = "write the placeholder as {var:NAME} or {address:ROLE}, without spaces; for a plain opening brace, write {literal:(}"
             return self.error(slot.word, f"the placeholder {slot.word} is malformed", hint)
         if slot.kind in placeholders.OF_THE_PLACE:
             owner = {"site": self.role.site, "server": self.role.server, "role": self.role}[slot.kind]
@@ -254,7 +256,7 @@ class Context:
     def _only_on_server(self, slot: placeholders.Slot) -> str:
         if self._kind and self._kind not in parameters.PROGRAM_TYPES:
             types = " or ".join(sorted(parameters.PROGRAM_TYPES))
-            message = f"{slot.word} needs a role of type {types}, but this role has the type {self._kind!r}"
+            message = f"{slot.word} can be used only in a role of type {types}, but this role has the type {self._kind!r}"
             hint = findings.near(self._kind, parameters.PROGRAM_TYPES, _ESCAPE.format(slot.word[1:-1]))
             return self.error(slot.word, message, hint)
         message = f"{slot.word} can be used only in the commands, environment and files of a program"
@@ -278,10 +280,12 @@ class Context:
         name = self._argument(slot)
         value = self.variable(name, filler)
         if value is None:
-            hint = 'set it for the site, server or role, or write "" for an empty text'
+            hint = 'set the variable for the site, server or role, or write "" for an empty string'
             return self.error(slot.word, f"the variable {name!r} has no value", hint)
         if value is msgspec.UNSET:
-            hint = self.shared.collector.near(name, self.variable_names, "define it under `variables`")
+            hint = self.shared.collector.near(
+                name, self.variable_names, "define the variable under `variables`"
+            )
             return self.error(slot.word, f"there is no variable named {name!r}", hint)
         return value
 
@@ -305,9 +309,14 @@ class Context:
             and target.definition.key in site.roles
         ):
             key = target.definition.key
-            message = f"{slot.word} refers to another site, although {site.name} has its own {key}"
+            message = (
+                f"{slot.word} refers to a role on another site, although {site.name} has its own role {key}"
+            )
             self.error(
-                slot.word, message, f"write {{{slot.kind}:{key}}} for the local role", severity="warning"
+                slot.word,
+                message,
+                f"write {{{slot.kind}:{key}}} to refer to the role on the same site",
+                severity="warning",
             )
         return f"{{{slot.kind}:{target.name}}}"
 

@@ -135,7 +135,7 @@ def _gate(
     offline = tuple(sorted(one for one in turn.observed.absent if one in others))
     if offline:
         problem += (
-            f". If {offline[0]} is down for good, make sure that it is switched off, then run "
+            f". If {offline[0]} is permanently down, make sure that it is switched off, then run "
             f"`tiercast switchover {standby.title(contest)} --to {server} --force`"
         )
     return kinds.Gate(text, offline, problem)

@@ -232,7 +232,9 @@ def _next(pair: _Pair, observed: kinds.Observed, table: Mapping[str, kinds.Kind]
     if draft == pair.active.document:
         actions = [action for proposal in proposals for action in proposal.actions]
         if not actions:
-            message = "no further step is possible from the active document"
+            message = (
+                "the migration cannot find a further step from the active document towards the new document"
+            )
             return Refused((transition.Refusal("steps", message, (LESS,)),))
         return Step(draft, (actions[0].text,), gates, actions[0], final=final)
     invalid = _findings(draft, pair.goal.document, observed)
@@ -309,7 +311,7 @@ def _shared(draft: model.Document, goal: model.Document) -> Iterator[transition.
         if address is not None:
             yield transition.Refusal(
                 "D3",
-                f"{name} would have the address {address} of {leaving[private.get(name), address]}, which needs it until its roles run on {name}",
+                f"{name} would have the address {address} of {leaving[private.get(name), address]}, but that server needs the address until its roles have moved to {name}",
                 (f"give {name} an address that no server has, and apply", "then apply this document"),
             )
 
@@ -330,7 +332,11 @@ def _unsolved(refusal: transition.Refusal) -> transition.Refusal:
             "or override D4 and D10 with a reason, if the server and its data are permanently lost",
         )
     elif not ways:
-        first = "place a ws on a connected server" if refusal.rule == "D12" else "make a smaller change"
+        first = (
+            "place a role of type ws on a connected server"
+            if refusal.rule == "D12"
+            else "make a smaller change"
+        )
         ways = (f"{first}, and apply", "then apply this document")
     return msgspec.structs.replace(refusal, steps=ways)
 
@@ -342,6 +348,6 @@ def _still_held(refusal: transition.Refusal) -> kinds.Gate:
 def _endless() -> transition.Refusal:
     return transition.Refusal(
         "steps",
-        f"the change needs more than {STEPS} steps",
+        f"the change needs more than {STEPS} steps, which is the limit for a migration",
         (LESS,),
     )

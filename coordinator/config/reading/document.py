@@ -122,7 +122,10 @@ def _texts(sources: Sequence[Source], collector: findings.Findings) -> dict[str,
         return {}
     if not sources:
         collector.error(
-            "S00", (), "there is no document", "specify a file, or a folder that contains YAML or JSON files"
+            "S00",
+            (),
+            "there is no document, because no file was given",
+            "specify a file, or a folder that contains YAML or JSON files",
         )
     texts = {}
     for file in sources:

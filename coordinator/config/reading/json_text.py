@@ -20,7 +20,7 @@ _SPACE = re.compile(r"[ \t\n\r]*")
 _PROBLEMS = {
     "Invalid \\": "the escape sequence is not valid",
     "Invalid control": "a JSON string cannot contain a control character",
-    "Unterminated": "a string does not end",
+    "Unterminated": "a string has no closing quote",
     "Extra data": "there is more text after the end of the document",
     "Expecting property": "a key in double quotes is expected here",
     "Expecting value": "a value is expected here",
@@ -31,8 +31,8 @@ _PROBLEMS = {
 _HINTS = {
     "Invalid \\": "a backslash starts an escape sequence; write \\\\ for the backslash itself",
     "Invalid control": "write a line break as \\n and a tab as \\t",
-    "Unterminated": "the quote that opens here is not closed",
-    "Extra data": "a document must be a single JSON object; remove the text after it",
+    "Unterminated": "add the closing quote at the end of the string",
+    "Extra data": "a document must be a single JSON object; remove the text after the object",
     "Expecting property": "put each key in double quotes, and remove a comma before }",
 }
 
@@ -96,7 +96,7 @@ def parse(text: str) -> dict[str, Any]:
 def _once(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     value = dict(pairs)
     if len(value) != len(pairs):
-        raise NotStrictError("a key appears twice")
+        raise NotStrictError("a key appears twice in the same JSON object")
     return value
 
 
@@ -107,7 +107,7 @@ def _refuse(constant: str) -> NoReturn:
 def _shallow(value: object, depth: int) -> None:
     if isinstance(value, dict | list):
         if depth >= limits.NESTING:
-            raise NotStrictError("nested too deeply")
+            raise NotStrictError(f"the document is nested too deeply (limit {limits.NESTING} levels)")
         for item in value.values() if isinstance(value, dict) else value:
             _shallow(item, depth + 1)
 
@@ -179,7 +179,7 @@ class _Marker:
             if name in values:
                 first = self._source.line(below[name].key_line)
                 message = f"the key {name!r} appears a second time (first in {first})"
-                self._wrong(place, message, "remove or rename one of them")
+                self._wrong(place, message, "remove or rename one of the two keys")
                 self._source.lost.parts.append(tuple(self._path))
             else:
                 values[name], below[name] = value, mark

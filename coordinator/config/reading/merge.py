@@ -101,13 +101,17 @@ def _yaml(text: document_stream.Text) -> Part | None:
     value, mark = parsed
     if isinstance(value, dict):
         return Part(text, value, lambda: mark)
-    text.wrong((1, 1), "a document must be a map of sections", "start it with the line `schema: tiercast/2`")
+    text.wrong(
+        (1, 1),
+        "the document must be a map of sections, but it is a list or a single value",
+        "start the document with the line `schema: tiercast/2`",
+    )
     return None
 
 
 def _marked(text: document_stream.Text) -> positions.Mark:
     parsed = yaml_text.parse(text.again())
-    assert parsed is not None, "it was read before"
+    assert parsed is not None, "the same text has already been parsed without errors"
     return parsed[1]
 
 
@@ -164,7 +168,7 @@ def _tell_of_two(first: Part, part: Part, collector: findings.Findings) -> None:
     name.
     """
     here, there = part.place(()), first.place(())
-    message = f"this is a second complete document in addition to {there.file}"
+    message = f"this file is a second complete document in addition to {there.file}"
     hint = "pass only one of the two files, or move the other out of the folder"
     collector.add(
         findings.Finding("S00", "error", ("schema",), message, hint, here.file, here.line, here.column)

@@ -20,7 +20,7 @@ _INVALID = "the text is not valid YAML at this point"
 _PROBLEMS = {
     "found unknown escape character": "the escape sequence is not valid",
     "did not find expected hexdecimal number": "the escape sequence is not valid",
-    "found invalid Unicode character escape code": "the escape sequence is not a Unicode character",
+    "found invalid Unicode character escape code": "the escape sequence does not stand for a valid Unicode character",
     _NOT_HERE: "a colon is not allowed here",
     "found unexpected ':'": "a colon is not allowed here",
     "did not find expected key": "a key is expected here",
@@ -139,7 +139,7 @@ def _foreign(begun: re.Match[str]) -> Told:
         return Told(
             (line, 1),
             "syntax: this line is a Markdown code fence",
-            "remove it and the matching line at the end of the block",
+            "remove this line and the closing code fence at the end of the block",
         )
     return Told((line, 1), "syntax: YAML does not allow this kind of comment", "start the comment with #")
 

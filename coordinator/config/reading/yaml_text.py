@@ -125,7 +125,7 @@ class _Composer:
             if not isinstance(event, yaml.DocumentStartEvent):
                 continue
             if result is not None:
-                hint = "put --- before it, or remove the ... above"
+                hint = "put a line with --- before the second document, or remove the line with ... above it"
                 self._wrong(event, "a second document starts here", hint)
                 break
             result = self._value(self._next(), 0, 0)
@@ -147,7 +147,7 @@ class _Composer:
                 self._source.lost.stand_ins.append(tuple(self._path))
                 return None, positions.Mark(line, column, key_line, key_column)
         if event.tag is not None:
-            self._wrong(event, f"YAML tags ({event.tag}) are not supported", "remove it")
+            self._wrong(event, f"YAML tags ({event.tag}) are not supported", "remove the tag")
         if kind is yaml.ScalarEvent:
             return self._scalar(event, key_line, key_column)
         if len(self._path) >= limits.NESTING:
@@ -203,7 +203,7 @@ class _Composer:
         where = self._source.line(first.key_line)
         message = f"the key {key!r} appears a second time (first in {where})"
         place, path = (start.line + 1, start.column + 1), tuple(self._path)
-        self._source.wrong(place, message, "remove or rename one of them", path=path)
+        self._source.wrong(place, message, "remove or rename one of the two keys", path=path)
         self._source.lost.parts.append(path)
 
     def _key(self, event: _Event) -> str | None:
@@ -218,7 +218,7 @@ class _Composer:
             self._wrong(event, "YAML merge keys are not supported", _TEMPLATES)
         elif not isinstance(value, str):
             hint = f'write it in quotes: "{event.value[:60]}"' if scalar else ""
-            self._wrong(event, "a key must be text", hint)
+            self._wrong(event, "a key must be text, but YAML reads this key as another type", hint)
         else:
             self._path.append(value)
             return value if event.style else self._names.setdefault(value, value)

@@ -32,7 +32,7 @@ BY_ABSENCE: frozenset[str] = frozenset({"D9", "D10", "D12"})
 Steps = tuple[str, ...]
 
 IN_STEPS: Steps = (
-    "`tiercast apply` makes this change in steps (a migration) if no other rule rejects it; --prepare cannot be used for it",
+    "`tiercast apply` makes this change in steps (a migration) if no other rule rejects it; --prepare cannot be used for a migration",
 )
 """The advice for an obstacle that a migration resolves."""
 
@@ -86,7 +86,7 @@ def _mic_without_store(between: document_pair.Pair) -> Iterator[Obstacle]:
     yield Obstacle(
         "D1",
         "store",
-        f"the coordinator would run on {_listed(new)} without the store, which is on {_listed(members)}, so it could not start; an override does not allow this",
+        f"the coordinator would run on {_listed(new)} without the store, which is on {_listed(members)}, so the coordinator could not start; an override does not allow this change",
         IN_STEPS,
         lifted=False,
     )
@@ -145,7 +145,7 @@ def _address(name: names.ServerName, alias: str, before: str, after: str) -> Obs
     return Obstacle(
         "D3",
         f"{name}.{alias}",
-        f"the address of {name} ({alias}) would change from {before} to {after}; other servers still connect to the old address, and its worker processes would restart",
+        f"the address of {name} ({alias}) would change from {before} to {after}; other servers still connect to the old address, and the worker processes of {name} would restart",
         (f"configure both addresses on the machine {name} until the change is complete", *IN_STEPS),
     )
 
@@ -156,7 +156,7 @@ def _old_addresses(between: document_pair.Pair) -> Iterator[Obstacle]:
         yield Obstacle(
             "D3",
             f"{left.role} {left.address}",
-            f"the parameters of {left.role} contain {left.address}, where {left.moved} would no longer listen; write {reference} to follow the role",
+            f"the parameters of {left.role} contain {left.address}, where {left.moved} would no longer listen; write {reference} instead, so that the address is updated when the role moves",
             (),
             forbids=False,
         )
@@ -225,7 +225,7 @@ def _entities(between: document_pair.Pair) -> Iterator[Obstacle]:
             name,
             f"{name} would {where}, but {_listed(entities)} {'is' if len(entities) == 1 else 'are'} attached to it",
             (
-                "attach each of them to another role: tiercast domains attach NAME --domain DOMAIN --role ROLE",
+                "attach each entity to another role: tiercast domains attach NAME --domain DOMAIN --role ROLE",
                 "then apply this document",
             ),
         )
@@ -294,7 +294,7 @@ def _twice(between: document_pair.Pair) -> Iterator[Obstacle]:
         if old.server not in between.silent or document_pair.replaced_in_place(between, new):
             continue
         if document_pair.stood_by(old, new):
-            message = f"{old.name} remains a standby on {new.server} until {old.server} reconnects, because it may still be active there"
+            message = f"{old.name} remains a standby on {new.server} until {old.server} reconnects, because the role may still be active on {old.server}"
             yield Obstacle("D10", old.name, message, (), forbids=False)
             continue
         if old.type in core_params.MIRRORS:
@@ -310,7 +310,7 @@ def _twice(between: document_pair.Pair) -> Iterator[Obstacle]:
         yield Obstacle(
             "D10",
             old.name,
-            f"{old.name} would move from {old.server} to {new.server}; it may run twice until {old.server} reconnects",
+            f"{old.name} would move from {old.server} to {new.server}; it may run twice, once on each server, until {old.server} reconnects",
             steps,
             forbids=document_pair.stateful(between, old),
         )
@@ -319,7 +319,7 @@ def _twice(between: document_pair.Pair) -> Iterator[Obstacle]:
 def _way_in(between: document_pair.Pair) -> Iterator[Obstacle]:
     lost = admin_access.lost(between)
     if lost is not None:
-        assert between.entry is not None, "only then something is lost"
+        assert between.entry is not None, "`admin_access.lost` reports a lockout only if `entry` is set"
         yield Obstacle("D12", "way in", lost.message, lost.steps or IN_STEPS, forbids=not between.entry.local)
 
 

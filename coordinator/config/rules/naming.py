@@ -35,7 +35,7 @@ def master_domain(judged: rule_input.Scope, collector: findings.Findings) -> Non
     """Check that the master domain exists (rule S02)."""
     name, domains = judged.document.general.master_domain, judged.document.domains
     if name not in domains and not judged.doubt.names_of("domains"):
-        hint = collector.near(name, domains, "add it to `domains`")
+        hint = collector.near(name, domains, "define the domain under `domains`")
         collector.error("S02", ("general", "master_domain"), f"there is no domain named {name!r}", hint)
 
 
@@ -91,12 +91,12 @@ def structure(judged: rule_input.Scope, collector: findings.Findings) -> None:
     server_of: dict[str, str] = {}
     for site, servers in document.structure.items():
         if site not in document.sites and not doubt.names_of("sites"):
-            hint = collector.near(site, document.sites, "add it to `sites`")
+            hint = collector.near(site, document.sites, "define the site under `sites`")
             collector.error("S05", ("structure", site), f"there is no site named {site!r}", hint)
         for server, placed in servers.items():
             path = ("structure", site, server)
             if server not in document.servers and not doubt.names_of("servers"):
-                hint = collector.near(server, document.servers, "add it to `servers`")
+                hint = collector.near(server, document.servers, "define the server under `servers`")
                 collector.error("S05", path, f"there is no server named {server!r}", hint)
             if site_of.setdefault(server, site) != site:
                 collector.error("S05", path, f"the server {server} is already on the site {site_of[server]}")
@@ -114,7 +114,7 @@ def _placed(
     for index, name in enumerate(placed):
         if name not in roles:
             if not judged.doubt.names_of("roles"):
-                hint = collector.near(name, roles, "add it to `roles`")
+                hint = collector.near(name, roles, "define the role under `roles`")
                 collector.error("S05", (*path, index), f"there is no role named {name!r}", hint)
         elif name in server_of:
             collector.error(
@@ -143,7 +143,7 @@ def unused(judged: rule_input.Scope, collector: findings.Findings) -> None:
         )
     for site in () if "sites" in misnamed else document.sites.keys() - document.structure.keys():
         collector.warn(
-            "S06", ("sites", site), f"the site {site} has no server", "place servers in `structure`"
+            "S06", ("sites", site), f"the site {site} has no server", "list the site's servers in `structure`"
         )
     liked = {role.like for role in document.roles.values() if role.like is not None}
     for template in () if liked - document.templates.keys() else document.templates.keys() - liked:
@@ -159,7 +159,7 @@ def ids(judged: rule_input.Scope, collector: findings.Findings) -> None:
         path = ("roles", name, "id")
         if not 1 <= role.id <= _ID_MAX:
             collector.error(
-                "S13", path, f"the id {role.id} is out of range: it must be from 1 to {_ID_MAX:,}"
+                "S13", path, f"the role id {role.id} is out of range: it must be from 1 to {_ID_MAX:,}"
             )
         elif owner.setdefault(role.id, name) != name:
             collector.error("S13", path, f"the id {role.id} is already used by the role {owner[role.id]}")
@@ -177,7 +177,7 @@ def bounds(judged: rule_input.Scope, collector: findings.Findings) -> None:
             "S19",
             (),
             f"the document is large: {size:,} bytes (limit {limits.DOCUMENT_BYTES:,})",
-            "move the settings that roles repeat into templates",
+            "move the settings that several roles share into templates",
         )
     counts = (
         ("sites", len(document.sites), limits.SITES),
@@ -186,7 +186,9 @@ def bounds(judged: rule_input.Scope, collector: findings.Findings) -> None:
     )
     for section, count, limit in counts:
         if count > limit:
-            collector.error("S19", (section,), f"too many {section}: {count:,} (limit {limit:,})")
+            collector.error(
+                "S19", (section,), f"the document has too many {section}: {count:,} (limit {limit:,})"
+            )
     for section in model.Document.__struct_fields__:
         value = getattr(document, section)
         if isinstance(value, Mapping):

@@ -30,7 +30,7 @@ def overrides(judged: rule_input.Scope, collector: findings.Findings) -> None:
                     "S00",
                     (*path, field),
                     f"the {field} of the override is empty",
-                    "fill it in; it is recorded in the history",
+                    f"fill in the {field}, which is recorded in the revision history",
                 )
 
 
@@ -44,7 +44,7 @@ def types(judged: rule_input.Scope, collector: findings.Findings) -> None:
                 hint = "set `type`, or set `like` to the name of a template"
                 collector.error("S08", ("roles", placed.name), f"the role {placed.name} has no type", hint)
         elif given.like not in templates and not judged.doubt.names_of("templates"):
-            hint = collector.near(given.like, templates, "add it to `templates`")
+            hint = collector.near(given.like, templates, "define the template under `templates`")
             collector.error(
                 "S08", ("roles", placed.name, "like"), f"there is no template named {given.like!r}", hint
             )
@@ -62,7 +62,7 @@ def aliases(judged: rule_input.Scope, collector: findings.Findings) -> None:
             match = expansion.ALIAS.search(text)
             known = _paths(judged.document, placed)
             hint = (
-                collector.near(match[1], known, "add it to `aliases.paths`")
+                collector.near(match[1], known, "define the alias under `aliases.paths`")
                 if match
                 else "write an alias as alias://paths/NAME"
             )
@@ -130,7 +130,7 @@ def _warn_of_nothing(
                 "S18",
                 (*path, key),
                 f"the parameter {key} has no value and is ignored",
-                'remove the key, or write "" for an empty text',
+                'remove the key, or write "" for an empty string',
             )
 
 

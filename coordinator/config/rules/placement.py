@@ -34,8 +34,8 @@ def one_master(judged: rule_input.Scope, collector: findings.Findings) -> None:
         collector.error(
             "S04",
             path,
-            f"{have[0]} is already the master site",
-            "a system has exactly one master site; set `type: communication` on the others",
+            f"the site {name} cannot be a master site, because {have[0]} is already the master site",
+            "a system has exactly one master site; set `type: communication` on all other sites",
         )
 
 
@@ -50,7 +50,7 @@ def interfaces(judged: rule_input.Scope, collector: findings.Findings) -> None:
             collector.error(
                 "S07",
                 ("servers", name),
-                f"the server {name} has several interfaces ({have}), so `control` must name the one for the server agent",
+                f"the server {name} has several interfaces ({have}), so `control` must name the interface on which the server agent listens",
                 hint,
             )
         elif server.control is not None and server.control not in server.interfaces:
@@ -96,7 +96,7 @@ def mics(judged: rule_input.Scope, collector: findings.Findings) -> None:
     have = judged.expanded.by_type.get(core_params.MIC, ())
     for placed in have:
         if allowed and placed.site in judged.document.sites and placed.site not in allowed:
-            hint = f"place it on a server of the site {allowed[0]}"
+            hint = f"place the coordinator on a server of the site {allowed[0]}"
             collector.error(
                 "S09",
                 _spot(judged, placed.name),
@@ -105,7 +105,7 @@ def mics(judged: rule_input.Scope, collector: findings.Findings) -> None:
             )
     if len(have) not in _MIC_COUNTS and not judged.doubt.sites.intersection(allowed or judged.document.sites):
         hint = (
-            "add or remove an instance; an even number tolerates no more failures than the odd number below it"
+            "add or remove a coordinator; an even number of coordinators tolerates no more failures than the next lower odd number"
             if have
             else "add a role of type mic"
         )
@@ -127,7 +127,7 @@ def ics(judged: rule_input.Scope, collector: findings.Findings) -> None:
         return
     with_ic = {placed.site for placed in judged.expanded.by_type.get(core_params.IC, ())}
     for name in sites.keys() - with_ic - judged.doubt.sites:
-        hint = "add a role of type ic and place it on one of its servers"
+        hint = "add a role of type ic and place it on one of the site's servers"
         missing = findings.Finding(
             "S10", "error", ("sites", name), f"the site {name} has no site relay (role type ic)", hint
         )
@@ -191,9 +191,7 @@ def addresses(judged: rule_input.Scope, collector: findings.Findings) -> None:
         if owner.setdefault(key, where) != where:
             collector.error("S14", path, f"the address {address} is already used by {owner[key]}")
         if mixed and address.is_loopback:
-            hint = (
-                "use loopback addresses either for all servers, to try Tiercast on one machine, or for none"
-            )
+            hint = "give this server an address that the others can reach; to try Tiercast on one machine, use loopback addresses for all servers"
             collector.error(
                 "S14", path, f"{address} is a loopback address, so the other servers cannot reach it", hint
             )
@@ -243,7 +241,7 @@ def domains(judged: rule_input.Scope, collector: findings.Findings) -> None:
         for index, domain in enumerate(described.domains):
             path = ("sites", site, "domains", index)
             if domain not in known:
-                hint = collector.near(domain, known, "add it to `domains`")
+                hint = collector.near(domain, known, "define the domain under `domains`")
                 collector.error("S16", path, f"there is no domain named {domain!r}", hint)
                 whole = False
                 continue
@@ -252,7 +250,7 @@ def domains(judged: rule_input.Scope, collector: findings.Findings) -> None:
                 collector.error(
                     "S16",
                     path,
-                    f"only the master site may serve {domain}, because it includes the master domain",
+                    f"only the master site may serve the domain {domain}, because that domain is or contains the master domain",
                 )
     _served(known, served if whole else {""}, collector)
 
@@ -265,7 +263,7 @@ def _served(known: Mapping[str, model.Domain], served: Collection[str], collecto
     for name, domain in known.items():
         fqdn = domain.fqdn.lower()
         if not any(above in served for above in _upwards(fqdn)):
-            hint = "list it in a site's `domains`"
+            hint = "list the domain in a site's `domains`"
             collector.error("S16", ("domains", name), f"no site serves the domain {name}", hint)
         if owner.setdefault(fqdn, name) != name:
             collector.error(
@@ -291,7 +289,7 @@ def requirements(judged: rule_input.Scope, collector: findings.Findings) -> None
                 collector.error(
                     "S17",
                     ("sites", name),
-                    f"the site {name} has no role of type {kind}, which `requirements` demands of every communication site",
+                    f"the site {name} has no role of type {kind}, but `requirements` says that every communication site must have one",
                 )
 
 

@@ -27,11 +27,12 @@ def reachable(scope: rule_input.Scope, collector: findings.Findings) -> None:
         if len(sites) > 1 and hidden:
             placed = scope.expanded.roles[contest.instances[0].role]
             field, below = ("group", ()) if contest.grouped else ("params", ("standby_on",))
-            message = (
-                f"the instances of {placed.name} are on several sites, but {hidden[0]} has a private network"
-            )
+            message = f"the instances of {placed.name} are on several sites, but the site {hidden[0]} has a private network"
             collector.error(
-                "S08", rule_input.written_at(scope, placed, field, below), message, "keep them on one site"
+                "S08",
+                rule_input.written_at(scope, placed, field, below),
+                message,
+                "place all instances on the same site",
             )
 
 
@@ -64,7 +65,7 @@ def _coordinators(scope: rule_input.Scope, collector: findings.Findings) -> None
     for server in networks.private_servers(document).keys() & document.servers.keys():
         for interface, address in document.servers[server].interfaces.items():
             if address in addresses:
-                message = f"{address} is also the address of the coordinator {addresses[address]}, which this site could not reach"
+                message = f"{address} is also the address of the coordinator {addresses[address]}, so the servers of this private site could not reach that coordinator"
                 collector.error(
                     "S14", ("servers", server, "interfaces", interface), message, "choose another address"
                 )

@@ -7,7 +7,7 @@ These are not errors, because release 0.1.0 accepted any text in braces and its 
 from coordinator.config import expansion, findings, references
 from coordinator.config.rules import rule_input
 
-_OWN_BRACES = "if the braces belong to the file, set `placeholders: false`"
+_OWN_BRACES = "if the braces are part of the file's own syntax, set `placeholders: false` on the file"
 
 
 def resolve(judged: rule_input.Scope, collector: findings.Findings) -> None:
@@ -39,9 +39,12 @@ def _unresolved(
         hint = collector.near(name, judged.expanded.roles, _OWN_BRACES if below[0] == "files" else "")
     elif name == placed.name:
         cause = "it refers to the role itself"
-        hint = "write {address}" if reference.startswith("address:") else "write the number"
+        hint = "write {address}" if reference.startswith("address:") else "write the port number"
     elif meant.server is None and not judged.doubt.misnamed:
-        cause, hint = f"the role {name} is not placed on a server", "place it in `structure`"
+        cause, hint = (
+            f"the role {name} is not placed on a server",
+            "place the role on a server in `structure`",
+        )
     elif meant.address:
         cause, hint = f"the document defines no port for {name}", f"set `port` in the params of {name}"
         if meant.type == references.PROCESS:

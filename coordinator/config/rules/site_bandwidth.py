@@ -19,5 +19,9 @@ def valid(scope: rule_input.Scope, collector: findings.Findings) -> None:
             collector.error("S19", path, message, f"write {units.BANDWIDTH_FORM}")
             continue
         if is_too_low:
-            message = f"the bandwidth is too low: {site.bandwidth} (minimum {limits.BANDWIDTH_MIN_KBIT}kbit)"
-            collector.error("S19", path, message, "raise it, or remove the limit")
+            message = (
+                f"the site's bandwidth is too low: {site.bandwidth} (minimum {limits.BANDWIDTH_MIN_KBIT}kbit)"
+            )
+            collector.error(
+                "S19", path, message, "raise `bandwidth`, or remove it to allow unlimited bandwidth"
+            )

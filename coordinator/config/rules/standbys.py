@@ -15,10 +15,20 @@ def second_servers(judged: rule_input.Scope, collector: findings.Findings) -> No
         path = rule_input.written_at(judged, placed, "params", ("standby_on",))
         if other not in judged.places:
             if not judged.doubt.misnamed and not judged.doubt.names_of("servers"):
-                hint = collector.near(other, judged.places, "place it in `structure`")
-                collector.error("S05", path, f"there is no server {other!r}", hint)
+                hint = collector.near(other, judged.places, "place the server on a site in `structure`")
+                collector.error(
+                    "S05",
+                    path,
+                    f"`standby_on` names {other!r}, but there is no server with that name on any site",
+                    hint,
+                )
         elif other == placed.server:
-            collector.error("S05", path, f"{placed.name} already runs on {other}", "name another server")
+            collector.error(
+                "S05",
+                path,
+                f"{placed.name} already runs on {other}, so its standby cannot run there",
+                "set `standby_on` to another server",
+            )
     for placed in judged.expanded.seconds:
         _ports(judged, placed, collector)
 

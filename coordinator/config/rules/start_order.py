@@ -57,7 +57,7 @@ def _named(
     elif meant.server != placed.server and not judged.doubt.misnamed:
         where = f"on {meant.server}" if meant.server else "not placed on a server"
         message = f"{placed.name} does not start on {placed.server} while {other} is {where}"
-        collector.warn("S08", path, message, "start_after can list only roles on the same server")
+        collector.warn("S08", path, message, "list only roles on the same server in `start_after`")
     elif meant.type == references.PROCESS and _is_ready_while_running(meant.params):
         message = f"{placed.name} may start before {other} has finished, because {other} counts as ready while it runs"
         hint = f"if {other} is a one-off program, set `ready: {{done: true}}` on it"

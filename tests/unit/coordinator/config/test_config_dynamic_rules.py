@@ -207,7 +207,7 @@ def test_a_stateless_role_that_leaves_an_absent_server_is_warned_of() -> None:
     made = plan(move("g1", "north.n2", "north.n1"), absent=frozenset({N2}))
     assert made.verdict == "direct"
     assert [warned.rule for warned in made.warnings] == ["D10"]
-    assert "may run twice until n2 reconnects" in made.warnings[0].message
+    assert "may run twice, once on each server, until n2 reconnects" in made.warnings[0].message
 
 
 def test_the_verdict_is_the_worst_over_all_documents_still_held() -> None:
@@ -409,7 +409,10 @@ def test_a_plan_is_rendered_with_refusals_absent_servers_reasons_and_a_summary()
     text = rendering.render_plan(made)
     assert "refused D3: the address of n1 (lan) would change from 10.2.0.11 to 10.2.0.99" in text
     assert f"  2. {change_rules.IN_STEPS[0]}" in text
-    assert "warning D10: g1 would move from n2 to n1; it may run twice until n2 reconnects" in text
+    assert (
+        "warning D10: g1 would move from n2 to n1; it may run twice, once on each server, until n2 reconnects"
+        in text
+    )
     assert "absent n2: will catch up" in text
     assert "move    g1 on n2 -> n1 (north)" in text
     assert "restart ws1 on c1 (central): params.admin none -> true" in text

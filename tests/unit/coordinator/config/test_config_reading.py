@@ -58,8 +58,8 @@ def test_the_examples_are_valid(name: str) -> None:
 BAD_TEXTS: list[tuple[str | bytes, int, int, str]] = [
     ("", 1, 1, "empty"),
     ("# only a comment\n", 1, 1, "empty"),
-    ("- a\n- b\n", 1, 1, "a document must be a map"),
-    ("just text", 1, 1, "a document must be a map"),
+    ("- a\n- b\n", 1, 1, "the document must be a map"),
+    ("just text", 1, 1, "the document must be a map"),
     ("a: &x [1]\n", 1, 4, "anchors"),
     ("a: *x\n", 1, 4, "aliases"),
     ("a: !!python/object:os.system x\n", 1, 4, "tags"),

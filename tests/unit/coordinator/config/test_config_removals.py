@@ -53,7 +53,7 @@ def test_most_of_a_large_system_goes_only_where_the_number_is_said() -> None:
     with pytest.raises(errors.RefusedError, match="the sites s1, s2 and 200 servers") as refused:
         removal_guard.check(most, -1)
     assert refused.value.hint.endswith("--allow-removals 200")
-    with pytest.raises(errors.RefusedError, match=r"100 removals \(limit 99\)"):
+    with pytest.raises(errors.RefusedError, match=r"100 removals, but --allow-removals permits only 99"):
         removal_guard.check(less, 99)
 
 

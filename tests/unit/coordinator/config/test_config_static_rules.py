@@ -416,6 +416,6 @@ def test_a_parameter_without_a_value_is_told_where_it_takes_nothing_away() -> No
     )
     found = validation.validate(document, builders.CATALOGUE)
     assert [(one.severity, one.path[-1], one.hint) for one in found] == [
-        ("warning", "B", 'remove the key, or write "" for an empty text'),
-        ("warning", "T", 'remove the key, or write "" for an empty text'),
+        ("warning", "B", 'remove the key, or write "" for an empty string'),
+        ("warning", "T", 'remove the key, or write "" for an empty string'),
     ]

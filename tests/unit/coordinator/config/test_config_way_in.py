@@ -99,14 +99,14 @@ def by(server: names.ServerName, role: str) -> document_pair.Entry:
 
 
 GONE = {
-    "its port is another": (nothing, port(9443), "before its replacement has been tested"),
+    "its port is another": (nothing, port(9443), "before a new endpoint has been tested"),
     "the role is removed": (nothing, removed, "no web server would serve the administration API"),
     "the role is disabled": (nothing, disabled, "no web server would serve the administration API"),
     "it is on another server": (nothing, moved, "tested (ws1 at https://10.1.0.12:8443)"),
     "its server has another address": (
         nothing,
         lambda plain: plain["servers"]["c1"]["interfaces"].update(lan="10.1.0.99"),
-        "https://10.1.0.11:8443) before its replacement has been tested (ws1 at https://10.1.0.99:8443)",
+        "https://10.1.0.11:8443) before a new endpoint has been tested (ws1 at https://10.1.0.99:8443)",
     ),
     "what is left serves no administration": (
         north(admin=False),
@@ -198,8 +198,8 @@ def test_the_plan_tells_the_steps() -> None:
 
 GOLDEN = """\
 refused D12: every working admin endpoint would be removed (ws1 at https://10.1.0.11:8443) \
-before its replacement has been tested (ws1 at https://10.1.0.11:9443)
-  1. `tiercast apply` makes this change in steps (a migration) if no other rule rejects it; --prepare cannot be used for it
+before a new endpoint has been tested (ws1 at https://10.1.0.11:9443)
+  1. `tiercast apply` makes this change in steps (a migration) if no other rule rejects it; --prepare cannot be used for a migration
 """
 
 KINDS = st.fixed_dictionaries(

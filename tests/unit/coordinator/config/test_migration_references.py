@@ -140,5 +140,5 @@ def test_where_the_only_way_in_that_answers_would_go_the_refusal_names_another_w
     (refusal,) = steps.way(before, goal, kinds.Observed(CATALOGUE, live, absent=away)).refusals
     assert (refusal.rule, refusal.steps) == (
         "D12",
-        ("place a ws on a connected server, and apply", "then apply this document"),
+        ("place a role of type ws on a connected server, and apply", "then apply this document"),
     )

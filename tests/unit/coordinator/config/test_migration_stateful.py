@@ -92,7 +92,7 @@ def test_a_step_that_waits_for_a_dead_server_says_what_to_do() -> None:
         (
             (N1,),
             (
-                ". If n1 is down for good, make sure that it is switched off, then run "
+                ". If n1 is permanently down, make sure that it is switched off, then run "
                 "`tiercast switchover redis1 --to n2 --force`"
             ),
         ),
@@ -218,7 +218,7 @@ def test_the_instance_of_the_structure_is_preferred(on: str, first: str) -> None
 @pytest.mark.parametrize(
     ("params", "rule", "message"),
     [
-        ({"standby_on": "n9"}, "S05", "there is no server 'n9'"),
+        ({"standby_on": "n9"}, "S05", "names 'n9', but there is no server with that name"),
         ({"standby_on": "n1"}, "S05", "redis1 already runs on n1"),
         ({"standby_on": "c1", "ready": {"tcp": 8443}}, "S15", "port 8443 on c1 is already used by ws1"),
         ({"standby": None, "standby_on": "n2"}, "S18", "requires standby"),

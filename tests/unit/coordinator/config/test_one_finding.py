@@ -129,7 +129,7 @@ MISTAKES = [  # what stands there, what is written instead, where the finding is
     ),
     ("  master_domain", "\tmaster_domain", "\t", "does not allow a tab", "indent with spaces"),
     ("schema: ", "schema:\u00a0", ":", "syntax", "U+00A0, which looks like a space"),
-    ("schema: ", "```yaml\nschema: ", "```", "a Markdown code fence", "remove it"),
+    ("schema: ", "```yaml\nschema: ", "```", "a Markdown code fence", "remove this line"),
     ("schema: ", "// ours\nschema: ", "//", "this kind of comment", "start the comment with #"),
     (TEXT[TEXT.index("structure:") :], "structure: []\n", "structure", "must be a map, but found a list", ""),
     (
@@ -271,5 +271,5 @@ def test_a_document_beside_its_copy_is_one_finding() -> None:
     (found,) = reading.check(sources, role_types.load()).findings
     assert (found.file, found.message) == (
         "system.yaml",
-        "this is a second complete document in addition to copy.yaml",
+        "this file is a second complete document in addition to copy.yaml",
     )

@@ -140,7 +140,7 @@ def test_a_changed_address_in_files_alone_is_a_reload() -> None:
         (
             "{port:lone}",
             "{port:lone} stays as text, because the role lone is not placed on a server",
-            "place it in `structure`",
+            "place the role on a server in `structure`",
         ),
     ],
 )
@@ -209,7 +209,7 @@ def test_a_program_with_the_old_address_in_its_text_is_named_in_the_plan() -> No
     (warned,) = warnings(document(**given), document("10.2.0.99", **given))
     assert warned == (
         "the parameters of app1 contain 10.2.0.11, where redis1 would no longer listen; "
-        "write {address:redis1} to follow the role"
+        "write {address:redis1} instead, so that the address is updated when the role moves"
     )
     near = {"command": ["app", "110.2.0.11", "10.2.0.110", "10.2.0.11.example"]}
     assert not warnings(document(**near), document("10.2.0.99", **near))
@@ -224,5 +224,5 @@ def test_an_address_that_its_server_keeps_counts_beside_the_port_of_the_role_tha
 
     (warned,) = moved(["app", "10.2.0.11:6379"])
     assert "of app1 contain 10.2.0.11, where redis1 would no longer listen" in warned
-    assert "write {address:redis1} to follow the role" in warned
+    assert "write {address:redis1} instead, so that the address is updated when the role moves" in warned
     assert not moved(["app", "10.2.0.11:8080"])

@@ -95,7 +95,7 @@ async def test_more_than_the_number_that_was_said_is_not_taken_away(world: mic_w
     served, _ = await open_mic(world)
     await world.apply(served, system())
     code, answer = await world.apply(served, without_north(), allow_removals=0)
-    assert (code, answer["hint"]) == ("refused", "if you intend that, add --allow-removals 1")
+    assert (code, answer["hint"]) == ("refused", "if the removals are intended, add --allow-removals 1")
     assert served.ctx.state.version.revision == 2
     code, answer = await world.apply(served, without_north())
     assert code == ""
