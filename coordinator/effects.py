@@ -1,5 +1,5 @@
-"""Defines the protocols for the clock, randomness, the disk and processes, which are the pure core's only access
-to the system.
+"""Defines the interfaces to the clock, random numbers, the disk and processes. The core logic does no I/O of its
+own and reaches the operating system only through these interfaces.
 
 The real implementations are in `coordinator.host` and `nodeagent.supervision.launcher`, and the fakes are in
 `tests`.
@@ -98,8 +98,8 @@ class ProcessId(msgspec.Struct, frozen=True):
 
 
 class Exit(msgspec.Struct, frozen=True):
-    """The way in which a process exited. `status` is None for an adopted process, because only a parent can read
-    an exit status.
+    """Describes how a process exited. `status` is None if the process was adopted (started by an earlier parent),
+    because only a process's parent can read its exit status.
     """
 
     process: ProcessId
@@ -107,7 +107,7 @@ class Exit(msgspec.Struct, frozen=True):
 
 
 class Launcher(Protocol):
-    """Starts programs in sessions of their own, signals them, and reports when they end."""
+    """Starts each program in its own Unix session, sends signals to programs, and reports when they exit."""
 
     def spawn(self, command: Command) -> ProcessId:
         """Start a program. Raises `OSError` if the command or directory is missing, or if the command is not
@@ -124,5 +124,7 @@ class Launcher(Protocol):
         ...
 
     async def wait(self, process: ProcessId) -> Exit:
-        """Wait until the process has exited. The process may be an adopted one."""
+        """Wait until the process has exited. This also works for an adopted process, which is not a child of this
+        process.
+        """
         ...

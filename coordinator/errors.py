@@ -1,9 +1,9 @@
-"""Defines the exceptions for operational errors. An invalid document produces findings instead, and a bug fails
-an assertion.
+"""Defines the exceptions for operational errors. An invalid document produces validation errors (`config.findings`)
+instead of an exception, and a bug fails an assertion.
 
-Every class has a stable `code`, from which `api` derives the HTTP status and `cli` the exit code. A message
-starts in lower case and has no full stop. It says what is wrong, then the value and the limit; the hint says what
-to do.
+Every class has a stable `code`, from which `api` derives the HTTP status and `cli` the exit code. A message starts
+in lower case and has no full stop. The message says what is wrong, then gives the value and the limit. The hint
+says what to do.
 """
 
 import errno
@@ -88,8 +88,8 @@ class NoCoordinatorError(TiercastError):
 
 
 class NeedsRecoveryError(TiercastError):
-    """The store is older than revisions that servers already have. The coordinator makes no changes until `store
-    recover` has run.
+    """The coordinator's store is outdated: some servers already have newer revisions than the store has. The
+    coordinator makes no changes until an administrator has run `store recover`.
     """
 
     code = "needs_recovery"
@@ -120,7 +120,7 @@ class NewerError(TiercastError):
 
 
 class InUseError(TiercastError):
-    """Another process uses the directory, or the directory is not empty."""
+    """A directory cannot be used, because another process is using it or because it is not empty."""
 
     code = "in_use"
 
@@ -167,5 +167,7 @@ data.
 
 
 def lacking(problem: BaseException) -> str:
-    """Return the name of the exhausted resource that caused the error, or an empty string."""
+    """If an exhausted resource caused the exception, return a code such as `disk_full` or `no_memory`. Otherwise,
+    return an empty string.
+    """
     return LACKS.get(problem.errno or 0, "") if isinstance(problem, OSError) else ""

@@ -28,7 +28,7 @@ LinkId = NewType("LinkId", int)
 
 
 class Version(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False):
-    """Orders configurations, first by the generation of the history and then by revision."""
+    """The version of a configuration. Versions are compared first by generation and then by revision number."""
 
     generation: int
     revision: int
@@ -45,8 +45,8 @@ class Serial(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False)
 
 
 class Epoch(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False):
-    """Orders a server's acks, first by its durable boot counter and then by a number that rises with every
-    change.
+    """The sequence number that orders a server's acknowledgements. `boot` is a persistent counter of the server
+    agent's starts and is compared first. `seq` increases with every change of the server's state.
     """
 
     boot: int

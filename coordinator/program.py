@@ -1,4 +1,4 @@
-"""The Tiercast version that peers and users see. It must match `pyproject.toml`."""
+"""Defines the Tiercast version that is reported to peers and users. The version must match `pyproject.toml`."""
 
 from typing import Final
 

@@ -39,8 +39,8 @@ def read(model: Any, plain: Mapping[str, Any]) -> Any:  # noqa: ANN401 a class o
     unknown = {} if "extra" in model.model_config else {"extra": "forbid"}
     try:
         return model.model_validate_json(msgspec.json.encode(plain), **unknown)
-    except Exception as wrong:  # noqa: BLE001 a validator may raise anything
-        faults = tuple(_faults(wrong, plain))
+    except Exception as error:  # noqa: BLE001 a validator may raise anything
+        faults = tuple(_faults(error, plain))
     raise ParamsError(faults)  # outside of the handler: pydantic's exception contains the values
 
 
@@ -57,11 +57,11 @@ def schema(model: Any, prefix: str) -> tuple[dict[str, Any], dict[str, Any]]:  #
     return whole, below
 
 
-def _faults(wrong: Exception, plain: Mapping[str, Any]) -> Iterator[Fault]:
-    if not hasattr(wrong, "errors"):
-        yield Fault((), f"the role type failed while validating this value ({redaction.summary(wrong)})")
+def _faults(exception: Exception, plain: Mapping[str, Any]) -> Iterator[Fault]:
+    if not hasattr(exception, "errors"):
+        yield Fault((), f"the role type failed while validating this value ({redaction.summary(exception)})")
         return
-    for error in wrong.errors(include_url=False, include_context=False, include_input=False):
+    for error in exception.errors(include_url=False, include_context=False, include_input=False):
         path: Path = error["loc"]
         if error["type"] == "missing":
             yield Fault(_within(plain, path[:-1]), f"the key {path[-1]!r} is missing")
@@ -72,8 +72,8 @@ def _faults(wrong: Exception, plain: Mapping[str, Any]) -> Iterator[Fault]:
 
 
 def _within(value: Any, path: Path) -> Path:  # noqa: ANN401 any data
-    """Return the path of a pydantic error without the components that do not occur in the data `value`. For
-    example, pydantic adds a component that names the member of a union.
+    """Remove the components of a pydantic error path that do not exist in the validated data `value`. For example,
+    pydantic adds a component that names the member of a union.
     """
     result: list[str | int] = []
     for part in path:

@@ -425,8 +425,8 @@ PACKAGES = {name.rpartition(".")[0] for name in MODULES}
 
 
 class Finder(importlib.abc.MetaPathFinder, importlib.abc.Loader):
-    """Finds modules by their former names. As the last finder in the import system, it sees only names that have
-    no file.
+    """An import finder that resolves the former names of moved modules. It comes last in `sys.meta_path`, so it is
+    asked only for module names that have no file.
     """
 
     def find_spec(
@@ -440,19 +440,19 @@ class Finder(importlib.abc.MetaPathFinder, importlib.abc.Loader):
         return importlib.machinery.ModuleSpec(fullname, self, is_package=fullname not in MODULES)
 
     def exec_module(self, module: types.ModuleType) -> None:
-        present = MODULES.get(module.__name__)
-        if present is None:
+        current_name = MODULES.get(module.__name__)
+        if current_name is None:
             return
-        found = importlib.import_module(present)
+        current_module = importlib.import_module(current_name)
         if module.__name__ in NAMES:
             module.__dict__.update(
-                {name: one for name, one in vars(found).items() if not name.startswith("_")}
+                {name: one for name, one in vars(current_module).items() if not name.startswith("_")}
             )
             for name, place in NAMES[module.__name__].items():
                 setattr(module, name, _imported(place))
         else:
-            sys.modules[module.__name__] = found
-        warnings.warn(f"{module.__name__} is {present}", DeprecationWarning, stacklevel=2)
+            sys.modules[module.__name__] = current_module
+        warnings.warn(f"{module.__name__} is {current_name}", DeprecationWarning, stacklevel=2)
 
 
 class _AttributeLoader(importlib.machinery.SourceFileLoader):
@@ -471,7 +471,9 @@ class _AttributeLoader(importlib.machinery.SourceFileLoader):
 
 
 class _AttributeFinder(importlib.abc.MetaPathFinder):
-    """Selects `_AttributeLoader` for the modules that have former attributes. It is the first finder."""
+    """An import finder that selects `_AttributeLoader` for modules with renamed or moved attributes. It comes first
+    in `sys.meta_path`.
+    """
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: types.ModuleType | None = None
@@ -505,7 +507,9 @@ _FORMER = _by_module()
 
 
 def install() -> None:
-    """Install the finder, once per process; the packages call this when they are imported."""
+    """Install the import hooks that resolve former module and attribute names. The top-level packages call this
+    function on import, and repeated calls have no effect.
+    """
     if not any(isinstance(finder, Finder) for finder in sys.meta_path):
         sys.meta_path.insert(0, _AttributeFinder())
         sys.meta_path.append(Finder())

@@ -124,7 +124,9 @@ class Download(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
 
 
 class Content(msgspec.Struct, frozen=True):
-    """One chunk of a packed artifact. While the coordinator is still packing the artifact, `pack` is empty."""
+    """One chunk of a packed artifact. While the coordinator is still packing the artifact, the field `pack` is
+    empty.
+    """
 
     digest: str
     pack: str = ""

@@ -21,8 +21,8 @@ Verb = verbs.Verb
 
 
 class Call(msgspec.Struct, frozen=True, array_like=True):
-    """The envelope of every request: the caller, an id that makes retries safe, the request as JSON, and a
-    `traceparent`.
+    """The envelope of every API request. It contains the caller's token and source address, a request id that makes
+    retries safe, the request as JSON, and the `traceparent` header.
     """
 
     token: str
@@ -103,7 +103,9 @@ class Plan(apitypes_stages.Options, frozen=True, forbid_unknown_fields=True):
 
 
 class Planned(msgspec.Struct, frozen=True):
-    """A plan: `text` is formatted for reading, and `plan` has the same content as data."""
+    """The response to a plan request. `text` describes the change for people, and `plan` has the same content as
+    structured data.
+    """
 
     verdict: str
     base: names.Version
@@ -133,7 +135,7 @@ class Apply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     if_digest: str = ""
     """The document's expected digest, from a plan. If empty, any document is accepted."""
     if_base_digest: str = ""
-    """The digest that the active document must have. It distinguishes two systems that have the same revision
+    """The digest that the active document must have. The digest distinguishes two systems with the same revision
     number.
     """
     message: str = ""
@@ -171,7 +173,7 @@ class Apply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     keep_per: apitypes_stages.KeepPer = ""
     """Whether `keep` counts replicas in the whole system or at each site."""
     window: str = ""
-    """A maintenance window such as `22:00-05:00`, which takes the place of the document's."""
+    """A maintenance window such as `22:00-05:00`, which overrides the window in the document."""
     auto_revert: bool = False
     """Revert the change automatically if a server fails."""
     replace: bool = False
@@ -244,7 +246,7 @@ class SiteProgress(msgspec.Struct, frozen=True):
 
 
 class Blocking(msgspec.Struct, frozen=True):
-    """A server that has not converged."""
+    """A server that is not yet ready on the rollout's revision, with the reason."""
 
     server: str
     site: str
@@ -286,7 +288,9 @@ class RolloutView(msgspec.Struct, frozen=True):
 
 
 class NextRevision(msgspec.Struct, frozen=True):
-    """The servers that already run the next revision during a staged rollout. `rollout` does not count them."""
+    """The state of the servers that already run the new revision during a staged rollout. The `rollout` field of
+    the status does not count these servers.
+    """
 
     version: names.Version
     state: str
@@ -313,8 +317,8 @@ class Status(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
 
 
 class ServerView(msgspec.Struct, frozen=True):
-    """The state of one server. `revision` is the revision of its last ack. Unless the server has converged,
-    `since_s` is the time since `sync` last changed.
+    """The state of one server. `revision` is the revision that the server last acknowledged. If the server has not
+    converged, `since_s` is the number of seconds since its state (`sync`) last changed.
     """
 
     server: str
@@ -361,7 +365,7 @@ class StatusView(msgspec.Struct, frozen=True):
     left_out: int = 0
     """The number of servers that this response omits. `cfg.servers` lists all servers in pages."""
     expelled: tuple[ServerView, ...] = ()
-    """The most recently expelled servers."""
+    """The most recently expelled (revoked) servers."""
     expelled_count: int = 0
     remarked: tuple[ServerView, ...] = ()
     """The converged servers that have a problem with their identity or clock, sorted by name. Only the first ones

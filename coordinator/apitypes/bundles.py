@@ -12,7 +12,9 @@ class CreateBundle(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class BundleView(msgspec.Struct, frozen=True):
-    """The signed part of a bundle, together with a list of the other content that the bundle file must include."""
+    """The content for a new bundle: the part that the coordinator has signed, and the names of the artifacts that
+    the bundle file must also include.
+    """
 
     site: str
     version: names.Version
@@ -38,11 +40,11 @@ class Acknowledged(msgspec.Struct, frozen=True):
     """
     detail: str = ""
     outdated: bool = False
-    """Whether the coordinator already had a newer ack, which it keeps."""
+    """Whether the coordinator already had a newer acknowledgement from this server, and kept that one."""
 
 
 class ReceiptView(msgspec.Struct, frozen=True):
     site: str
     servers: tuple[Acknowledged, ...]
     missing: tuple[str, ...] = ()
-    """The servers of the site for which the receipt has no ack."""
+    """The servers of the site for which the receipt has no acknowledgement."""

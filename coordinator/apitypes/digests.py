@@ -38,17 +38,21 @@ _fields = functools.cache(msgspec.structs.fields)
 
 
 def request(verb: str, request: msgspec.Struct) -> bytes:
-    """Return the bytes to hash for an idempotent request, including its operation."""
+    """Serialise a request and its operation name for hashing. The hash shows whether a retry with the same request
+    id is really the same request.
+    """
     return verb.encode() + b"\0" + msgspec.msgpack.encode(_plain(request))
 
 
 def transaction(txn: commands.Txn) -> bytes:
-    """Return the bytes to hash for an idempotent transaction on users' keys."""
+    """Serialise a key-value transaction for hashing. The hash shows whether a retry with the same request id is
+    really the same transaction.
+    """
     return msgspec.msgpack.encode((commands.level(txn), _plain(txn)))
 
 
 def exported(file: people.Carried) -> bytes:
-    """Return the bytes to hash for an exported domain, excluding the file's own digest."""
+    """Serialise an exported domain for computing its digest. The export's own `digest` field is left empty."""
     return msgspec.json.encode(_plain(msgspec.structs.replace(file, digest="")), order="sorted")
 
 
@@ -59,11 +63,11 @@ def _plain(value: Any) -> Any:  # noqa: ANN401 whatever a request holds
         return value
     config, first = value.__struct_config__, FIRST_FIELDS.get(type(value), 0)
     fields = _fields(type(value))
-    given = [not sparse.is_default(field, getattr(value, field.name)) for field in fields]
+    is_set = [not sparse.is_default(field, getattr(value, field.name)) for field in fields]
     if config.array_like:
-        size = max((number for number, item in enumerate(given, 1) if item), default=0)
+        size = max((number for number, item in enumerate(is_set, 1) if item), default=0)
         items = [_plain(getattr(value, field.name)) for field in fields[: max(size, first)]]
         return items if config.tag is None else [config.tag, *items]
     result = {} if config.tag_field is None else {config.tag_field: config.tag}
-    counted = (field for number, field in enumerate(fields) if number < first or given[number])
+    counted = (field for number, field in enumerate(fields) if number < first or is_set[number])
     return result | {field.encode_name: _plain(getattr(value, field.name)) for field in counted}

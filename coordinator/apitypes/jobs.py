@@ -49,7 +49,9 @@ class JobsView(msgspec.Struct, frozen=True):
 
 
 class StartRuns(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Starts one run of each job. A request that is repeated with the same idempotency key starts nothing twice."""
+    """Starts one run of each listed job. Repeating the request with the same idempotency key does not start the
+    runs again.
+    """
 
     roles: Annotated[tuple[str, ...], msgspec.Meta(min_length=1, max_length=BATCH)]
     when_back_s: Annotated[float, msgspec.Meta(ge=0, le=WHEN_BACK_MAX_S)] = 0.0
@@ -57,7 +59,7 @@ class StartRuns(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
 
 
 class ReadRuns(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Requests the state of runs, and waits up to `wait_s` for them to finish."""
+    """Requests the state of job runs, and waits up to `wait_s` seconds for the runs to finish."""
 
     runs: Annotated[Mapping[str, job_messages.RunId], msgspec.Meta(max_length=BATCH)]
     """The id of the run to read for each job, keyed by the job's role name."""

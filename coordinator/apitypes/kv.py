@@ -15,11 +15,11 @@ from coordinator.support import decoding
 Encoding = Literal["", "base64"]
 
 
-class _Asked(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class _Request(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     encoding: Encoding = ""
 
 
-class Range(_Asked, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class Range(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """Reads one key or, with `prefix`, all keys that start with it. An empty prefix selects everything under
     `/kv/`.
     """
@@ -75,7 +75,7 @@ class Ranged(msgspec.Struct, frozen=True, kw_only=True):
     more: bool = False
 
 
-class _Change(_Asked, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class _Change(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
     request: str = ""
     """An idempotency id. A request that is repeated with the same id within ten minutes is executed only once."""
 
@@ -132,8 +132,8 @@ class Response(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Done(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of a write. If `repeated` is set, the request had already been executed; the original outcome is
-    reported, but not the individual responses.
+    """The result of a write. If `repeated` is set, the request had already been executed earlier. The response then
+    reports the original outcome, but not the results of the individual operations.
     """
 
     revision: int
@@ -142,9 +142,9 @@ class Done(msgspec.Struct, frozen=True, kw_only=True):
     repeated: bool = False
 
 
-class Watch(_Asked, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Requests the changes from `revision` on, or from now on if it is 0. The response is sent as soon as there
-    is a change, or after `wait_s` seconds.
+class Watch(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Requests the changes to a key or prefix, starting at the store revision `revision`, or from now on if
+    `revision` is 0. The response is sent as soon as there is a change, or after `wait_s` seconds.
     """
 
     key: str = ""
@@ -180,8 +180,8 @@ class LeaseAsked(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
 
 
 class Lease(msgspec.Struct, frozen=True, kw_only=True):
-    """A lease. `left_s` is counted from the last renewal that the current leader saw, and the lease never expires
-    earlier.
+    """A lease and its remaining time. `left_s` is counted from the last renewal that the current leader saw, and
+    the lease does not expire before that time has passed.
     """
 
     lease: int
@@ -201,7 +201,7 @@ class Leases(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Nothing(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """An empty response."""
+    """The request of an operation that takes no parameters."""
 
 
 class Usage(msgspec.Struct, frozen=True, kw_only=True):
@@ -226,7 +226,7 @@ class AwaitDelivery(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
 
 
 class Delivery(msgspec.Struct, frozen=True, kw_only=True):
-    """How far a change has spread among the servers to which its key is published."""
+    """Reports which servers have stored a change to a published key, and which have not yet."""
 
     revision: int
     confirmed: int
@@ -248,7 +248,9 @@ class LocalKeys(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LocalChanges(msgspec.Struct, frozen=True, kw_only=True):
-    """The difference between two states of a server's own copy. With `reset`, `events` lists every existing key."""
+    """The changes between two states of a server's local copy of the published keys. If `reset` is set, `events`
+    lists every existing key instead.
+    """
 
     generation: int
     revision: int

@@ -1,5 +1,5 @@
-"""Converts the steps of a migration for a response. This is separate from `steps`, so that commands start without
-importing the planner.
+"""Converts the steps of a migration to their API representation. This module is separate from `apitypes.steps`, so
+that CLI commands can start without importing the migration planner.
 """
 
 import msgspec
@@ -14,23 +14,25 @@ NAMED = 50
 
 
 def listed(way: steps.Way, *, full: bool) -> tuple[apitypes_steps.Step, ...]:
-    """Convert all steps of a migration for a response. Each step gets an equal share of the response's size
-    limit.
+    """Convert all steps of a migration to their API representation. Each step gets an equal share of the response's
+    size limit.
     """
     return tuple(_step(step, len(way.steps), full=full) for step in way.steps)
 
 
-def _step(step: steps.Step, among: int, *, full: bool) -> apitypes_steps.Step:
-    shown = rendering.difference(step, full=full, room=limits.PLAN_TEXT_BYTES // among)
+def _step(step: steps.Step, step_count: int, *, full: bool) -> apitypes_steps.Step:
+    rendered = rendering.difference(step, full=full, room=limits.PLAN_TEXT_BYTES // step_count)
     data = (
-        msgspec.Raw(b"null") if step.plan is None else excerpt.of_plan(step.plan, limits.PLAN_BYTES // among)
+        msgspec.Raw(b"null")
+        if step.plan is None
+        else excerpt.of_plan(step.plan, limits.PLAN_BYTES // step_count)
     )
     return apitypes_steps.Step(
         text=rendering.text(step),
         waits=tuple(gate.text for gate in step.gates),
         waits_for=tuple(dict.fromkeys(server for gate in step.gates for server in gate.servers))[:NAMED],
         action="" if step.action is None else step.action.name,
-        difference=shown.text,
+        difference=rendered.text,
         final=step.final,
         plan=data,
     )

@@ -40,7 +40,7 @@ class Claim(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
 
 
 class Issued(msgspec.Struct, frozen=True, kw_only=True):
-    """A new token. This response is the only time that the token is shown."""
+    """A newly created token. The token's secret is returned only in this response."""
 
     token: str
     id: str
@@ -62,7 +62,9 @@ class Logout(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Done(msgspec.Struct, frozen=True):
-    """A sentence that describes the completed change. `unchanged` is set if there was nothing to change."""
+    """The response to a completed change. `detail` describes the change in one sentence, and `unchanged` is set if
+    there was nothing to change.
+    """
 
     detail: str
     unchanged: bool = False
@@ -132,8 +134,8 @@ class SetRole(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
 
 
 class SetPassword(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Sets a password. Users give their current password to change their own; administrators can set any
-    account's.
+    """Sets the password of an account. To change their own password, users must give the current one.
+    Administrators can set the password of any account.
     """
 
     name: str = ""
@@ -210,8 +212,8 @@ class ListDomains(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class EntityView(msgspec.Struct, frozen=True):
-    """Data of a domain that a role stores. `server` is the server that runs the role, or empty if the role does
-    not run.
+    """An entity, which is data of a domain that a role stores. `server` is the server that runs the role, or empty
+    if the role does not run.
     """
 
     name: str
@@ -240,18 +242,20 @@ class DomainsView(msgspec.Struct, frozen=True):
 
 
 class Roster(msgspec.Struct, frozen=True):
-    """The domains and their accounts, as a domain centre stores them. Nothing in the list grants access."""
+    """The list of domains and their accounts that a domain centre keeps. The list contains no credentials, so it
+    cannot be used to gain access.
+    """
 
     at: float
     version: names.Version
-    """The configuration version that was active when this was recorded."""
+    """The configuration version that was active when this record was created."""
     domains: tuple[DomainView, ...]
     people: tuple[PersonView, ...]
 
 
 class Attach(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Attaches an entity (data of a domain) to a role. If the entity is attached to another role, it moves to
-    this one.
+    """Attaches an entity (data of a domain) to a role. If the entity is already attached to another role, the new
+    role replaces that role.
     """
 
     name: str
@@ -329,8 +333,8 @@ class Imported(msgspec.Struct, frozen=True):
 
 
 class ListAudit(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Lists audit entries, either newest first below `before` or oldest first above `after`. The other fields are
-    filters.
+    """Lists entries of the audit log. Either the entries with numbers below `before` are listed newest first, or
+    the entries with numbers above `after` are listed oldest first. The other fields are filters.
     """
 
     oldest_first: bool = False
@@ -361,7 +365,7 @@ class AuditView(msgspec.Struct, frozen=True):
     digest: str
     """The SHA-256 digest of the request, or empty if the request contained a secret."""
     version: names.Version
-    """The configuration version that was active when this was recorded."""
+    """The configuration version that was active when this record was created."""
 
 
 class AuditPage(msgspec.Struct, frozen=True):

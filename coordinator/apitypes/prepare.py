@@ -22,8 +22,8 @@ STATES: Final = ("refused", "blocked", "silent", "coming", "absent", "held")
 
 
 class Prepared(msgspec.Struct, frozen=True):
-    """The result of a preparation. `unchanged` means that the document was already prepared or active. After a
-    dry run, `version` is the active version.
+    """The result of preparing a revision. `unchanged` means that the document was already prepared or active. After
+    a dry run, `version` is the active version.
     """
 
     version: names.Version
@@ -68,8 +68,8 @@ class Checked(msgspec.Struct, frozen=True):
 
 
 class Relayed(msgspec.Struct, frozen=True):
-    """A site relay that does not have the revision, so that its servers cannot get it. `state` is `refused`,
-    `silent` or `coming`.
+    """A site relay that does not have the prepared revision, so the servers of its site cannot download the
+    revision. `state` is `refused`, `silent` or `coming`.
     """
 
     role: str

@@ -32,7 +32,7 @@ class Exit(msgspec.Struct, frozen=True):
 
 
 class History(msgspec.Struct, frozen=True):
-    """The history of one program, as its server reports it."""
+    """The start time, restart counts and recent exits of one program, as its server reports them."""
 
     began: float = 0.0
     restarts: Mapping[str, int] = {}
@@ -96,8 +96,8 @@ class RoleDescribed(msgspec.Struct, frozen=True):
 
 
 class ReadLog(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Requests a page of a program's output. `after` is the previous page's `next`. The other fields select the
-    first page.
+    """Requests a page of a program's output. To get a further page, set `after` to the value of `next` from the
+    previous response. The other fields select the first page.
     """
 
     role: str
@@ -153,7 +153,9 @@ class Restarted(msgspec.Struct, frozen=True):
 
 
 class Switchover(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Make another instance of a group the active one. With `rehearse`, only report which instance that would be."""
+    """Makes another instance of a standby group the active instance. With `rehearse`, the request changes nothing
+    and only reports which instance would become active.
+    """
 
     group: str = ""
     """The name of the standby group, or of a role with `standby_on`. In an HTTP request, the name is part of the

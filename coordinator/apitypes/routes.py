@@ -42,7 +42,7 @@ _OF_REQUEST = ("",)
 
 
 class Permission(enum.StrEnum):
-    """The lowest role that may use an operation. Each role includes the ones below it."""
+    """The lowest access role that may use an API operation. Each access role includes the rights of the lower ones."""
 
     ANYONE = "anyone"
     """No token is required."""
@@ -52,7 +52,7 @@ class Permission(enum.StrEnum):
 
 
 class Body(enum.Enum):
-    """The body that a request may have over HTTP, and its maximum size."""
+    """The kinds of HTTP request body that a route can accept, each with its maximum size."""
 
     NONE = (0, False)
     IGNORED = (64 * 1024, False)
@@ -129,8 +129,8 @@ class Route(msgspec.Struct, frozen=True):
             msgspec.structs.force_setattr(self, "query", result)
 
     def _parameters(self) -> tuple[str, ...]:
-        named = {field: name for name, field in self.aliases.items()} | {"wait_s": "wait"}
-        names = [named.get(field, field) for field in self.request.__struct_fields__]
+        alias_by_field = {field: name for name, field in self.aliases.items()} | {"wait_s": "wait"}
+        names = [alias_by_field.get(field, field) for field in self.request.__struct_fields__]
         return tuple(name for name in names if name not in self.path_parameters)
 
     @property

@@ -1,4 +1,4 @@
-"""Requests and responses for secrets. Only `Put` and `Value` contain a value."""
+"""Defines the requests and responses for secrets. Only `Put` and `Value` contain the value of a secret."""
 
 import msgspec
 
@@ -80,7 +80,7 @@ class Listed(msgspec.Struct, frozen=True):
     name: str
     version: int
     kept: tuple[int, ...]
-    """The versions that the coordinator has."""
+    """The versions of the secret that the coordinator still stores."""
     roles: int
     """The number of role instances that use the secret in the active revision."""
     author: str = ""
@@ -102,7 +102,7 @@ class Use(msgspec.Struct, frozen=True):
     version: int
     """The version with which the role runs, as last reported, or 0 if that is not known."""
     current: int
-    """The version in the active revision, or 0 if the role no longer uses the secret there."""
+    """The secret's version in the active revision, or 0 if the role does not use the secret in that revision."""
     state: str
     """The state of the role's version: `current`, `outdated`, `staged` (newer than the active revision),
     `pending`, `failed` or `unknown`.

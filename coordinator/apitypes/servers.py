@@ -1,7 +1,7 @@
-"""Defines the requests with which administrators manage join tokens, and accept or expel servers.
+"""Defines the requests with which administrators manage join tokens, and accept or expel (revoke) servers.
 
-A joining machine has no API token. Its own request carries a proof instead; see
-`coordinator.propagation.protocol.join_messages`.
+The request that a joining machine sends is not defined here. That machine has no API token, so it proves that it
+knows a join token instead; see `coordinator.propagation.protocol.join_messages`.
 """
 
 import msgspec
@@ -10,8 +10,8 @@ from coordinator.apitypes import secrets as apitypes_secrets
 
 
 class CreateLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Creates a join token. If the token has no server name, the server that uses it stays unassigned until
-    `servers.accept` names it.
+    """Creates a join token. If the token has no server name, the server that uses the token stays unassigned until
+    an administrator gives it a name with `servers.accept`.
     """
 
     server: str = ""
@@ -19,8 +19,8 @@ class CreateLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
 
 
 class LineMade(msgspec.Struct, frozen=True):
-    """A new join token. `line` contains the secret and is returned only once. `at` lists the addresses to join
-    at, as `address:port`.
+    """A new join token. `line` is the complete token including its secret, and is returned only once. `at` lists
+    the addresses that the new server can contact to join, as `address:port`.
     """
 
     id: str

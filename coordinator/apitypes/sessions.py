@@ -30,7 +30,9 @@ class Link(msgspec.Struct, frozen=True):
 
 
 class Session(msgspec.Struct, frozen=True):
-    """The account that is logged in, and the anti-forgery token that changes must include."""
+    """The account that is logged in to the web UI, and the anti-forgery token that the browser must send with every
+    request that changes something.
+    """
 
     who: base.Who
     forgery_token: str

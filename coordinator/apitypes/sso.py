@@ -22,7 +22,7 @@ class Offer(msgspec.Struct, frozen=True):
 
 
 class Start(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Starts a login. This request needs no token."""
+    """Starts a single sign-on login. This request needs no token."""
 
     origin: str
     """The scheme, host and port to which the provider redirects the user: one of the configured `web_urls`, or
@@ -31,7 +31,9 @@ class Start(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Started(msgspec.Struct, frozen=True):
-    """A login that waits for the user."""
+    """A single sign-on login that has been started and is waiting for the user to authenticate at the identity
+    provider.
+    """
 
     url: str
     """The provider's login page."""
@@ -47,7 +49,9 @@ class Started(msgspec.Struct, frozen=True):
 
 
 class Finish(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Finishes a login. This request needs no token."""
+    """Finishes a single sign-on login after the identity provider has redirected the user. This request needs no
+    token.
+    """
 
     ticket: str
     query: str
@@ -67,7 +71,7 @@ class Configure(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     secret_name: str | None = None
     """The name of the stored secret that holds the client secret, or an empty string for a public client."""
     ca_pem: str | None = None
-    """The CA certificates of the provider, or an empty string for those of the operating system."""
+    """The CA certificates of the provider, or an empty string to use the operating system's CA certificates."""
     proxy: str | None = None
     """The HTTP proxy through which the coordinator reaches the provider, or an empty string for none."""
     web_urls: tuple[str, ...] | None = None
@@ -81,11 +85,13 @@ class Configure(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
 
 
 class Disable(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Removes the settings and the group mappings, and ends all single sign-on sessions."""
+    """Turns single sign-on off: removes its settings and group mappings, and ends all of its sessions."""
 
 
 class MapGroup(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Gives the members of a group a role. The request replaces an earlier mapping of the group."""
+    """Maps a group of the identity provider to an access role, which the group's members then receive. The request
+    replaces any earlier mapping of the group.
+    """
 
     group: str
     role: str
@@ -94,7 +100,7 @@ class MapGroup(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
 
 
 class UnmapGroup(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Removes the mapping of a group."""
+    """Removes the mapping from a group of the identity provider to an access role."""
 
     group: str
 

@@ -9,13 +9,13 @@ class Step(msgspec.Struct, frozen=True):
     text: str
     """What the step does."""
     plan: msgspec.Raw
-    """The plan of this step alone, or null if the step is an action."""
+    """The plan of this step alone, or null if the step runs an action instead of activating a document."""
     waits: tuple[str, ...] = ()
     """The preconditions of the step."""
     waits_for: tuple[str, ...] = ()
     """The servers that the step would wait for now."""
     action: str = ""
-    """The name of the action, or an empty string if the step is a document."""
+    """The name of the action that the step runs, or an empty string if the step activates a document."""
     difference: str = ""
     """The difference from the previous step, as text."""
     final: str = ""

@@ -24,7 +24,9 @@ class Step(msgspec.Struct, frozen=True):
 
 
 class SiteTrace(msgspec.Struct, frozen=True):
-    """The milliseconds from the activation until the coordinator learned that a site's servers were ready."""
+    """The timing of a rollout at one site. The times are milliseconds from the activation of the revision until the
+    coordinator learned that the site's first and last server were ready.
+    """
 
     site: str
     servers: int

@@ -12,7 +12,7 @@ import msgspec
 
 
 class Code(enum.StrEnum):
-    """The part of a request that the receiver does not know."""
+    """The kind of thing in a request that the receiver does not support: the URL path, the operation or a field."""
 
     PATH = "unknown_path"
     OPERATION = "unknown_operation"
@@ -35,7 +35,9 @@ _TEXTS = {
 
 
 def recognise(detail: str) -> Unsupported | None:
-    """Return what the receiver did not support, given the `detail` of its error, or None for any other error."""
+    """Work out from the `detail` text of an error which path, operation or field the receiver does not support.
+    Return None if the error has another cause.
+    """
     for code, text in _TEXTS.items():
         if match := text.search(detail):
             return Unsupported(code, match[1])

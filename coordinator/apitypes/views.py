@@ -15,7 +15,7 @@ Counts = Mapping[str, int]
 
 
 class Drafts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The list of all saved drafts, newest first. The coordinator keeps only a limited number of drafts."""
+    """Requests the list of all saved drafts, newest first. The coordinator keeps only a limited number of drafts."""
 
 
 class DraftsView(msgspec.Struct, frozen=True):
@@ -110,7 +110,7 @@ class RoleRow(msgspec.Struct, frozen=True):
     state: str
     reason: str = ""
     artifacts: tuple[str, ...] = ()
-    """The names of the artifacts that the role really runs."""
+    """The names of the artifacts that the role is actually running."""
     template: str = ""
     revision: str = ""
     """The revision that the role's server last acknowledged."""
@@ -234,8 +234,8 @@ class Event(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class EventsView(msgspec.Struct, frozen=True):
-    """A batch of events. `state` is included at the start, and after a `reset`, which means that the requested
-    events are no longer available.
+    """A batch of events. `reset` means that the requested events are no longer available. The full system status
+    (`state`) is included in the first batch and after a reset.
     """
 
     last: str

@@ -1,6 +1,11 @@
-"""Artifacts: immutable folders of files, such as application releases, that travel through the tree of servers.
+"""Handles artifacts. An artifact is an immutable folder of files, such as an application release, that is
+distributed from the coordinator through the site relays to the servers.
 
-`manifest` describes an artifact, `sources` and `archives` read one from a user's files, and `pack` turns one into a
-single file and back. `store` and `content` keep artifacts on a disk. `transfer` and `retention` are pure: they decide
-how a pack is downloaded and which versions are kept. docs/design/artifacts.md explains the design.
+- `manifest` describes the files of an artifact.
+- `sources` and `archives` read an artifact from a user's files.
+- `pack` converts an artifact to a single file and back.
+- `store` and `content` keep artifacts on a disk.
+- `transfer` decides how a pack is downloaded, and `retention` decides which versions are kept. Neither does I/O.
+
+docs/design/artifacts.md explains the design.
 """

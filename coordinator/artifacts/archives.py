@@ -57,7 +57,14 @@ def read(
             if magic.startswith(_ZIP_MAGIC):
                 _read_zip(file, members)
             else:
-                opener = next((how for start, how in _DECOMPRESSORS.items() if magic.startswith(start)), None)
+                opener = next(
+                    (
+                        decompressor
+                        for start, decompressor in _DECOMPRESSORS.items()
+                        if magic.startswith(start)
+                    ),
+                    None,
+                )
                 _read_tar(file if opener is None else opener(file), members)
         except (*_DAMAGE, OSError) as error:
             if isinstance(error, OSError) and error.errno is not None:
@@ -84,7 +91,9 @@ class _Members:
         self._total_bytes = 0
 
     def announce(self, name: bytes, size: int) -> bytes:
-        """Check a member before it is read, and return its normalised path, which is empty for the top folder."""
+        """Check an archive member's path and size against the limits before its content is read. Return the
+        normalised path, which is empty for the top folder.
+        """
         self._count += 1
         self._total_bytes += size
         manifest.check_size(self._count, self._total_bytes)
@@ -124,7 +133,7 @@ def _normalised(name: bytes) -> bytes:
     return path
 
 
-class _Budgeted:
+class _LimitedStream:
     """A stream that limits how many bytes can be read for the current archive member."""
 
     def __init__(self, stream: IO[bytes]) -> None:
@@ -142,7 +151,7 @@ class _Budgeted:
 
 
 def _read_tar(stream: IO[bytes], members: _Members) -> None:
-    budgeted: Any = _Budgeted(stream)
+    budgeted: Any = _LimitedStream(stream)
     with tarfile.open(fileobj=budgeted, mode="r|", encoding="utf-8") as archive:
         for member in archive:
             budgeted.left = member.size + _TAR_HEADER_BYTES

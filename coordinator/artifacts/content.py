@@ -80,14 +80,15 @@ def _matches(source: sources.Source, entry: Entry) -> bool:
         case Kind.LINK:
             return stat.S_ISLNK(mode) and os.readlink(place) == entry.content  # noqa: PTH115 pathlib would normalise the target
         case Kind.FILE:
-            return mode == stat.S_IFREG | _protected(entry) and pack.is_intact(source, entry)
+            return mode == stat.S_IFREG | _read_only_mode(entry) and pack.is_intact(source, entry)
 
 
 def export_pack(artifacts: store.Store, digest: str, base: str = "") -> pathlib.Path:
-    """Return the path of an intact pack of an artifact in the store's cache, and write the pack if necessary.
+    """Return the path of an artifact's pack in the store's cache. If the cache has no intact pack, write one first.
 
-    `base` is the receiver's version. Raises `DamagedError` or `DamagedBaseError` after marking the damaged artifact as
-    unverified.
+    `base` is the digest of the version that the receiver already has; the pack is then a patch against that
+    version. If the artifact or its base is damaged, it is marked as unverified and `DamagedError` or
+    `DamagedBaseError` is raised.
     """
     try:
         pack.check(artifacts.pack(digest, base))
@@ -151,10 +152,11 @@ def import_pack(artifacts: store.Store, path: pathlib.Path, digest: str, name: s
 
 
 def extract_pack(path: pathlib.Path, digest: str, scratch: pathlib.Path, folder: pathlib.Path) -> Summary:
-    """Unpack a pack that has no base into `folder`, restoring the original file modes. Raises `DamagedError` if
-    the pack is damaged.
+    """Unpack a complete pack (not a patch) into `folder`, and restore the original file modes. Raises
+    `DamagedError` if the pack is damaged.
 
-    The files are verified in `scratch`, a new folder on the same file system, before they are moved.
+    The files are first written to `scratch` and verified there, and are then moved. `scratch` must be a new folder
+    on the same file system.
     """
     with path.open("rb") as file:
         reader = pack.Reader(file, digest)
@@ -176,8 +178,8 @@ def _write_files(
     base: sources.Source | None,
     duplicate: Callable[[bytes, bytes], object],
 ) -> None:
-    """Create the entries below a new folder. The files are write-protected, but the folders stay writable for
-    now.
+    """Create an artifact's files, folders and links in a new folder. The files are write-protected, but the folders
+    are left writable so that the caller can still move or repair their contents.
     """
     in_base = (
         {} if base is None else {entry.content: entry for entry in base.entries if entry.kind is Kind.FILE}
@@ -203,7 +205,7 @@ def _receive(reader: pack.Reader, entry: Entry, place: bytes, base: sources.Sour
     try:
         with open(place, "xb") as output:  # noqa: PTH123 paths are bytes
             reader.copy(entry, output)
-            os.fchmod(output.fileno(), _protected(entry))
+            os.fchmod(output.fileno(), _read_only_mode(entry))
     except pack.DamagedPackError:
         if base is not None:  # a patch that is applied to a modified file looks like a damaged patch
             for old in base.entries:
@@ -229,9 +231,9 @@ def _reuse(
         raise pack.DamagedPackError(
             f"the file {manifest.quoted(entry.path)} does not have the size that the artifact's list of files states"
         )
-    has_same_mode = os.lstat(origin).st_mode == stat.S_IFREG | _protected(entry)
+    has_same_mode = os.lstat(origin).st_mode == stat.S_IFREG | _read_only_mode(entry)
     (duplicate if has_same_mode else shutil.copyfile)(origin, place)
-    os.chmod(place, _protected(entry))  # noqa: PTH101 paths are bytes
+    os.chmod(place, _read_only_mode(entry))  # noqa: PTH101 paths are bytes
 
 
 def _link_or_copy(origin: bytes, place: bytes) -> None:
@@ -241,8 +243,10 @@ def _link_or_copy(origin: bytes, place: bytes) -> None:
         shutil.copyfile(origin, place)
 
 
-def _protected(entry: Entry) -> int:
-    """Return the mode of an entry in a store: readable for the owner, and writable for nobody."""
+def _read_only_mode(entry: Entry) -> int:
+    """Return the file mode with which a file or folder is kept in the artifact store: readable for the owner, and
+    writable for nobody.
+    """
     return (entry.mode | (0o500 if entry.kind is Kind.FOLDER else 0o400)) & ~_WRITE_BITS
 
 
@@ -262,14 +266,16 @@ def _put_in_place(
         scratch.rename(folder)
     for entry in (_TOP, *entries):
         if entry.kind is Kind.FOLDER:
-            mode = _protected(entry) | (0 if artifacts.read_only else stat.S_IWUSR)
+            mode = _read_only_mode(entry) | (0 if artifacts.read_only else stat.S_IWUSR)
             os.chmod(installed.locate(entry), mode)  # noqa: PTH101 paths are bytes
     artifacts.mark(digest, verified=True)
     syscalls.syncfs(folder)
 
 
 def _repair(installed: sources.Source, fresh: sources.Source) -> None:
-    """Replace only the damaged entries, because a program may be running from the folder."""
+    """Replace the damaged files of an installed artifact with those from a fresh copy. Intact files are left alone,
+    because a program may be running from the folder.
+    """
     store.unprotect(pathlib.Path(os.fsdecode(installed.locate(_TOP))))
     for entry in installed.entries:
         if _matches(installed, entry):

@@ -99,7 +99,9 @@ def quoted(path: bytes) -> str:
 
 
 def check_size(entries: int, total_bytes: int) -> None:
-    """Raise `TooLargeError` if an artifact with at least this much content exceeds a limit."""
+    """Raise `TooLargeError` if the number of entries or the total size exceeds the limits for an artifact. The
+    numbers may be running totals.
+    """
     hint = "leave out the files that the program does not need, or split the artifact into several smaller artifacts"
     if entries > limits.ARTIFACT_ENTRIES:
         raise errors.TooLargeError(

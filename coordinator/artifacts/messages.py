@@ -1,4 +1,6 @@
-"""The messages of an artifact connection. The client sends requests, and the server responds to each in order."""
+"""Defines the messages of the protocol for downloading artifacts. The client sends requests, and the server
+responds to each request in order.
+"""
 
 from typing import Annotated
 
@@ -20,14 +22,16 @@ class Message(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Hello(Message, frozen=True, tag=1):
-    """The client's first message, which has no response."""
+    """The first message that a client sends on an artifact connection. The server does not respond to it."""
 
     admission: bytes
     """The client's signed membership record."""
 
 
 class Want(Message, frozen=True, tag=2):
-    """Requests an artifact. The response is any number of `Waiting`, and then `Offer` or `Refused`."""
+    """Requests an artifact. The server responds with any number of `Waiting` messages, followed by `Offer` or
+    `Refused`.
+    """
 
     digest: Digest
     name: Name
@@ -40,14 +44,16 @@ class Want(Message, frozen=True, tag=2):
 
 
 class Read(Message, frozen=True, tag=3):
-    """Requests a part of the offered pack. The response is `Data`."""
+    """Requests a byte range of the packed artifact that the server has offered. The response is `Data`."""
 
     offset: Size
     length: Annotated[int, msgspec.Meta(ge=1, le=CHUNK_BYTES)]
 
 
 class Keep(Message, frozen=True, tag=4):
-    """Asks another coordinator to fetch an artifact. The response is any number of `Waiting`, and then `Kept`."""
+    """Asks another coordinator to fetch and store an artifact. That coordinator responds with any number of
+    `Waiting` messages, followed by `Kept`.
+    """
 
     digest: Digest
     name: Name
@@ -74,11 +80,11 @@ class Progress(msgspec.Struct, frozen=True, array_like=True):
         elif self.total and self.done >= self.total:
             parts.append("verifying")
         elif self.left_s is not None:
-            parts.append(f"about {_roughly(self.left_s)}")
+            parts.append(f"about {_format_duration(self.left_s)}")
         return ", ".join(parts)
 
 
-def _roughly(seconds: int) -> str:
+def _format_duration(seconds: int) -> str:
     if seconds < 58:
         return f"{max(5, 5 * round(seconds / 5))} s"
     return f"{round(seconds / 60)} min" if seconds < 2 * 3600 else f"{round(seconds / 3600)} h"

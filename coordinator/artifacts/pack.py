@@ -65,14 +65,16 @@ class DamagedPackError(errors.DamagedError):
 
 
 class DamagedBaseError(errors.DamagedError):
-    """A file of the base differs from the base's manifest."""
+    """A file of the base artifact (the previous version that a patch refers to) does not match that artifact's
+    manifest.
+    """
 
     code = "damaged_base"
 
 
 def new_files(entries: manifest.Manifest, base: manifest.Manifest) -> Iterator[Entry]:
-    """Yield the files whose content a pack must contain because the base lacks it. Of several identical files,
-    only the first is yielded.
+    """Yield the files whose content must go into a pack, because the base artifact (the receiver's previous
+    version) does not have that content. If several files are identical, only the first is yielded.
     """
     known = {entry.content for entry in base if entry.kind is Kind.FILE}
     for entry in entries:
@@ -89,7 +91,9 @@ def identity(path: pathlib.Path) -> str:
 
 
 def check(path: pathlib.Path) -> None:
-    """Raise `DamagedPackError` unless the pack's content matches its id."""
+    """Verify a pack file against the checksum at its end, which is also the pack's id. Raises `DamagedPackError` if
+    they do not match.
+    """
     digest, left = hashlib.sha256(), path.stat().st_size - ID_BYTES
     with path.open("rb") as file:
         while left > 0 and (data := file.read(min(left, SMALL_BYTES))):
@@ -108,7 +112,12 @@ def write(
     base: sources.Source | None = None,
     progress: sources.Progress = sources.no_progress,
 ) -> None:
-    """Write a pack. Raises `DamagedError` if a file differs from the manifest, `DamagedBaseError` or `OSError`."""
+    """Write the artifact `source` to `output` as a pack. If `base` is given, the pack is a patch against that
+    artifact.
+
+    Raises `DamagedError` if a file of `source` differs from its manifest, `DamagedBaseError` if a file of `base`
+    does, and `OSError` if a file cannot be read or written.
+    """
     encoded, old = manifest.encode(source.entries), b"" if base is None else manifest.encode(base.entries)
     header = Header(
         manifest.digest(encoded), manifest.digest(old) if old else "", len(encoded), _patch(encoded, old)
@@ -132,7 +141,7 @@ def _blocks(
     source: sources.Source, base: sources.Source | None, progress: sources.Progress
 ) -> Iterator[Block]:
     files = tuple(new_files(source.entries, () if base is None else base.entries))
-    similar, done, total = _Similar(base), 0, manifest.size_bytes(files)
+    similar, done, total = _SimilarFiles(base), 0, manifest.size_bytes(files)
     data, reference = bytearray(), list[_Range]()
 
     def block() -> Block:
@@ -171,8 +180,10 @@ def _pieces(source: sources.Source, entry: Entry) -> Iterator[tuple[int, bytes]]
         )
 
 
-class _Similar:
-    """Finds the file of the base that a new file has probably been derived from."""
+class _SimilarFiles:
+    """Finds the file in the previous version of an artifact from which a new file was probably derived, so that the
+    new file can be sent as a patch.
+    """
 
     def __init__(self, base: sources.Source | None) -> None:
         self._base = base
@@ -180,15 +191,17 @@ class _Similar:
         self._indexes: dict[tuple[int, bytes], int] = {}
         for index, entry in enumerate(() if base is None else base.entries):
             if entry.kind is Kind.FILE and entry.size:
-                self._indexes.update(dict.fromkeys(_likenesses(entry.path), index))
+                self._indexes.update(dict.fromkeys(_similarity_keys(entry.path), index))
 
     def ranges(self, entry: Entry, offset: int, length: int) -> list[_Range]:
-        """Return the byte ranges of the base against which this part of a file is compressed. The list may be
-        empty.
+        """Return the byte ranges of the previous version that serve as the compression reference for this part of a
+        new file. The list may be empty.
         """
         if self._base is None:
             return []
-        index = next((self._indexes[key] for key in _likenesses(entry.path) if key in self._indexes), None)
+        index = next(
+            (self._indexes[key] for key in _similarity_keys(entry.path) if key in self._indexes), None
+        )
         if index is None:
             return []
         old = self._base.entries[index]
@@ -200,7 +213,7 @@ class _Similar:
         return [(index, start, end - start)] if start < end else []
 
 
-def _likenesses(path: bytes) -> Iterator[tuple[int, bytes]]:
+def _similarity_keys(path: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield the lookup keys for finding a similar file, best first: the path itself, the path without version
     numbers and hashes, and the file name alone.
     """
@@ -239,7 +252,9 @@ def _read_reference(base: sources.Source | None, ranges: Sequence[_Range]) -> by
 
 
 def is_intact(source: sources.Source, entry: Entry) -> bool:
-    """Return whether a file has the content that the manifest states. Raises `OSError` if a resource is exhausted."""
+    """Return whether a file's content matches its digest in the manifest. Raises `OSError` if the file cannot be
+    read because the machine has run out of a resource, such as file descriptors.
+    """
     place = source.locate(entry)
     try:
         return os.path.isfile(place) and sources.file_digest(place) == entry.content  # noqa: PTH113 paths are bytes
@@ -277,7 +292,9 @@ class Reader:
             )
 
     def entries(self, base: sources.Source | None) -> manifest.Manifest:
-        """Return the verified manifest. `base` must be the artifact that `header.base` names."""
+        """Read, verify and return the manifest of the packed artifact. If the pack is a patch, `base` must be the
+        artifact whose digest is in `header.base`.
+        """
         self._base = base
         old = b"" if base is None else manifest.encode(base.entries)
         encoded = _apply(self.header.patch, old, self.header.size)
@@ -293,7 +310,9 @@ class Reader:
         return entries
 
     def copy(self, entry: Entry, output: IO[bytes]) -> None:
-        """Write the content of `entry`, which must be the next file in the order of `new_files`."""
+        """Decompress the content of the file `entry` to `output`, and verify its digest. The files must be read in
+        the order in which `new_files` yields them.
+        """
         digest, left = hashlib.sha256(), entry.size
         while left:
             if not self._block:

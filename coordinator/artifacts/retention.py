@@ -1,5 +1,5 @@
-"""Decides which versions a server or a site relay keeps, and which it offers as the base of a patch. The module
-is pure.
+"""Decides which versions of an artifact a server or site relay keeps, and which stored versions can serve as the
+base for a patch download. The module does no I/O.
 """
 
 import re
@@ -47,7 +47,7 @@ def unused_at_relay(held: Sequence[store.Held], pinned: Collection[str], now: fl
 
 
 class Ran(msgspec.Struct, frozen=True):
-    """The history of the artifacts with which one role has become ready on this server."""
+    """The digests of the current and the previous artifacts with which one role became ready on this server."""
 
     current: tuple[str, ...]
     previous: tuple[str, ...] = ()
@@ -58,8 +58,8 @@ class Ran(msgspec.Struct, frozen=True):
 def remember(
     history: Mapping[str, Ran], ready: Mapping[str, tuple[str, ...]], wanted: Collection[str], now: float
 ) -> dict[str, Ran]:
-    """Return a server's updated history. `ready` maps each ready role to its artifact digests, and `wanted` lists
-    all roles that use artifacts.
+    """Update a server's record of the current and previous artifacts of each role, and return the new record.
+    `ready` maps each ready role to its artifact digests, and `wanted` lists all roles that use artifacts.
     """
     result = {}
     for role, ran in history.items():

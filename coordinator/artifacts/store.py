@@ -44,8 +44,8 @@ class Held(msgspec.Struct, frozen=True):
 
 
 class Store(msgspec.Struct, frozen=True):
-    """A folder of artifacts, with its paths and the operations that do not read file content. The module
-    `content` has the operations that do.
+    """A folder of artifacts. This class provides the paths and the operations that do not read the artifacts'
+    files. The operations that read files are in the module `content`.
     """
 
     root: pathlib.Path
@@ -100,14 +100,14 @@ class Store(msgspec.Struct, frozen=True):
                 (self.folder(digest) / new).touch()
 
     def condemn(self, digest: str) -> None:
-        """Record that an artifact is damaged, so that it is not used as a base until it has been repaired."""
+        """Mark an artifact as damaged, so that it is not used as the base for a patch until it has been repaired."""
         self.mark(digest, verified=False)
         (self.folder(digest) / MANIFEST).unlink(missing_ok=True)
 
     def held(self) -> tuple[Held, ...]:
-        """Return the artifacts, verified or not, the most recently stored first."""
+        """Return all stored artifacts, including unverified ones, starting with the most recently stored."""
         result = [_held(folder) for folder in listing(self.root) if DIGEST.fullmatch(folder.name)]
-        return tuple(sorted(result, key=lambda held: (-held.stored_at, held.digest)))
+        return tuple(sorted(result, key=lambda artifact: (-artifact.stored_at, artifact.digest)))
 
     def remove(self, digest: str) -> None:
         """Remove an artifact, and every pack that contains it or uses it as a base. Raises `OSError` on failure."""
@@ -146,7 +146,7 @@ def _held(folder: pathlib.Path) -> Held:
 
 
 def listing(folder: pathlib.Path) -> list[pathlib.Path]:
-    """Return the entries of a folder, or none if it does not exist."""
+    """Return the entries of a folder, or an empty list if the folder does not exist."""
     try:
         return list(folder.iterdir())
     except (FileNotFoundError, NotADirectoryError):
@@ -160,7 +160,9 @@ def touch(path: pathlib.Path) -> None:
 
 
 def check_space(folder: pathlib.Path, needed_bytes: int) -> None:
-    """Raise `NoSpaceError` if writing this much would leave the disk without its reserve."""
+    """Raise `NoSpaceError` if writing `needed_bytes` would leave less than the reserved amount of free space on the
+    disk.
+    """
     usage = shutil.disk_usage(folder)
     needed_bytes += min(RESERVE_BYTES, usage.total // RESERVE_SHARE)
     if usage.free < needed_bytes:

@@ -30,23 +30,23 @@ UNREACHABLE, DAMAGED_PACK, DAMAGED_BASE = "unreachable", "damaged_pack", "damage
 
 
 class Connected(msgspec.Struct, frozen=True):
-    """An input which reports that `Dial` has established a connection."""
+    """An input to the download state machine: the `Dial` instruction has established a connection."""
 
 
 class Opened(msgspec.Struct, frozen=True):
-    """An input which reports that `Open` has opened the partial file."""
+    """An input to the download state machine: the `Open` instruction has opened the partially downloaded file."""
 
     size: int
     """The number of bytes of the pack that are already on disk."""
 
 
 class Installed(msgspec.Struct, frozen=True):
-    """An input which reports that `Install` has verified and stored the artifact."""
+    """An input to the download state machine: the `Install` instruction has verified and stored the artifact."""
 
 
 class Failed(msgspec.Struct, frozen=True):
-    """The connection has closed, or an output has failed. Any code other than `UNREACHABLE`, `DAMAGED_PACK` and
-    `DAMAGED_BASE` means a fault on this machine.
+    """An input to the download state machine: the connection has closed, or an instruction has failed. Any code
+    other than `UNREACHABLE`, `DAMAGED_PACK` and `DAMAGED_BASE` means a fault on this machine.
     """
 
     code: str
@@ -68,7 +68,7 @@ class Dial(msgspec.Struct, frozen=True):
 
 
 class Open(msgspec.Struct, frozen=True):
-    """Open the partial file of a pack for appending."""
+    """An instruction to open the partially downloaded file of a pack, so that more data can be appended."""
 
     offer: messages.Offer
 
@@ -78,7 +78,9 @@ class Append(msgspec.Struct, frozen=True):
 
 
 class Install(msgspec.Struct, frozen=True):
-    """Verify and unpack the complete pack. If the pack or its base is damaged, delete the pack."""
+    """An instruction to verify and unpack a completely downloaded pack. If the pack or the version that it patches
+    is damaged, the caller deletes the pack.
+    """
 
     offer: messages.Offer
 
@@ -136,11 +138,13 @@ class Download:
             case Connected():
                 return (self._want,)
             case messages.Waiting(progress) if self._offer is None:
-                self._served(now)
-                self.progress = progress if progress.total or progress.problem else self._halted("", "")
+                self._record_response(now)
+                self.progress = (
+                    progress if progress.total or progress.problem else self._stalled_progress("", "")
+                )
                 return ()
             case messages.Offer() if self._offer is None and event.base in ("", *self._want.bases):
-                self._served(now)
+                self._record_response(now)
                 self._offer = event
                 return (Open(event),)
             case Opened(size):
@@ -159,10 +163,10 @@ class Download:
                     UNREACHABLE, "the server that provides the artifact sent an unexpected response", now
                 )
 
-    def _served(self, now: float) -> None:
+    def _record_response(self, now: float) -> None:
         self._heard_at, self._was_served = now, True
 
-    def _halted(self, problem: str, failure: str) -> messages.Progress:
+    def _stalled_progress(self, problem: str, failure: str) -> messages.Progress:
         return messages.Progress(self.progress.done, self.progress.total, None, problem[:400], failure)
 
     def _resume(self, size: int, now: float) -> tuple[Output, ...]:
@@ -178,7 +182,7 @@ class Download:
     def _received(self, now: float) -> tuple[Output, ...]:
         length, requested_at = self._pending.popleft()
         self._window.measure(length, now - requested_at)
-        self._served(now)
+        self._record_response(now)
         self._failures = 0
         done, total = self.progress.done + length, self.progress.total
         if now - self._arrivals[-1][0] >= 1.0:
@@ -222,7 +226,7 @@ class Download:
         if code in {DAMAGED_BASE, DAMAGED_PACK}:
             self.progress = messages.Progress(problem=f"{detail}; downloading the artifact again"[:400])
         else:
-            self.progress = self._halted(detail, "" if code == UNREACHABLE else code)
+            self.progress = self._stalled_progress(detail, "" if code == UNREACHABLE else code)
         if code != UNREACHABLE:
             self._heard_at = now + delay_s  # the time was spent here, not waiting for a source
         if self._was_served:

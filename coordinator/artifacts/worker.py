@@ -39,7 +39,9 @@ class _Result(msgspec.Struct, frozen=True):
 
 
 def perform(artifacts: store.Store, task: Task) -> content.Summary:
-    """Perform a task in this process. Raises the errors of the functions in `content`."""
+    """Import, export or verify an artifact in this process. Errors from the functions in `content` are passed on to
+    the caller.
+    """
     match task.action:
         case "import":
             return content.import_pack(artifacts, artifacts.partial(task.pack_id), task.digest, task.name)
@@ -51,8 +53,8 @@ def perform(artifacts: store.Store, task: Task) -> content.Summary:
 
 
 async def run(artifacts: store.Store, task: Task) -> content.Summary:
-    """Perform a task in a child process, which is killed if the caller is cancelled. Raises `TiercastError` if
-    the task fails.
+    """Import, export or verify an artifact in a child process, which is killed if the caller is cancelled. Raises
+    `TiercastError` if the task fails.
     """
     import anyio  # noqa: PLC0415 the child starts in half the time without it
 
@@ -75,7 +77,9 @@ async def run(artifacts: store.Store, task: Task) -> content.Summary:
 
 
 def translated(error: OSError) -> errors.TiercastError:
-    """Convert a disk error into an error that can be reported."""
+    """Convert an `OSError` from storing an artifact to a `TiercastError` with a message for users. A full disk
+    becomes `NoSpaceError`.
+    """
     if errors.lacking(error) == "disk_full":
         return errors.NoSpaceError("the disk is full")
     return errors.TiercastError(f"cannot store the artifact: {redaction.reason(error)}")

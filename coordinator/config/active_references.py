@@ -19,7 +19,9 @@ NOT_KNOWN: Active = types.MappingProxyType({})
 
 
 def followed(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> frozenset[str]:
-    """Return the standby sets whose active instance the program refers to."""
+    """Return the names of the standby sets that a program refers to with `{address:ROLE}` or `{port:ROLE}`. These
+    references resolve to the set's active instance.
+    """
     return frozenset(name for _reference, name in _to_sets(expanded, placed))
 
 
@@ -55,9 +57,9 @@ def _to_sets(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> Iter
     """
     own = standby.name_of(placed) if placed.lease else ""
     for reference in placed.references:
-        meant = expanded.roles[references.role_of(reference)]
-        if meant.lease and standby.name_of(meant) != own:
-            yield reference, standby.name_of(meant)
+        target = expanded.roles[references.role_of(reference)]
+        if target.lease and standby.name_of(target) != own:
+            yield reference, standby.name_of(target)
 
 
 def _value(

@@ -46,8 +46,8 @@ class Lost(msgspec.Struct, frozen=True):
 
 
 def ways(expanded: expansion.Expanded) -> tuple[Way, ...]:
-    """Return the endpoints of the administration API, sorted by the `order` of their roles. Every web server on
-    the master site is such an endpoint. A web server on another site is one only if it has `admin: true`.
+    """Return the endpoints of the administration API, sorted by the `order` of their roles. Every web server on the
+    master site serves that API. A web server on another site serves it only if the role has `admin: true`.
     """
     master = document_pair.master_site(expanded)
     result = []
@@ -61,42 +61,54 @@ def ways(expanded: expansion.Expanded) -> tuple[Way, ...]:
 
 def port(placed: expansion.PlacedRole) -> int:
     """Return the port of a web server."""
-    given = placed.params.get("port", limits.PORT_WS)
-    return given if isinstance(given, int) else limits.PORT_WS
+    configured_port = placed.params.get("port", limits.PORT_WS)
+    return configured_port if isinstance(configured_port, int) else limits.PORT_WS
 
 
 def linked(some: tuple[Way, ...], away: frozenset[names.ServerName]) -> tuple[Way, ...]:
-    """Return the endpoints whose server is connected. If none of the servers is connected, return all endpoints."""
-    return tuple(way for way in some if way.server not in away) or some
+    """Return the admin endpoints whose server is connected. `away` lists the offline servers. If all of the servers
+    are offline, return all endpoints.
+    """
+    return tuple(endpoint for endpoint in some if endpoint.server not in away) or some
 
 
 def places(some: Iterable[Way]) -> frozenset[tuple[str, int]]:
     """Return every address and port on which the endpoints listen, including previous addresses."""
-    return frozenset((address, way.port) for way in some for address in (way.address, *way.former))
+    return frozenset(
+        (address, endpoint.port) for endpoint in some for address in (endpoint.address, *endpoint.former)
+    )
 
 
 def lost(between: document_pair.Pair) -> Lost | None:
-    """Return the reason to reject the change, or None if a working endpoint remains."""
+    """Check whether a change would lock administrators out of the API (rule D12). Return the reason, or None if a
+    working admin endpoint remains.
+    """
     entry, old, new = between.entry, ways(between.old), ways(between.new)
     if entry is None or not old:
         return None
-    through = () if entry.through is None else tuple(way for way in old if _carried(way, entry.through))
-    answering = linked(old, between.away - {way.server for way in through})
+    through = (
+        ()
+        if entry.through is None
+        else tuple(endpoint for endpoint in old if _forwarded_request(endpoint, entry.through))
+    )
+    working = linked(old, between.away - {endpoint.server for endpoint in through})
     after = places(new)
     if not new:
-        return _none_left(old)
-    if not any(way.place in after for way in answering):
-        return _all_other(answering, new)
-    if through and not any(way.place in after for way in through):
-        return _own(through[0], tuple(way for way in answering if way.place in after))
+        return _no_endpoint_left(old)
+    if not any(endpoint.place in after for endpoint in working):
+        return _all_endpoints_replaced(working, new)
+    if through and not any(endpoint.place in after for endpoint in through):
+        return _own_endpoint_removed(
+            through[0], tuple(endpoint for endpoint in working if endpoint.place in after)
+        )
     return None
 
 
-def _carried(way: Way, through: document_pair.Through) -> bool:
-    return (way.server, way.role) == (through.server, through.role)
+def _forwarded_request(endpoint: Way, through: document_pair.Through) -> bool:
+    return (endpoint.server, endpoint.role) == (through.server, through.role)
 
 
-def _none_left(old: tuple[Way, ...]) -> Lost:
+def _no_endpoint_left(old: tuple[Way, ...]) -> Lost:
     return Lost(
         f"no web server would serve the administration API (currently {_listed(old)}), so administrators could not connect",
         (
@@ -106,18 +118,18 @@ def _none_left(old: tuple[Way, ...]) -> Lost:
     )
 
 
-def _all_other(answering: tuple[Way, ...], new: tuple[Way, ...]) -> Lost:
+def _all_endpoints_replaced(answering: tuple[Way, ...], new: tuple[Way, ...]) -> Lost:
     return Lost(
         f"every working admin endpoint would be removed ({_listed(answering)}) before a new endpoint has been tested ({_listed(new)})"
     )
 
 
-def _own(through: Way, staying: tuple[Way, ...]) -> Lost:
+def _own_endpoint_removed(through: Way, staying: tuple[Way, ...]) -> Lost:
     return Lost(
         f"this request came through {_listed((through,))}, which would be removed, so the command could not follow the rollout",
         (f"send the request through an endpoint that remains: --server {staying[0].url}",),
     )
 
 
-def _listed(some: Iterable[Way]) -> str:
-    return wording.listing((f"{way.role} at {way.url}" for way in some), NAMED)
+def _listed(endpoints: Iterable[Way]) -> str:
+    return wording.listing((f"{endpoint.role} at {endpoint.url}" for endpoint in endpoints), NAMED)

@@ -1,7 +1,9 @@
-"""The artifacts that programs use: `artifacts: {app: shop/2}` in their parameters and `{artifact:app}` in their texts.
+"""Handles references to artifacts. A role declares an artifact in its parameters, as in `artifacts: {app: shop/2}`,
+and uses it through the placeholder `{artifact:app}`.
 
-When a document is applied, the coordinator pins each reference by appending the digest, as in `shop/2@sha256:...`. The
-signed document therefore determines every byte that a server runs. This module is pure and cheap to import.
+When a document is applied, the coordinator pins each reference by appending the digest, as in `shop/2@sha256:...`.
+The signed document therefore determines every byte that a server runs. This module does no I/O and is cheap to
+import.
 """
 
 import re
@@ -45,7 +47,9 @@ def is_name(text: str) -> bool:
 
 
 def parse(text: object) -> Reference | None:
-    """Return the reference in a text, or None if the text is not one."""
+    """Parse an artifact reference such as `shop/2` or `shop/2@sha256:...`. Return None if the value is not a valid
+    reference.
+    """
     if not isinstance(text, str):
         return None
     name, pinned, digest = text.partition(PINNED)
@@ -98,7 +102,9 @@ def in_use(expanded: expansion.Expanded) -> Iterator[tuple[expansion.PlacedRole,
 
 
 def may_be_in(body: bytes) -> bool:
-    """Return whether a document with these canonical bytes may use artifacts."""
+    """Check quickly, without decoding, whether an encoded document may use artifacts. False means that it certainly
+    does not.
+    """
     return b'"%s":{' % PARAMETER.encode() in body
 
 
@@ -112,7 +118,9 @@ def digests(declared: Mapping[str, str]) -> dict[str, str]:
 
 
 def pinned(document: model.Document, known: Mapping[str, str]) -> model.Document:
-    """Return the document with the digest appended to every reference whose name is in `known`."""
+    """Return the document with a digest appended to its artifact references. `known` maps artifact names to
+    digests, and references to other names stay unchanged.
+    """
     templates = {
         name: msgspec.structs.replace(template, params=_pinned(template.type, template.params, known))
         for name, template in document.templates.items()

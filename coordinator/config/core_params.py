@@ -68,7 +68,7 @@ class IcParams(role.Params, frozen=True):
 
 
 class DcParams(role.Params, frozen=True):
-    """The domain centre has no parameters. Clients reach it through the web server."""
+    """The domain centre, which has no parameters. Clients reach the domain centre through the web server."""
 
 
 class WsParams(role.Params, frozen=True):

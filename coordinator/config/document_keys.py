@@ -48,8 +48,8 @@ _OLD_STAGE_TIME = re.compile(r"[0-9]{1,5}[smh]")
 
 
 def newer(document: model.Document, protocol: int) -> tuple[str, ...]:
-    """Return the document's keys that `protocol` does not know, each listed once in a form such as
-    `servers.notes`.
+    """Return the keys in the document that a server with this protocol version does not know. Each key is listed
+    once, in a form such as `servers.notes`.
     """
     unknown = _unknown(protocol)
     keys = tuple(dict.fromkeys(_used(document, "", unknown))) if unknown else ()

@@ -1,7 +1,8 @@
-"""Pairs a live document with the target document and the state of the system, as the input of the change rules.
+"""Defines the input of the change rules: a document that is currently in use, the document that should replace it,
+and the state of the system.
 
-The functions tell which roles move, which roles keep data, where the coordinator runs, and which sites are only
-renamed.
+The helper functions work out which roles move, which roles keep data, where the coordinator runs, and which sites
+are only renamed.
 """
 
 from collections.abc import Iterator, Mapping
@@ -31,8 +32,8 @@ class Entry(msgspec.Struct, frozen=True):
 
 
 class Pair(msgspec.Struct, frozen=True):
-    """The input of a change rule: one live document, the document that should replace it, and the state of the
-    system.
+    """The input of a change rule: a document that some server currently uses (`old`), the document that should
+    replace it (`new`), and the state of the system.
     """
 
     old: expansion.Expanded
@@ -70,23 +71,25 @@ def renamed_sites(
     """
     result: dict[names.SiteName, names.SiteName] = {}
     masters = (master_site(old), master_site(new))
-    came = new.document.sites.keys() - old.document.sites.keys()
-    values = {former: name for name in sorted(came) for former in new.document.sites[name].former}
-    for gone in sorted(old.document.sites.keys() - new.document.sites.keys()):
-        servers = [server for server in old.document.structure.get(gone, ()) if server in old_places]
-        kept = [new_places[server] for server in servers if new_places.get(server) in came]
-        most = max(sorted(set(kept)), key=kept.count, default=None)
-        if gone in values:
-            result[gone] = values[gone]
-        elif gone == masters[0] and masters[1] in kept:
-            result[gone] = masters[1]
-        elif most is not None and 2 * kept.count(most) > len(servers):
-            result[gone] = most
+    added_sites = new.document.sites.keys() - old.document.sites.keys()
+    new_names = {former: name for name in sorted(added_sites) for former in new.document.sites[name].former}
+    for removed_site in sorted(old.document.sites.keys() - new.document.sites.keys()):
+        servers = [server for server in old.document.structure.get(removed_site, ()) if server in old_places]
+        destinations = [new_places[server] for server in servers if new_places.get(server) in added_sites]
+        most = max(sorted(set(destinations)), key=destinations.count, default=None)
+        if removed_site in new_names:
+            result[removed_site] = new_names[removed_site]
+        elif removed_site == masters[0] and masters[1] in destinations:
+            result[removed_site] = masters[1]
+        elif most is not None and 2 * destinations.count(most) > len(servers):
+            result[removed_site] = most
     return result
 
 
 def moved(pair: Pair) -> Iterator[tuple[expansion.PlacedRole, expansion.PlacedRole]]:
-    """Yield the old and new form of each role that moves to another server."""
+    """For each role that moves to another server, yield the role as the old document defines it and as the new
+    document defines it.
+    """
     for name in sorted(pair.old.roles.keys() & pair.new.roles.keys()):
         old, new = pair.old.roles[name], pair.new.roles[name]
         if old.running and new.running and old.server != new.server:
@@ -112,8 +115,8 @@ def replaced_in_place(pair: Pair, new: expansion.PlacedRole) -> bool:
     """
     if not pair.stepping or new.type not in core_params.MIRRORS or new.server is None:
         return False
-    there = pair.old.by_server.get(new.server, ())
-    return any(placed.type == new.type and placed.running for placed in there)
+    existing_roles = pair.old.by_server.get(new.server, ())
+    return any(placed.type == new.type and placed.running for placed in existing_roles)
 
 
 def stood_by(old: expansion.PlacedRole, new: expansion.PlacedRole) -> bool:

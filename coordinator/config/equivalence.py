@@ -18,10 +18,11 @@ def is_source(texts: Iterable[str]) -> bool:
 
 
 def kept(old: model.Document, new: model.Document, texts: Iterable[str]) -> model.Document:
-    """Return `new` in the notation of `old`, so that rewriting the same system differently does not count as a
-    change.
+    """Return the document to store for a change from `old` to `new`. Differences that are only a matter of notation
+    are dropped, so that they do not count as a change.
 
-    `texts` are the files of `new`. For `tiercast/1`, only differences in the notation of addresses are ignored.
+    `texts` are the source files of `new`. If they use `tiercast/2` and describe the same system as `old`, the
+    result is `old`. For `tiercast/1`, only differences in the notation of addresses are dropped.
     """
     new = addresses.kept(old, new)
     return old if new != old and is_source(texts) and same_system(old, new) else new

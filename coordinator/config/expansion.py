@@ -1,8 +1,10 @@
-"""Expands a flat document into its roles as they run: merges templates, replaces aliases, and adds each role's
-place.
+"""Expands a flat document into the final form of each role: merges the role with its template, replaces aliases,
+and adds the role's site, server and address.
 
-Placeholders such as `{files}` stay, because the role type fills them in on the server. References such as
-`{address:redis1}` stay in `params` too, with their values in `references`; `running_params` combines the two.
+Placeholders such as `{files}` are not replaced, because the role type fills them in on the server. References such
+as `{address:redis1}` also stay in `params`. Their values are stored in `references`, and `running_params` inserts
+them.
+
 Expansion never fails: a reference that does not resolve has no value, and `config.validation` reports it. The
 result depends only on the document and contains every role once.
 """
@@ -87,7 +89,9 @@ class Expanded(msgspec.Struct, frozen=True):
 
 
 def expand(document: model.Document, *, aliased: bool = True, referring: bool = True) -> Expanded:
-    """Expand all roles. Pass False for `aliased` or `referring` to skip the search for aliases or references."""
+    """Return the document with the final parameters and placement of every role. If the document is known to
+    contain no aliases or no references, pass False for `aliased` or `referring` to skip the search for them.
+    """
     expander = _Expander(document, aliased=aliased)
     spots = {
         name: (site, server)
@@ -95,11 +99,13 @@ def expand(document: model.Document, *, aliased: bool = True, referring: bool = 
         for server, placed in servers.items()
         for name in placed
     }
-    roles = {name: expander.role(name, given, spots.get(name)) for name, given in document.roles.items()}
+    roles = {
+        name: expander.role(name, definition, spots.get(name)) for name, definition in document.roles.items()
+    }
     if referring:
-        roles |= dict(_referring(roles))
+        roles |= dict(_resolve_references(roles))
     roles |= {placed.name: placed for placed in _rivals(roles)}
-    seconds = tuple(_seconds(roles, document))
+    seconds = tuple(_second_instances(roles, document))
     by_server = {
         server: tuple(
             roles[name] for name in dict.fromkeys(placed) if name in roles and spots[name] == (site, server)
@@ -119,7 +125,7 @@ def expand(document: model.Document, *, aliased: bool = True, referring: bool = 
 
 
 def _rivals(roles: Mapping[names.RoleName, PlacedRole]) -> Iterator[PlacedRole]:
-    """Yield the programs that belong to a standby set, each with its set and its lease filled in.
+    """Yield each role that belongs to a standby set, with the name of the set and the lease duration filled in.
 
     A role with `standby_on` normally belongs to the set of its group. If all roles of a group have `standby_on`,
     each role forms its own set.
@@ -139,8 +145,12 @@ def _rivals(roles: Mapping[names.RoleName, PlacedRole]) -> Iterator[PlacedRole]:
                 yield msgspec.structs.replace(one, lease=leases.of_group(one.params), contest=name)
 
 
-def _seconds(roles: Mapping[names.RoleName, PlacedRole], document: model.Document) -> Iterator[PlacedRole]:
-    """Yield the instances on the servers that `standby_on` names."""
+def _second_instances(
+    roles: Mapping[names.RoleName, PlacedRole], document: model.Document
+) -> Iterator[PlacedRole]:
+    """For each role with `standby_on`, yield the role's second instance, which runs on the server that `standby_on`
+    names.
+    """
     pairs = [placed for placed in roles.values() if placed.lease and placed.params.get("standby_on")]
     sites = (
         {server: site for site, servers in document.structure.items() for server in servers} if pairs else {}
@@ -167,31 +177,33 @@ def programs(expanded: Expanded) -> Iterator[PlacedRole]:
     return (placed for kind in references.PROGRAMS for placed in expanded.by_type.get(kind, ()))
 
 
-def _referring(roles: Mapping[names.RoleName, PlacedRole]) -> Iterator[tuple[names.RoleName, PlacedRole]]:
+def _resolve_references(
+    roles: Mapping[names.RoleName, PlacedRole],
+) -> Iterator[tuple[names.RoleName, PlacedRole]]:
     """Yield the programs that refer to other roles, with the values of their references."""
     of_params: dict[int, frozenset[str]] = {}  # the roles of a template share their parameters
     for name, placed in roles.items():
         if placed.type not in references.PROGRAMS:
             continue
-        found = of_params.get(id(placed.params))
-        if found is None:
-            found = of_params[id(placed.params)] = references.of(placed.params)
-        if found:
-            values = {reference: value_of(roles, name, reference) for reference in sorted(found)}
+        role_references = of_params.get(id(placed.params))
+        if role_references is None:
+            role_references = of_params[id(placed.params)] = references.of(placed.params)
+        if role_references:
+            values = {reference: value_of(roles, name, reference) for reference in sorted(role_references)}
             known = {reference: value for reference, value in values.items() if value}
             yield name, msgspec.structs.replace(placed, references=known)
 
 
 def value_of(roles: Mapping[names.RoleName, PlacedRole], own: names.RoleName, reference: str) -> str:
-    """Return the value of a reference in the parameters of the role `own`, or an empty string if it does not
-    resolve.
+    """Return the address or port that a reference such as `address:redis1` stands for, or an empty string if the
+    reference does not resolve. `own` is the role whose parameters contain the reference.
     """
-    meant = roles.get(references.role_of(reference))
-    if meant is None or meant.name == own or not meant.address:
+    target = roles.get(references.role_of(reference))
+    if target is None or target.name == own or not target.address:
         return ""
     if reference.startswith("address:"):
-        return meant.address
-    return str(references.port(meant.type, meant.params) or "")
+        return target.address
+    return str(references.port(target.type, target.params) or "")
 
 
 def control_interface(server: model.Server) -> str:
@@ -214,7 +226,9 @@ def listens(server: model.Server, interface: str) -> tuple[str, ...]:
 
 
 def merged(base: Params, over: Params) -> dict[str, Any]:
-    """Merge `over` into `base`: maps merge by key, lists and scalars replace, `None` removes a key."""
+    """Return the parameters `base` with the parameters `over` merged into them. Maps are merged key by key. A list
+    or scalar in `over` replaces the value in `base`, and `None` removes the key.
+    """
     result = dict(base)
     for key, value in over.items():
         if value is None:

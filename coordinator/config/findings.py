@@ -36,7 +36,9 @@ class Finding(msgspec.Struct, frozen=True):
 
 
 class Pointed(Finding, frozen=True):
-    """A finding about one word of a longer text. The reader sets its line and column to those of the word."""
+    """A validation error or warning about one word within a longer string value. The reported line and column are
+    those of the word, not those of the value.
+    """
 
     word: str = ""
 
@@ -50,7 +52,9 @@ class Subject(msgspec.Struct, frozen=True):
 
 
 class SharedPath(tuple[str | int, ...]):  # noqa: SLOT001 a tuple cannot have slots
-    """A path into a template, together with the role for which the value was checked."""
+    """The path of a value in a role template, together with the name of the role that was being validated when the
+    value was checked.
+    """
 
     role: str
 
@@ -78,7 +82,9 @@ class _Entry(msgspec.Struct):
 
 
 class Findings:
-    """Collects findings up to the limit, and merges those that repeat one mistake."""
+    """Collects validation errors and warnings, up to `limits.FINDINGS`. If one mistake affects several roles or
+    sites, its reports are merged into one.
+    """
 
     def __init__(self, locate: Locator = lambda path: (tuple(path), None)) -> None:
         self._locate = locate
@@ -108,20 +114,20 @@ class Findings:
         )
         entry = self._entries.get(exact) or self._entries.get(general)
         if entry is None:
-            kept = self._errors if finding.severity == "error" else self._warnings
-            if len(kept) >= limits.FINDINGS:
+            entries = self._errors if finding.severity == "error" else self._warnings
+            if len(entries) >= limits.FINDINGS:
                 return
             entry = self._entries[exact] = self._entries[general] = _Entry(
                 msgspec.structs.replace(finding, path=path), set()
             )
-            kept.append(entry)
+            entries.append(entry)
             self._searches = 0
         if subject is not None:
             entry.subjects.add(subject)
 
     def without_hint(self, path: Path) -> None:
-        """Remove the hints from the errors at this path. A hint would be misleading if the value has a second
-        error.
+        """Remove the hints from the errors at this path. This is used if the value has a second error, which would
+        make those hints misleading.
         """
         for entry in self._errors:
             if entry.finding.path == path:
@@ -130,8 +136,8 @@ class Findings:
     def near(
         self, name: str, known: Collection[str] | Callable[[], Collection[str]], otherwise: str = ""
     ) -> str:
-        """Return a hint that suggests the most similar known name, as the function `near` does. The slow search
-        is skipped if the error is a duplicate or will be dropped because there are too many.
+        """Return a "did you mean" hint with the most similar known name, or `otherwise` if there is none. The
+        search is slow, so it is skipped if the error is a duplicate or if the limit on errors has been reached.
         """
         self._searches += 1
         if name in self._suggestions and self._searches > 2:
@@ -142,15 +148,19 @@ class Findings:
         return hint or otherwise
 
     def result(self) -> tuple[Finding, ...]:
-        """Return the errors and then the warnings, by rule and path. Omit warnings about a path that has an error."""
+        """Return the errors and then the warnings, each sorted by rule and path. A warning is omitted if there is
+        an error at the same path.
+        """
         errors = [entry.counted() for entry in self._errors]
-        wrong = {finding.path for finding in errors}
-        warnings = [entry.counted() for entry in self._warnings if entry.finding.path not in wrong]
+        error_paths = {finding.path for finding in errors}
+        warnings = [entry.counted() for entry in self._warnings if entry.finding.path not in error_paths]
         return tuple((sorted(errors, key=_by_rule) + sorted(warnings, key=_by_rule))[: limits.FINDINGS])
 
 
 def _general(message: str, subject: Subject | None) -> str:
-    """Return the message without the names that differ between the roles and sites of one template."""
+    """Replace the names of the role, server and site in a message with `*`. The same mistake in a template then
+    gives the same message for every role that uses the template.
+    """
     if subject is None:
         return message
 

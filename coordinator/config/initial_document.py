@@ -15,8 +15,8 @@ def basic_document(  # the smallest document needs all of them
     master_domain: str,
     fqdn: str,
 ) -> model.Document:
-    """Return the document of a single server. It has no site relay, so its agent connects directly to the
-    coordinator.
+    """Return the document for a system that consists of a single server. The system has no site relay, so the
+    server agent connects directly to the coordinator.
     """
     roles = {
         names.RoleName(f"{kind}1"): model.Role(type=kind, order=1)

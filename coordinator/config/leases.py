@@ -12,10 +12,12 @@ FOR_EVER = "0s"
 
 
 def of_group(params: Mapping[str, Any]) -> str:
-    """Return the lease of a program in a group, as a duration such as `30s`."""
-    given = params.get("lease")
-    if isinstance(given, str):
-        return given
+    """Return the lease duration for the active instance of a standby group, such as `30s`. Unless the role sets
+    `lease`, the duration is derived from the role's stop timeout.
+    """
+    lease = params.get("lease")
+    if isinstance(lease, str):
+        return lease
     stop = params.get("stop")
     timeout_s = seconds(stop.get("timeout") if isinstance(stop, Mapping) else None, STOP_S)
     return f"{max(LEASE_S, timeout_s + ABOVE_STOP_S):g}s"

@@ -1,6 +1,8 @@
-"""Tells which addresses can reach each other. The addresses of a private site are valid only within that site.
+"""Determines which servers can reach each other over the network. The addresses of a private site are valid only
+within that site.
 
-The flat document marks a private site with a reserved label, because released servers reject unknown keys.
+The flat document marks a private site with a reserved label instead of a new key, because servers of earlier
+releases reject unknown keys.
 """
 
 from collections.abc import Mapping
@@ -31,8 +33,9 @@ def private_servers(document: model.Document) -> Mapping[names.ServerName, str]:
 
 
 def across(old: model.Document, new: model.Document) -> Mapping[names.ServerName, str]:
-    """Return the network of each private server: from `new`, or from `old` if the change removes the server.
-    `new` takes precedence, because a site may be renamed.
+    """Map each server on a private site to its network, for a change from `old` to `new`. The network is taken from
+    `new`, because the change may rename the site. For a server that the change removes, the network is taken from
+    `old`.
     """
     removed = {
         server: network for server, network in private_servers(old).items() if server not in new.servers

@@ -17,7 +17,9 @@ SHOWN_CHARACTERS = 60
 
 
 def shown(value: object) -> str:
-    """Format and shorten a value for use in a sentence."""
+    """Format a value for an error message. A map or list is described only by its kind, and a long string is
+    shortened.
+    """
     if isinstance(value, Mapping):
         return "a map"
     if isinstance(value, list | tuple):

@@ -24,16 +24,17 @@ class Left(msgspec.Struct, frozen=True):
 
 
 def left(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[Left]:
-    """Yield the roles of the new document that contain an outdated address.
+    """Yield the roles of the new document whose parameters contain a hard-coded address at which another role, or
+    the role itself, no longer listens.
 
-    If a server still has the address, the address is reported only if the parameters also contain the port of the
+    If the address still belongs to a server, it is reported only if the parameters also contain the port of the
     role that moved away.
     """
     private = networks.across(old.document, new.document)
     moved = _moved(old, new, private)
     if not moved:
         return
-    kept = {
+    current_addresses = {
         (private.get(name), address)
         for name, server in new.document.servers.items()
         for address in server.interfaces.values()
@@ -48,14 +49,16 @@ def left(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[Left]:
         body, addresses = searched[id(placed.params)]
         for address in addresses:
             key = (private.get(placed.server), address)
-            key = key if key in moved or key in kept else (None, address)
-            meant = [role for role in moved.get(key, ()) if _names_port(body, role)]
-            if key in moved and (meant or key not in kept):
-                yield Left(placed.name, address, (meant or moved[key])[0].name)
+            key = key if key in moved or key in current_addresses else (None, address)
+            targets = [role for role in moved.get(key, ()) if _names_port(body, role)]
+            if key in moved and (targets or key not in current_addresses):
+                yield Left(placed.name, address, (targets or moved[key])[0].name)
 
 
 def _addresses(body: bytes) -> Iterator[str]:
-    """Yield each word that may be an address, with and without a port."""
+    """Yield each word in the encoded parameters that may be an IP address. Each word is yielded both as it is and
+    without a trailing port.
+    """
     for word in {match.decode() for match in _WORD.findall(body)}:
         yield from {word, word.rpartition(":")[0], word.partition(":")[0]}
 

@@ -1,8 +1,8 @@
-"""Computes a document's outline: a digest of the parts that the change rules and parent selection read. The
-module is pure.
+"""Computes a document's outline: a digest of only those parts that affect the change rules or the choice of a
+server's parents. The module does no I/O.
 
-The outline excludes most parameters. Documents with the same outline get the same result from every change rule,
-so only one of many revisions that differ only in parameters has to be checked.
+The outline excludes most parameters. Documents with the same outline get the same result from every change rule. If
+many revisions differ only in parameters, it is therefore enough to check one of them.
 """
 
 import hashlib

@@ -9,28 +9,30 @@ ROOT = b"/kv/"
 
 
 def absolute(name: str) -> bytes:
-    """Return the store's key for a name. A name without a leading slash is relative to `/kv/`."""
+    """Convert a key name to its absolute form in the store. A name without a leading slash is relative to `/kv/`."""
     key = name.encode(errors="surrogateescape")
     return key if key.startswith(b"/") else ROOT + key
 
 
 def outermost(prefixes: Iterable[bytes]) -> tuple[bytes, ...]:
     """Return the prefixes in sorted order, omitting each prefix that starts with another one."""
-    kept: list[bytes] = []
+    result: list[bytes] = []
     for prefix in sorted(prefixes):
-        if not kept or not prefix.startswith(kept[-1]):
-            kept.append(prefix)
-    return tuple(kept)
+        if not result or not prefix.startswith(result[-1]):
+            result.append(prefix)
+    return tuple(result)
 
 
 def of_site(document: model.Document, site: str) -> tuple[bytes, ...]:
-    """Return the absolute prefixes that a site receives."""
+    """Return the published key prefixes that a site receives, as absolute store keys."""
     written = document.keys.publish if document.keys else ()
     return outermost(absolute(prefix.replace("{site}", site)) for prefix in written)
 
 
 def by_site(document: model.Document) -> dict[names.SiteName, tuple[bytes, ...]]:
-    """Return the prefixes of every site. The result is empty if the document publishes nothing."""
+    """Return the published key prefixes that each site receives. The result is empty if the document publishes no
+    keys.
+    """
     return {site: prefixes for site in document.sites if (prefixes := of_site(document, site))}
 
 

@@ -1,9 +1,9 @@
-"""References to other roles, `{address:redis1}` and `{port:redis1}`, in the commands, environment and files of a
-program. The module is pure.
+"""Finds and replaces references to other roles, such as `{address:redis1}` and `{port:redis1}`, in the commands,
+environment and files of a program. The module does no I/O.
 
 Only references with a known value are replaced, and inserted text is not searched again. `{{port:redis1}}`,
-`${port:redis1}`, `%{port:redis1}` and files with `placeholders: false` are left unchanged. This meaning is frozen
-for `tiercast/1`.
+`${port:redis1}`, `%{port:redis1}` and files with `placeholders: false` are left unchanged. This behaviour must
+never change for `tiercast/1` documents.
 """
 
 import functools
@@ -21,7 +21,7 @@ JOB = names.RoleTypeName("job")
 PROGRAMS = (PROCESS, JOB)
 """The role types that run a program with the parameters of `process`."""
 PROTOCOL: Final = 2
-"""Servers with an older protocol leave references unchanged (rule D13)."""
+"""The first protocol version whose servers resolve references. Older servers leave them unchanged (rule D13)."""
 COMMANDS = (
     *("command", "check", "applied", "pre_start", "post_stop"),
     *("standby", "synced", "promote", "position"),
@@ -46,7 +46,9 @@ Params = Mapping[str, Any]
 
 
 def in_body(body: bytes) -> bool:
-    """Return whether a document with these canonical bytes may contain references."""
+    """Check quickly, without decoding, whether an encoded document may contain `{address:...}` or `{port:...}`
+    references. False means that it certainly does not.
+    """
     return b"{address:" in body or b"{port:" in body
 
 
@@ -66,7 +68,9 @@ def role_of(reference: str) -> names.RoleName:
 
 
 def is_text(reference: str) -> bool:
-    """Return whether a reference to an unknown role looks like the program's own syntax."""
+    """Return whether an apparent reference to an unknown role is more likely part of the program's own syntax, such
+    as the Python format field `{port:d}`.
+    """
     return _OF_PROGRAMS.fullmatch(role_of(reference)) is not None
 
 
@@ -81,7 +85,9 @@ def of(params: Params) -> frozenset[str]:
 
 
 def texts(params: Params) -> Iterator[tuple[Path, str]]:
-    """Yield the texts in which references are replaced, each with its path."""
+    """Yield the path and value of each string in a program's parameters that may contain references: command
+    arguments, environment values and file contents.
+    """
     for name in COMMANDS:
         if name in params:
             yield from _words((name,), params[name])
@@ -113,14 +119,16 @@ def filled(params: Params, values: Mapping[str, str]) -> Params:
 
 
 def port(kind: names.RoleTypeName, params: Params) -> int | None:
-    """Return the port of a role: its parameter `port`, the port of a probe, or the default of a core role type."""
-    given = [params.get("port")]
+    """Return the port on which a role listens. This is the role's `port` parameter if it is set, otherwise the port
+    of one of its probes, otherwise the default port of a core role type. Return None if there is none.
+    """
+    candidates = [params.get("port")]
     for name in PROBES:
         probe = params.get(name)
         if isinstance(probe, Mapping):
             http = probe.get("http")
-            given += [probe.get("tcp"), http.get("port") if isinstance(http, Mapping) else None]
-    known = (value for value in given if isinstance(value, int) and not isinstance(value, bool))
+            candidates += [probe.get("tcp"), http.get("port") if isinstance(http, Mapping) else None]
+    known = (value for value in candidates if isinstance(value, int) and not isinstance(value, bool))
     return next(known, _CORE_PORTS.get(kind))
 
 

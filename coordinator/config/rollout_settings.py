@@ -37,8 +37,8 @@ def check_stage_time(seconds: float) -> None:
 
 
 def check_stages(stages: Sequence[str], *, lenient: bool = False) -> None:
-    """Raise `UsageError` if the rollout stages would be invalid for any system. With `lenient`, a numeric stage
-    is allowed even if it adds no server to the earlier stages.
+    """Raise `UsageError` if a list of rollout stages is invalid. Only checks that do not depend on the system's
+    servers are made. With `lenient`, a numeric stage is allowed even if it adds no server to the earlier stages.
     """
     if len(stages) > limits.ROLLOUT_STAGES:
         raise errors.UsageError(
@@ -97,7 +97,7 @@ class Window(msgspec.Struct, frozen=True):
         return window
 
     def is_open(self, wall: float, zone: dt.tzinfo) -> bool:
-        """Return whether the window is open in a time zone at the given number of seconds since 1970."""
+        """Return whether the maintenance window is open at the Unix time `wall` in the time zone `zone`."""
         now = dt.datetime.fromtimestamp(wall, zone).time()
         if self.opens < self.closes:
             return self.opens <= now < self.closes
@@ -138,7 +138,9 @@ def of(document: model.Document) -> model.Rollout:
 
 
 def portable(document: model.Document) -> model.Document:
-    """Return the document with the settings that older servers would reject moved into site labels."""
+    """Return a form of the document that older servers accept. Settings that those servers would reject as unknown
+    keys are moved into site labels.
+    """
     rollout, sites = document.rollout, dict(document.sites)
     for name, site in document.sites.items():
         if site.timezone or site.bandwidth:

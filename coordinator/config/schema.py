@@ -131,8 +131,8 @@ def _partial(schema: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 def _when(kind: str, params: Mapping[str, Any], *, own: bool) -> dict[str, Any]:
-    """Return a schema condition: if a role has this type and uses no template, its parameters must match the
-    type.
+    """Return a JSON Schema `if`/`then` rule that checks the parameters of a role of the type `kind` against the
+    schema `params`. If `own` is set, the rule does not apply to roles that use a template.
     """
     condition: dict[str, Any] = {"properties": {"type": {"const": kind}}, "required": ["type"]}
     if own:

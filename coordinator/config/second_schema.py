@@ -20,7 +20,7 @@ PARAMETERS: Mapping[str, tuple[str, ...]] = {
 
 
 def features(document: model.Document) -> Iterator[findings.Path]:
-    """Yield the path of every part that requires `tiercast/2`."""
+    """Yield the path of every section and parameter in the document that requires `schema: tiercast/2`."""
     yield from ((section,) for section in SECTIONS if getattr(document, section))
     if not PARAMETERS:
         return

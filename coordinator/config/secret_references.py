@@ -31,7 +31,9 @@ class Reference(NamedTuple):
 
 
 def may_be_in(body: bytes) -> bool:
-    """Return whether a document with these canonical bytes may name secrets."""
+    """Check quickly, without decoding, whether an encoded document may refer to secrets. False means that it
+    certainly does not.
+    """
     return b'"secrets":{' in body
 
 
@@ -51,8 +53,8 @@ def abbreviated(text: str) -> str:
 
 
 def entries(params: Mapping[str, Any]) -> Iterator[tuple[str, str, str]]:
-    """Yield the key, the secret's name and the pin (version and digest) of each entry. A missing or invalid pin
-    is yielded as an empty string.
+    """For each entry of a role's `secrets` parameter, yield the entry's key, the secret's name and the pin (the
+    secret's version and digest). A missing or invalid pin is yielded as an empty string.
     """
     declared = params.get(PARAMETER)
     for key, entry in declared.items() if isinstance(declared, dict) else ():

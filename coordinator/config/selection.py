@@ -40,10 +40,11 @@ class Selection(msgspec.Struct, frozen=True):
 def select(
     expanded: expansion.Expanded, selector: Selector, visible_sites: Collection[names.SiteName] | None = None
 ) -> Selection:
-    """Apply a selector to the sites that the caller can see; None stands for all sites.
+    """Return the servers and roles that a selector matches. Only the sites in `visible_sites` are searched, or all
+    sites if that argument is None.
 
-    Raises `NotFoundError` for a label or template that no visible server has. An unknown site or server gives an empty
-    selection instead, because scripts may filter a list by a name that does not exist yet.
+    Raises `NotFoundError` for a label or template that no visible server has. An unknown site or server gives an
+    empty selection instead, because scripts may filter a list by a name that does not exist yet.
     """
     document = expanded.document
     sites = {
@@ -81,9 +82,10 @@ def _labels(document: model.Document, site: names.SiteName, server: names.Server
 
 
 def _labelled(labels: Mapping[names.ServerName, Mapping[str, str]], condition: str) -> set[names.ServerName]:
-    """Return the servers that meet one label condition.
+    """Return the servers that meet one label condition: `key`, `key=value` or `key!=value`.
 
-    An unknown value is rejected after `!=` too, because a typing error there would select every server.
+    Raises `NotFoundError` if no server has the label or the value. This also applies to `!=`, because a misspelt
+    value would otherwise select every server.
     """
     left, equals, value = condition.partition("=")
     key, negated = left.removesuffix("!").strip(), bool(equals) and left.endswith("!")

@@ -64,7 +64,7 @@ def faults(value: Any, kind: Any, path: findings.Path = ()) -> Iterator[Fault]: 
     if kind is Any:
         return
     if origin is Annotated:
-        yield from _bounded(value, kind, path)
+        yield from _constraint_faults(value, kind, path)
     elif origin in {typing.Union, types.UnionType}:
         yield from _union(value, kind, path)
     elif origin is typing.Literal:
@@ -105,21 +105,21 @@ def _of_one_kind(kind: Any) -> bool:  # noqa: ANN401
     return typing.get_origin(kind) is list or (len(arguments) == 2 and arguments[1] is Ellipsis)
 
 
-def _bounded(value: Any, kind: Any, path: findings.Path) -> Iterator[Fault]:  # noqa: ANN401
-    """Yield the errors inside the value. If there are none, yield any violation of its length or pattern
-    constraint.
+def _constraint_faults(value: Any, kind: Any, path: findings.Path) -> Iterator[Fault]:  # noqa: ANN401
+    """Yield the errors of a value whose type has a constraint, such as a length or a pattern. The constraint is
+    checked only if the value matches the underlying type.
     """
     inside = False
     for fault in faults(value, typing.get_args(kind)[0], path):
         inside = True
-        yield _fitting(fault, kind) if fault.path == path else fault
+        yield _check_suggestion(fault, kind) if fault.path == path else fault
     if not inside:
         yield from (_by_example(fault, kind, value) for fault in _leaf(value, kind, path))
 
 
-def _fitting(fault: Fault, kind: Any) -> Fault:  # noqa: ANN401
-    """Return the error with another hint if the value that its hint suggests would be invalid too. For example,
-    quoting `10` makes it a string, but not a valid duration.
+def _check_suggestion(fault: Fault, kind: Any) -> Fault:  # noqa: ANN401
+    """Check that the correction which an error's hint suggests would itself be valid. If it would not, return the
+    error with examples as its hint instead. For example, quoting `10` makes it a string, but not a valid duration.
     """
     try:
         msgspec.convert(fault.meant, kind)
@@ -148,8 +148,8 @@ def _by_example(fault: Fault, kind: Any, value: object) -> Fault:  # noqa: ANN40
 
 
 def _examples(kind: Any) -> str:  # noqa: ANN401
-    given = [meta.examples for meta in typing.get_args(kind)[1:] if isinstance(meta, msgspec.Meta)]
-    return " or ".join(str(item) for examples in given for item in examples or ())
+    example_lists = [meta.examples for meta in typing.get_args(kind)[1:] if isinstance(meta, msgspec.Meta)]
+    return " or ".join(str(item) for examples in example_lists for item in examples or ())
 
 
 def _union(value: Any, kind: Any, path: findings.Path) -> Iterator[Fault]:  # noqa: ANN401
@@ -166,10 +166,10 @@ def _union(value: Any, kind: Any, path: findings.Path) -> Iterator[Fault]:  # no
     ):
         yield from faults(value, others[0], path)
     else:
-        shown = next(
+        example_type = next(
             (item for item in others if typing.get_origin(item) is Annotated and _examples(item)), kind
         )
-        yield from (_by_example(fault, shown, value) for fault in _leaf(value, kind, path))
+        yield from (_by_example(fault, example_type, value) for fault in _leaf(value, kind, path))
 
 
 def _is_struct(kind: object) -> bool:
@@ -205,9 +205,9 @@ def _fields(value: Mapping[Any, Any], kind: type[msgspec.Struct], path: findings
                 or findings.nearest(key, fields)
             )
             hint = f"did you mean {near!r}?" if near else shape_hints.unknown_key(key, fields)
-            meant = near if near in absent else msgspec.UNSET
+            intended_key = near if near in absent else msgspec.UNSET
             absent.discard(near)
-            yield Fault((*path, key), f"unknown key {key!r}", hint, at_key=True, meant=meant)
+            yield Fault((*path, key), f"unknown key {key!r}", hint, at_key=True, meant=intended_key)
     for name, field in fields.items():
         if field.required and name in absent:
             hint = shape_hints.missing_key(name, _literals(field.type))
@@ -226,13 +226,15 @@ def _leaf(value: Any, kind: Any, path: findings.Path) -> Iterator[Fault]:  # noq
         message, _, dotted = str(error).partition(" - at `$")
         below = steps(dotted.rstrip("`"))
         part = _part(value, below)
-        sentence, _, near = _sentence(message, part).partition("; did you mean ")
-        meant, hint = _meant(message, part, (*path, *below))
-        yield Fault((*path, *below), sentence, f"did you mean {near}" if near else hint, meant=meant)
+        sentence, _, near = _reword_message(message, part).partition("; did you mean ")
+        intended_value, hint = _suggest_value(message, part, (*path, *below))
+        yield Fault((*path, *below), sentence, f"did you mean {near}" if near else hint, meant=intended_value)
 
 
 def _part(value: Any, path: findings.Path) -> Any:  # noqa: ANN401 plain data of any shape
-    """Return the part of a value at msgspec's path, or the value itself if the path is ambiguous."""
+    """Return the nested value at the path that a msgspec error reports. If the path cannot be followed to its end,
+    return the last value that was reached.
+    """
     with contextlib.suppress(LookupError, TypeError):
         for step in path:
             value = value[step]
@@ -249,14 +251,16 @@ def steps(dotted: str) -> findings.Path:
     return tuple(result)
 
 
-def _sentence(message: str, value: object) -> str:
-    """Reword a msgspec error message. A message from a struct's own check is returned unchanged."""
-    found = f"found {notation.shown(value)}"
+def _reword_message(message: str, value: object) -> str:
+    """Reword a msgspec error message for users. A message that a struct's own `__post_init__` check raised keeps
+    its wording.
+    """
+    actual = f"found {notation.shown(value)}"
     if _PATTERN in message:
-        return f"{_OF_A_FORM} ({found}); see the documentation of this parameter"
+        return f"{_OF_A_FORM} ({actual}); see the documentation of this parameter"
     for start, sentence in _OTHER_MESSAGES.items():
         if message.startswith(start):
-            return f"{sentence} ({found})"
+            return f"{sentence} ({actual})"
     match = _EXPECTED.match(message)
     if match is None:
         return message[:1].lower() + message[1:]
@@ -266,11 +270,13 @@ def _sentence(message: str, value: object) -> str:
     bound = match["bound"].replace(" of length", " with a length of")
     for sign, words in _BOUNDS.items():
         bound = bound.replace(sign, words if "length" in bound else f"of {words}")
-    return f"must be {wanted}{bound}, but {found}"
+    return f"must be {wanted}{bound}, but {actual}"
 
 
-def _meant(message: str, value: Any, path: findings.Path) -> tuple[object, str]:  # noqa: ANN401
-    """Return the value that was probably intended, and a hint on how to write it."""
+def _suggest_value(message: str, value: Any, path: findings.Path) -> tuple[object, str]:  # noqa: ANN401
+    """Given msgspec's error message for a value of the wrong type, return the value that the author probably
+    intended, and a hint on how to write that value.
+    """
     match = _EXPECTED.match(message)
     wanted = match["wanted"].split(" | ")[0] if match and match["got"] else ""
     if wanted == "str" and isinstance(value, bool | int | float):
@@ -297,7 +303,7 @@ def _unquoted(text: str, wanted: str) -> tuple[object, str]:
     plain = _TRUTH.get(text.strip().lower(), text.strip()) if wanted == "bool" else text.strip()
     kind: Any = {"int": int, "float": float, "bool": bool}[wanted]
     try:
-        meant: object = msgspec.convert(plain, kind, strict=False)
+        value: object = msgspec.convert(plain, kind, strict=False)
     except msgspec.ValidationError:
         return msgspec.UNSET, ""
-    return meant, f"write it without quotes: {plain}" if plain == text.strip() else f"write it as {plain}"
+    return value, f"write it without quotes: {plain}" if plain == text.strip() else f"write it as {plain}"

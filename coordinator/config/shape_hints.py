@@ -54,9 +54,11 @@ _SHOWN = 3  # items of a list that a hint repeats
 
 
 def same_key(key: str, known: Collection[str]) -> str:
-    """Return the known key that is equivalent to another system's `key`, or an empty string if there is none."""
-    found = _SAME.get(_plain(key), "")
-    return found if found in known else ""
+    """If `key` is the name of a setting in another tool, such as Compose or Kubernetes, return the equivalent
+    Tiercast key from `known`. Otherwise, return an empty string.
+    """
+    equivalent = _SAME.get(_plain(key), "")
+    return equivalent if equivalent in known else ""
 
 
 def unknown_key(key: str, known: Collection[str]) -> str:
@@ -74,7 +76,7 @@ def missing_key(name: str, words: Sequence[str]) -> str:
 
 
 def a_map(value: object, path: findings.Path) -> str:
-    """Return the hint for a list or scalar that must be a map."""
+    """Return a hint that shows how to write a map, for a place at which the document has a list or scalar instead."""
     if path[:1] == ("structure",):
         return "list each site, its servers and their roles: {central: {c1: [mic1]}}"
     if isinstance(value, list | tuple):
@@ -87,7 +89,7 @@ def a_map(value: object, path: findings.Path) -> str:
 def _without_dashes(items: Sequence[Any]) -> str:
     settings = [_SETTING.fullmatch(item) for item in items[:_SHOWN] if isinstance(item, str)]
     if settings and all(settings):
-        written = ", ".join(f"{found[1]}: {_text(found[2])}" for found in settings if found)
+        written = ", ".join(f"{match[1]}: {_text(match[2])}" for match in settings if match)
         return f"write it as {{{written}{', ...' if len(items) > _SHOWN else ''}}}"
     first = items[0] if items else None
     if isinstance(first, Mapping) and isinstance(first.get("name"), str):
@@ -104,7 +106,9 @@ def _text(value: str) -> str:
 
 
 def braces(value: object) -> str:
-    """Return the placeholder that YAML has read as a map because it lacks quotes, as in `[--bind, {address}]`."""
+    """If YAML has parsed an unquoted placeholder as a map, as in `[--bind, {address}]`, return the placeholder's
+    text. Otherwise, return an empty string.
+    """
     if not isinstance(value, Mapping) or len(value) != 1:
         return ""
     ((word, below),) = value.items()

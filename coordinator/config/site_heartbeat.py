@@ -16,7 +16,9 @@ LONGEST_S = (
 
 
 def interval_s(document: model.Document, site: names.SiteName) -> int:
-    """Return the interval that a site has asked for in whole seconds, or 0 if the site uses the default."""
+    """Return the heartbeat interval that is configured for a site, in whole seconds, or 0 if the site uses the
+    default interval.
+    """
     entry = document.sites.get(site)
     if entry is None or LABEL not in entry.labels:
         return 0

@@ -44,17 +44,19 @@ class Contest(msgspec.Struct, frozen=True):
 
     @property
     def grouped(self) -> bool:
-        """Return whether the set is a group, in which any role may be the active one."""
+        """Return whether the standby set is formed by a `group` of roles, as opposed to a single role with
+        `standby_on`.
+        """
         return self.name.startswith(GROUP)
 
 
 def contests(expanded: expansion.Expanded) -> Mapping[str, Contest]:
     """Return all standby sets of two or more instances, by name."""
-    found: dict[str, list[expansion.PlacedRole]] = {}
+    members: dict[str, list[expansion.PlacedRole]] = {}
     for placed in (*expanded.by_type.get(references.PROCESS, ()), *expanded.seconds):
         if placed.lease:
-            found.setdefault(name_of(placed), []).append(placed)
-    return {name: _contest(name, roles) for name, roles in sorted(found.items())}
+            members.setdefault(name_of(placed), []).append(placed)
+    return {name: _contest(name, roles) for name, roles in sorted(members.items())}
 
 
 def contest_of(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> Contest | None:

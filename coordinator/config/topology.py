@@ -1,9 +1,13 @@
-"""Derives the worker processes of each server, and the parents that it connects to, from an expanded document.
+"""Derives from a document the worker processes of each server, and the parents (site relays, coordinators or other
+servers) from which each server gets its configuration.
 
-The same document yields the same processes, names and order of parents on every server. A child always connects
-to its parent, never the reverse. The coordinator has a process of its own, and the `ic`, `dc` and `ws` roles of a
-server share one. Every other role has its own process unless several roles have the same `node` label. `separate`
-forces a process of its own.
+Every server derives the same processes, names and order of parents from the same document. A child always connects
+to its parent, never the reverse. Roles are assigned to worker processes as follows:
+
+- The coordinator always has its own process, and so does a role with `separate`.
+- Roles with the same `node` label share a process.
+- The remaining `ic`, `dc` and `ws` roles of a server share a process.
+- Every other role has its own process.
 """
 
 import hashlib
@@ -54,33 +58,35 @@ def nodes(expanded: expansion.Expanded, server: names.ServerName) -> tuple[Node,
         if role.enabled:
             groups.setdefault(_group(role), []).append(role)
     address = _control_address(expanded.document, server)
-    made = []
+    result = []
     for roles in groups.values():
         ordered = tuple(sorted(roles, key=_by_name))
-        made.append(Node(node_name((role.name for role in ordered), address), ordered))
-    return tuple(sorted(made, key=lambda node: node.name))
+        result.append(Node(node_name((role.name for role in ordered), address), ordered))
+    return tuple(sorted(result, key=lambda node: node.name))
 
 
 def node_name(roles: Iterable[names.RoleName], address: str) -> names.NodeName:
-    """Return a name such as `dc1+icc1+ws1@10.1.0.11`. A name that is too long for a file is shortened with a
-    hash.
+    """Return the name of a worker process, which consists of its roles and its server's address, such as
+    `dc1+icc1+ws1@10.1.0.11`. A name that is too long for a file name is shortened with a hash.
     """
     joined = "+".join(sorted(roles))
     whole = f"{joined}@{address}"
     if len(whole) <= limits.NODE_NAME_CHARACTERS:
         return names.NodeName(whole)
     tail = hashlib.sha256(whole.encode()).hexdigest()[:_TAIL_CHARACTERS]
-    room = limits.NODE_NAME_CHARACTERS - len(address) - _TAIL_CHARACTERS - 2
-    return names.NodeName(f"{joined[:room]}~{tail}@{address}")
+    max_length = limits.NODE_NAME_CHARACTERS - len(address) - _TAIL_CHARACTERS - 2
+    return names.NodeName(f"{joined[:max_length]}~{tail}@{address}")
 
 
 def shell_name(place: Place) -> str:
-    """Return the name of a server agent, which consists of its server and its address."""
+    """Return the name of a server agent, in the form `server@address`."""
     return f"{place.server}@{place.control_address}"
 
 
 def place(document: model.Document, server: names.ServerName) -> Place | None:
-    """Return the place of a server, or None if the document does not place it."""
+    """Return a server's site and the address of its server agent, or None if the document does not place the server
+    on a site.
+    """
     for site, servers in document.structure.items():
         if server in servers and server in document.servers:
             return Place(server, site, _control_address(document, server))
@@ -131,7 +137,9 @@ def parents(expanded: expansion.Expanded, server: names.ServerName) -> tuple[Par
 
 
 def coordinator_parents(expanded: expansion.Expanded) -> tuple[Parent, ...]:
-    """Return the addresses of the coordinators for a site relay, web server or domain centre."""
+    """Return the addresses of the coordinators. Site relays, web servers and domain centres connect to these
+    addresses.
+    """
     return services(expanded, core_params.MIC)
 
 
@@ -143,7 +151,9 @@ def ics(expanded: expansion.Expanded, server: names.ServerName) -> tuple[Parent,
 
 
 def services(expanded: expansion.Expanded, kind: names.RoleTypeName) -> tuple[Parent, ...]:
-    """Return the addresses on which all coordinators, or all site relays, serve their children."""
+    """Return the addresses on which the coordinators (`kind` is `mic`) or the site relays (`kind` is `ic`) accept
+    connections from the tier below.
+    """
     return tuple(_service(role) for role in instances(expanded, kind))
 
 
@@ -173,10 +183,8 @@ def _ics(
 def _service(role: expansion.PlacedRole) -> Parent:
     assert role.server is not None
     kind: Literal["ic", "mic"] = "mic" if role.type == core_params.MIC else "ic"
-    given = role.params.get("port", _PORTS[kind])
-    return Parent(
-        kind, role.server, role.address, given if isinstance(given, int) else _PORTS[kind], role.name
-    )
+    port = role.params.get("port", _PORTS[kind])
+    return Parent(kind, role.server, role.address, port if isinstance(port, int) else _PORTS[kind], role.name)
 
 
 def _shell(document: model.Document, server: names.ServerName) -> Parent:

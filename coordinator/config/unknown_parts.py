@@ -1,7 +1,8 @@
-"""Tracks the parts of a document that an error makes unknowable, so that one mistake produces only one error.
+"""Tracks which parts of a document are uncertain because of an error, so that validation can suppress follow-up
+errors and one mistake produces only one error.
 
-For example, a misspelt role name in `structure` leaves its site without that role, but the missing site relay is
-not reported as well. If every value was read and every reference resolves, no part is unknown.
+For example, if the name of a site relay is misspelt in `structure`, the unknown name is reported, but the site's
+missing relay is not. If every value was read and every reference resolves, no part is uncertain.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -29,16 +30,22 @@ class Doubt(msgspec.Struct, frozen=True):
     """For each core role type, the roles whose unknown type is probably a misspelling of that core type."""
 
     def names_of(self, section: str) -> bool:
-        """Return whether an error may have caused names to be missing from a section."""
+        """Return whether a whole section, such as `roles`, could not be read. If so, references to names in that
+        section must not be reported as undefined.
+        """
         return (section,) in self.lost
 
     def fields(self, section: str, field: str) -> bool:
-        """Return whether a field is unknown for any entry of the section."""
+        """Return whether an earlier error has left the value of `field` unknown for at least one entry of the
+        document's section `section`.
+        """
         return any(path[0] == section and (len(path) < 3 or path[2] == field) for path in self.lost if path)
 
 
 def of(expanded: expansion.Expanded, catalogue: role.Catalogue, lost: Sequence[findings.Path]) -> Doubt:
-    """Determine the unknown parts of a document. `lost` holds the paths that could not be read."""
+    """Determine which parts of a document are uncertain because of earlier errors. `lost` holds the paths that
+    could not be read.
+    """
     document = expanded.document
     unresolved = {site for site, servers in document.structure.items() if _unresolved(document, servers)}
     placed = {server for servers in document.structure.values() for server in servers}
@@ -58,9 +65,9 @@ def _misspelt(
     result: dict[names.RoleTypeName, list[expansion.PlacedRole]] = {}
     unknown = sorted(kind for kind in expanded.by_type if kind and kind not in catalogue)
     for kind in unknown[: limits.FINDINGS]:
-        meant = findings.nearest(kind, model.CORE_TYPES)
-        if meant:
-            result.setdefault(names.RoleTypeName(meant), []).extend(expanded.by_type[kind])
+        core_type = findings.nearest(kind, model.CORE_TYPES)
+        if core_type:
+            result.setdefault(names.RoleTypeName(core_type), []).extend(expanded.by_type[kind])
     return result
 
 

@@ -1,7 +1,8 @@
 """Checks a single document against the static rules, and reports all errors together.
 
-`config.reading` checks the text (S00), and `config.transition` checks the change rules. The result depends only
-on the document and the catalogue of role types, and no document causes an exception.
+`config.reading` checks the syntax and shape (rule S00), and `config.changes.transition` checks the change rules.
+The result depends only on the document and the catalogue of role types. Validation never raises an exception,
+however invalid the document is.
 """
 
 import functools
@@ -64,20 +65,21 @@ def validate(
     lost: Sequence[findings.Path] = (),
     origin: Callable[[findings.Path], findings.Path] | None = None,
 ) -> tuple[findings.Finding, ...]:
-    """Return the errors and then the warnings, each sorted by rule and path, up to `limits.FINDINGS`.
+    """Check a document against the static rules. Return the errors and then the warnings, each sorted by rule and
+    path, up to `limits.FINDINGS` in total. The document is valid if there is no error.
 
-    The document is valid if there is no error. `lost` holds the paths that could not be read, and errors that
-    merely follow from those are omitted. For a compiled document, `origin` maps a path back to the source.
+    `lost` holds the paths that could not be read; errors that only result from those missing values are omitted.
+    For a compiled document, `origin` maps a path back to the source.
     """
     try:
-        judged = rule_input.of(document, catalogue, lost)
+        scope = rule_input.of(document, catalogue, lost)
     except (
         RecursionError,
         ValueError,
     ):  # of nesting, or of invalid Unicode; no other rule can be checked then
         message = f"the document is nested deeper than {limits.NESTING} levels or contains invalid Unicode"
         return (findings.Finding("S19", "error", (), message),)
-    collector = findings.Findings(functools.partial(rule_input.located, judged, origin))
+    collector = findings.Findings(functools.partial(rule_input.located, scope, origin))
     for rule in _RULES:
-        rule(judged, collector)
+        rule(scope, collector)
     return collector.result()

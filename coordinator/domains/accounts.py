@@ -28,7 +28,9 @@ Scopes = tuple[scopes.Scope, ...]
 
 
 class Rank(enum.IntEnum):
-    """The role of an account. Each rank includes the rights of the ranks below it."""
+    """The access role of an account: viewer, operator or administrator. Each access role includes the rights of the
+    lower ones.
+    """
 
     VIEWER = 1
     OPERATOR = 2
@@ -45,8 +47,8 @@ def rank(word: str) -> Rank:
     for rank in Rank:
         if rank.word == word:
             return rank
-    have = ", ".join(item.word for item in Rank)
-    raise errors.UsageError(f"unknown user role {word[:40]!r}; the valid roles are {have}")
+    valid_roles = ", ".join(item.word for item in Rank)
+    raise errors.UsageError(f"unknown user role {word[:40]!r}; the valid roles are {valid_roles}")
 
 
 class Sites(msgspec.Struct, frozen=True, array_like=True):
@@ -65,7 +67,9 @@ class Sites(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def choices(self) -> tuple[tuple[str, str], ...]:
-        """All pairs of names and labels. A site must match one of the pairs."""
+        """All alternatives of the site limit, each a pair of site names and label conditions. A site is allowed if
+        it matches at least one pair.
+        """
         return (self.names, self.labels), *self.others
 
     def joined(self, other: "Sites") -> "Sites":
@@ -105,7 +109,9 @@ NOBODY = Person("", Rank.VIEWER, "")
 
 
 def called(name: str, domain: str, master: str) -> str:
-    """Return the name, followed by the domain unless that is the master domain."""
+    """Return an account's name for display: `name` for an account of the master domain, and `name@domain` for any
+    other account.
+    """
     return name if domain in {master, ""} else f"{name}@{domain}"
 
 
@@ -171,7 +177,9 @@ class TokenRecord(msgspec.Struct, frozen=True, array_like=True):
         return SSO_SESSIONS + self.id.encode() if self.kind is Kind.SSO else token_key(self.id)
 
     def of(self, rank: Rank, sites: Sites | None = None) -> "TokenRecord":
-        """Return the token's record after its account has been given this rank and these sites."""
+        """Return a copy of the token's record that reflects a new access role and site limit of its account. The
+        token's role never rises above its `cap`.
+        """
         return msgspec.structs.replace(self, rank=min(self.cap, rank), sites=sites)
 
     def expired(self, wall: float) -> bool:
@@ -179,7 +187,9 @@ class TokenRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class EntityRecord(msgspec.Struct, frozen=True, array_like=True):
-    """Domain data that a role stores, such as users or printers. The role must not move to another server."""
+    """The stored record of an entity, which is domain data that a role holds, such as users or printers. While the
+    entity is attached to the role, the role must not move to another server.
+    """
 
     domain: str
     name: str

@@ -50,8 +50,8 @@ class Tries:
         """A counter that increases with every failed attempt and with every first login from a source."""
 
     def take(self, account: str, source: str, now: float) -> float:
-        """Charge one attempt and return 0. If the limit is reached, charge nothing and return the seconds until
-        the next attempt is allowed.
+        """Count one login attempt against the rate limits, and return 0. If a limit has been reached, do not count
+        the attempt, and return the number of seconds until the next attempt is allowed.
         """
         buckets = self._buckets(account, place(source))
         wait_s = max(self._tries.look(key, pace, now).wait_s for key, pace in buckets)
@@ -63,17 +63,19 @@ class Tries:
         return 0.0
 
     def entered(self, account: str, source: str, now: float) -> None:
-        """Record a successful login: refund the attempt, and remember this source for the account."""
-        here = place(source)
-        self.marks -= (account, here) in self._entered
-        for key, pace in self._buckets(account, here):
+        """Record a successful login. The attempt no longer counts against the rate limits, and the source address
+        is remembered as one from which the account has logged in.
+        """
+        source_key = place(source)
+        self.marks -= (account, source_key) in self._entered
+        for key, pace in self._buckets(account, source_key):
             self._tries.spend(key, pace, -1.0, now)
-        self._tries.forget(("here", account, here))
-        self._remember(account, here)
+        self._tries.forget(("here", account, source_key))
+        self._remember(account, source_key)
 
-    def _remember(self, account: str, here: str) -> None:
-        self._entered[account, here] = None
-        self._entered.move_to_end((account, here))
+    def _remember(self, account: str, source_key: str) -> None:
+        self._entered[account, source_key] = None
+        self._entered.move_to_end((account, source_key))
         if len(self._entered) > self._kept:
             self._entered.popitem(last=False)
 
@@ -88,8 +90,8 @@ class Tries:
         return Kept(tuple(left[:KEPT_MOST]), tuple(self._entered)[-KEPT_MOST:])
 
     def restore(self, kept: Kept, now: float, ago_s: float) -> None:
-        """Restore the state that was saved `ago_s` seconds ago. The buckets closest to their limits are evicted
-        last.
+        """Restore the login rate limits that the previous leader saved `ago_s` seconds ago. The buckets that are
+        closest to their limits are restored last, so that they are the last to be evicted.
         """
         for key, spent in reversed(kept.spent):
             pace = _PACES.get(key[0]) if key else None
@@ -98,14 +100,14 @@ class Tries:
         for key in kept.entered:
             self._entered[key] = None
 
-    def _buckets(self, account: str, here: str) -> tuple[tuple[_Key, rate_limit.Pace], ...]:
-        own = ((("source", here), OF_SOURCE), (("here", account, here), OF_ACCOUNT_HERE))
-        return own if (account, here) in self._entered else (*own, (("account", account), OF_ACCOUNT))
+    def _buckets(self, account: str, source_key: str) -> tuple[tuple[_Key, rate_limit.Pace], ...]:
+        own = ((("source", source_key), OF_SOURCE), (("here", account, source_key), OF_ACCOUNT_HERE))
+        return own if (account, source_key) in self._entered else (*own, (("account", account), OF_ACCOUNT))
 
 
 def place(source: str) -> str:
-    """Return the source that an address counts as. All IPv6 addresses of a /64 network are one source, because
-    one user may control them all.
+    """Return the key under which login attempts from an address are rate-limited. All IPv6 addresses of a /64
+    network share one key, because one user may control them all.
     """
     try:
         address = ipaddress.ip_address(source.partition("%")[0])

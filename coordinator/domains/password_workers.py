@@ -19,7 +19,9 @@ _Result = TypeVar("_Result")
 
 
 class CrowdedError(errors.TiercastError):
-    """There are too many concurrent or recent attempts. A later attempt may succeed."""
+    """A login was rejected because there are too many concurrent or recent login attempts. A later attempt may
+    succeed.
+    """
 
     code = "busy"
 
@@ -44,11 +46,11 @@ class PasswordWorkers:
         return await self._run(lambda: passwords.matches(password, stored, self._cost))
 
     async def _run(self, work: Callable[[], _Result]) -> _Result:
-        with self._place():
+        with self._queue_slot():
             return await anyio.to_thread.run_sync(work, limiter=self._threads)
 
     @contextlib.contextmanager
-    def _place(self) -> Iterator[None]:
+    def _queue_slot(self) -> Iterator[None]:
         if self.inside >= limits.PASSWORDS_WAITING:
             raise CrowdedError("too many logins are in progress", hint="try again shortly")
         self.inside += 1

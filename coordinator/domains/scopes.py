@@ -65,7 +65,9 @@ def parse(text: str) -> Scope:
 
 
 def reach(scopes: tuple[Scope, ...], area: str, *, writes: bool) -> bool:
-    """Return whether the scopes allow any access to the area. Operations on keys also check each key."""
+    """Return whether a token with these scopes may read from an area of the API or, if `writes` is set, write to
+    it. Operations on keys must also check each key with `reach_key`.
+    """
     return not scopes or any(scope.area == area and (scope.writes or not writes) for scope in scopes)
 
 
@@ -79,19 +81,23 @@ def reach_key(scopes: tuple[Scope, ...], area: str, key: bytes, *, writes: bool)
 
 def within(new: tuple[Scope, ...], own: tuple[Scope, ...]) -> bool:
     """Return whether the scopes `new` grant no rights beyond those of the scopes `own`."""
-    return not own or (bool(new) and all(any(_holds(held, scope) for held in own) for scope in new))
+    return not own or (
+        bool(new) and all(any(_includes(own_scope, scope) for own_scope in own) for scope in new)
+    )
 
 
-def _holds(held: Scope, scope: Scope) -> bool:
-    if held.area != scope.area or (scope.writes and not held.writes):
+def _includes(own_scope: Scope, scope: Scope) -> bool:
+    if own_scope.area != scope.area or (scope.writes and not own_scope.writes):
         return False
     if scope.area in RANKED:
-        return _rank(scope) <= _rank(held)
-    return scope.prefix.startswith(held.prefix)
+        return _rank(scope) <= _rank(own_scope)
+    return scope.prefix.startswith(own_scope.prefix)
 
 
 def highest(scopes: tuple[Scope, ...], area: str) -> int:
-    """Return the highest rank that the scopes may manage, counted from 1, or 0 if they may manage none."""
+    """Return the highest access role that a token with these scopes may manage, as a number from 1 (viewer) to 3
+    (administrator). Return 0 if the token may not manage any account.
+    """
     if not scopes:
         return len(RANKED[area])
     return max((_rank(scope) for scope in scopes if scope.area == area and scope.writes), default=0)

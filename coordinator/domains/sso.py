@@ -43,7 +43,9 @@ class Settings(msgspec.Struct, frozen=True):
 
     @property
     def identity_source(self) -> tuple[str, ...]:
-        """The settings that determine who a user is. If one of them changes, all sessions and logins end."""
+        """The settings that determine a user's identity. If one of these settings changes, all single sign-on
+        sessions end, and so do the logins that are in progress.
+        """
         return self.issuer, self.client_id, self.username_claim, self.groups_claim
 
     def grant(self, groups: Collection[str]) -> Grant | None:
@@ -59,10 +61,10 @@ class Settings(msgspec.Struct, frozen=True):
 
 
 def _combined(first: Grant, second: Grant) -> Grant:
-    """Return the union of two grants of the same role.
+    """Combine the rights of two groups that have the same access role.
 
-    A token has one site limit and one list of scopes. If the grants differ in both, a union would allow the scopes
-    of one grant at the sites of the other, so the first grant applies alone.
+    A token has one site limit and one list of scopes. If the two grants differ in both, combining them would allow
+    the scopes of one grant at the sites of the other. In that case, only the first grant applies.
     """
     if _covers(first, second):
         return first
@@ -83,6 +85,6 @@ STORED = msgspec.msgpack.Decoder(Settings)
 
 
 async def load(store: port.Store) -> Settings | None:
-    """Return the settings, or None if single sign-on is off."""
+    """Return the stored single sign-on settings, or None if single sign-on is off."""
     item = await store.get(SETTINGS)
     return None if item is None else STORED.decode(item.value)

@@ -12,5 +12,7 @@ def delay_s(failures: int, first_s: float, limit_s: float) -> float:
 
 
 def delays_s(first_s: float, limit_s: float) -> Iterator[float]:
-    """Yield the delay before each further attempt, without end."""
+    """Yield an endless sequence of retry delays. The delays start at `first_s` and double each time, up to
+    `limit_s`.
+    """
     return (delay_s(failures, first_s, limit_s) for failures in itertools.count())

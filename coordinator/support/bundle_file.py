@@ -18,7 +18,7 @@ from coordinator import errors
 MAGIC = b"tiercast bundle 1\n"
 RECEIPT_MAGIC = b"tiercast receipt 1\n"
 RECEIPT = "receipt"
-"""The statement kind that identifies a receipt."""
+"""The kind of signed statement that marks it as a receipt."""
 SIGNED = "signed"
 SIGNED_BYTES = 128 * 1024 * 1024
 RECEIPT_BYTES = 1024 * 1024
@@ -36,7 +36,9 @@ class Part(msgspec.Struct, frozen=True):
 
 
 def write(output: BinaryIO, parts: Iterable[tuple[str, pathlib.Path]]) -> None:
-    """Write a bundle file from the files of its parts."""
+    """Write a bundle file to `output`. `parts` gives the name of each part and the file that holds the part's
+    content.
+    """
     checksum = hashlib.sha256()
 
     def put(data: bytes) -> None:
@@ -81,7 +83,7 @@ def parts_of(file: BinaryIO) -> list[Part]:
 
 
 def blocks(file: BinaryIO, part: Part) -> Iterator[bytes]:
-    """Yield the content of a part."""
+    """Yield the content of one part of a bundle file in blocks of limited size."""
     file.seek(part.offset)
     left = part.size_bytes
     while left > 0 and (block := file.read(min(left, _BLOCK_BYTES))):

@@ -67,11 +67,11 @@ def is_host(text: str) -> bool:
     if len(labels) == _IPV4_PARTS and labels[-1].isdecimal():
         return is_address(text)
     try:
-        known = text if text.isascii() else text.encode("idna").decode("ascii")
+        ascii_name = text if text.isascii() else text.encode("idna").decode("ascii")
     except UnicodeError:
         return False
-    named = known.removesuffix(".")
-    return len(named) <= _NAME_CHARACTERS and all(_LABEL.fullmatch(label) for label in named.split("."))
+    name = ascii_name.removesuffix(".")
+    return len(name) <= _NAME_CHARACTERS and all(_LABEL.fullmatch(label) for label in name.split("."))
 
 
 def _port(text: str) -> int | None:

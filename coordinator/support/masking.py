@@ -15,14 +15,16 @@ VALUES = 256  # of one role; more than its current and previous secrets
 
 
 class Masker:
-    """The values to mask for one role. One thread may add values while another one masks."""
+    """Replaces the values of one role's secrets with `[secret]` in the role's output. One thread may add values
+    while another thread masks output.
+    """
 
     def __init__(self) -> None:
         self._values: dict[tuple[bytes, ...], None] = {}
         self._fragments: tuple[bytes, ...] = ()
 
     def add(self, value: bytes) -> None:
-        """Mask this value from now on."""
+        """Add a secret value, so that it is masked in all later output."""
         fragments = _fragments(value)
         self._values.pop(fragments, None)
         self._values[fragments] = None
@@ -60,7 +62,9 @@ class Masker:
 
 @functools.cache
 def of(log_path: str) -> Masker:
-    """Return this process's masker for the role that has this log."""
+    """Return the object that masks secrets in the output of the role with this log file. Each process has one such
+    object per log file.
+    """
     del log_path  # it is only the key of the cache
     return Masker()
 

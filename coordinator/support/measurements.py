@@ -38,8 +38,8 @@ class Family(msgspec.Struct, frozen=True):
 
     @property
     def usable(self) -> bool:
-        """Return whether the names are valid for Prometheus and belong to Tiercast. Metrics received from another
-        process must be checked.
+        """Return whether the metric's name and label names are valid for Prometheus, and the name starts with
+        `tiercast_`. Check this for every metric that is received from another process.
         """
         labels = {label for sample in self.samples for label in sample.labels}
         counts = self.name.endswith("_total") == (self.kind == "counter")
@@ -63,7 +63,7 @@ def labelled(name: str, text: str, numbers: Iterable[tuple[Mapping[str, str], fl
 
 
 class Counts(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The metrics of a server that the coordinator aggregates."""
+    """The metrics of one server that the coordinator collects for the metrics of the whole system."""
 
     restarts: Mapping[str, Mapping[str, int]] = {}
     """The number of restarts by role and reason. Roles whose program was never restarted are omitted."""

@@ -40,7 +40,9 @@ class Bucket:
 
 
 class Buckets:
-    """One bucket per key, for a bounded number of keys."""
+    """A set of token buckets with one bucket per key. The number of keys is limited, and the least recently used
+    bucket is evicted first.
+    """
 
     def __init__(self, kept: int = KEPT) -> None:
         self._kept = kept
@@ -54,14 +56,16 @@ class Buckets:
         return iter(self._held)
 
     def look(self, key: Hashable, pace: Pace, now: float) -> Bucket:
-        """Return the current state of a key's bucket. An unknown key is not stored."""
+        """Return a key's bucket, refilled up to the time `now`. For an unknown key, return a full bucket without
+        storing it.
+        """
         bucket = self._held.get(key) or Bucket(pace, now)
         bucket.regain(now)
         return bucket
 
     def spend(self, key: Hashable, pace: Pace, cost: float, now: float) -> None:
         """Take `cost` tokens from the key's bucket, or give tokens back if `cost` is negative. The amount that a
-        bucket has spent never exceeds `burst`.
+        bucket has spent is capped at twice its `burst`.
         """
         self._charge(key, self.look(key, pace, now), pace, cost)
 

@@ -43,10 +43,10 @@ def names_secret(name: str) -> bool:
 
 
 def masked(line: str) -> str:
-    """Replace the values of secret-looking names in a line of a document with asterisks. All other characters
-    keep their positions.
+    """Hide the secrets in one line of a document. If a setting has a name such as `DB_PASSWORD`, its value is
+    replaced with asterisks. All other characters keep their positions.
     """
-    return _SECRET_SETTING.sub(lambda found: found[1] + "*" * len(found[2]), line)
+    return _SECRET_SETTING.sub(lambda match: match[1] + "*" * len(match[2]), line)
 
 
 def without_secrets(text: str) -> str:
@@ -55,7 +55,9 @@ def without_secrets(text: str) -> str:
 
 
 def reason(wrong: BaseException) -> str:
-    """Return an error's reason for use after a colon. System error texts are changed to start in lower case."""
+    """Return a short description of an exception for the end of a message such as `cannot read FILE: ...`. The
+    description quotes no input, and a system error text is converted to lower case.
+    """
     if isinstance(wrong, UnicodeDecodeError):
         return f"not {wrong.encoding.upper()} (byte {wrong.start})"
     if isinstance(wrong, UnicodeEncodeError):
@@ -79,36 +81,36 @@ def stack(wrong: BaseException) -> str:
     return "\n".join(_stack(wrong, CHAIN))
 
 
-def _stack(wrong: BaseException, left: int) -> Iterator[str]:
-    cause = wrong.__cause__ or (None if wrong.__suppress_context__ else wrong.__context__)
+def _stack(error: BaseException, left: int) -> Iterator[str]:
+    cause = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
     if cause is not None and left:
         yield from _stack(cause, left - 1)
         yield "\nled to\n"
-    if wrong.__traceback__ is not None:
+    if error.__traceback__ is not None:
         yield "Traceback (most recent call last):"
-        yield "".join(traceback.format_tb(wrong.__traceback__)).rstrip("\n")
-    yield _headline(wrong)
-    if isinstance(wrong, BaseExceptionGroup) and left:
-        for exception in wrong.exceptions[:CHAIN]:
+        yield "".join(traceback.format_tb(error.__traceback__)).rstrip("\n")
+    yield _headline(error)
+    if isinstance(error, BaseExceptionGroup) and left:
+        for exception in error.exceptions[:CHAIN]:
             yield from (f"  | {line}" for part in _stack(exception, left - 1) for line in part.split("\n"))
 
 
-def _headline(wrong: BaseException) -> str:
-    text = _text(wrong)
-    return f"{type(wrong).__name__}: {text}" if text else type(wrong).__name__
+def _headline(error: BaseException) -> str:
+    text = _text(error)
+    return f"{type(error).__name__}: {text}" if text else type(error).__name__
 
 
-def _text(wrong: BaseException) -> str:
+def _text(error: BaseException) -> str:
     """Return the exception's message, or an empty string if the message may quote input. Tiercast's own
     exceptions never quote secrets.
     """
-    if type(wrong).__module__.partition(".")[0] in _OWN:
-        return str(wrong)
-    if isinstance(wrong, OSError) and wrong.strerror:
-        return str(wrong.strerror)
-    if isinstance(wrong, _WITHOUT_INPUT) and not isinstance(wrong, UnicodeError):
-        return str(wrong)[:TEXT_CHARACTERS]
-    problem, mark = getattr(wrong, "problem", None), getattr(wrong, "problem_mark", None)
+    if type(error).__module__.partition(".")[0] in _OWN:
+        return str(error)
+    if isinstance(error, OSError) and error.strerror:
+        return str(error.strerror)
+    if isinstance(error, _WITHOUT_INPUT) and not isinstance(error, UnicodeError):
+        return str(error)[:TEXT_CHARACTERS]
+    problem, mark = getattr(error, "problem", None), getattr(error, "problem_mark", None)
     if (
         isinstance(problem, str) and mark is not None
     ):  # an error of the YAML reader, which is not imported for this check

@@ -22,32 +22,32 @@ async def connect(host: str, port: int, local_address: str | None = None) -> soc
     `OSError` on failure.
     """
     loop = asyncio.get_running_loop()
-    found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    addresses = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     try:
         async with asyncio.timeout(FIRST_S):
-            return await _first(found, local_address)
+            return await _first(addresses, local_address)
     except TimeoutError:
-        return await _first(found, local_address)
+        return await _first(addresses, local_address)
 
 
-async def _first(found: Sequence[tuple[Any, ...]], local_address: str | None) -> socket.socket:
+async def _first(addresses: Sequence[tuple[Any, ...]], local_address: str | None) -> socket.socket:
     """Connect to the first of these addresses that responds."""
     problem: OSError = OSError("the host name does not resolve to an address")
-    for family, kind, protocol, _name, address in found:
-        made = socket.socket(family, kind, protocol)
+    for family, kind, protocol, _name, address in addresses:
+        connection = socket.socket(family, kind, protocol)
         try:
-            made.setblocking(False)
+            connection.setblocking(False)
             if local_address is not None:
-                made.bind((local_address, 0))
-            await asyncio.get_running_loop().sock_connect(made, address)
-        except OSError as wrong:
-            made.close()
-            problem = wrong
+                connection.bind((local_address, 0))
+            await asyncio.get_running_loop().sock_connect(connection, address)
+        except OSError as error:
+            connection.close()
+            problem = error
         except BaseException:
-            made.close()
+            connection.close()
             raise
         else:
-            return made
+            return connection
     raise problem
 
 
@@ -86,8 +86,8 @@ class Accepting:
     """
 
     def __init__(self, listener: socket.socket, take: Callable[[socket.socket, str], None]) -> None:
-        """Start accepting. `take` is called with each connection and the peer's address, and must close the
-        connection.
+        """Start accepting connections on `listener`. `take` is called with each new connection and the peer's
+        address, and is responsible for closing the connection.
         """
         listener.setblocking(False)
         self._listener = listener

@@ -17,7 +17,9 @@ _PRESENT = "00"
 
 
 class Context(msgspec.Struct, frozen=True):
-    """A trace, and the span in it that caused the request."""
+    """A parsed `traceparent` header: the id of the trace, the id of the span that caused the request, and the trace
+    flags.
+    """
 
     trace: str
     span: str
@@ -28,13 +30,13 @@ class Context(msgspec.Struct, frozen=True):
 
 
 def read(header: str) -> Context | None:
-    """Parse the header. Return None if it is absent or malformed."""
-    found = _FORM.fullmatch(header[:CHARACTERS].strip())
-    if found is None or found[1] == _NO_VERSION or (found[1] == _PRESENT and found[5]):
+    """Parse a `traceparent` header. Return None if the header is empty or malformed."""
+    match = _FORM.fullmatch(header[:CHARACTERS].strip())
+    if match is None or match[1] == _NO_VERSION or (match[1] == _PRESENT and match[5]):
         return None
-    if not int(found[2], 16) or not int(found[3], 16):
+    if not int(match[2], 16) or not int(match[3], 16):
         return None
-    return Context(found[2], found[3], found[4])
+    return Context(match[2], match[3], match[4])
 
 
 def span(*names: str) -> str:
@@ -43,8 +45,9 @@ def span(*names: str) -> str:
 
 
 def of_rollout(header: str, rollout: str) -> str:
-    """Return the header for a rollout's span, as a child of the span that started the rollout. Return an empty
-    string if the parent span is unknown.
+    """Return the `traceparent` header for a rollout's own span. `header` is the `traceparent` of the request that
+    started the rollout, and the new span is in the same trace. Return an empty string if `header` is empty or
+    malformed.
     """
     cause = read(header)
     return "" if cause is None else str(msgspec.structs.replace(cause, span=span(rollout)))

@@ -21,9 +21,9 @@ def and_more(omitted: int, singular: str = "") -> str:
 def listing(
     items: Iterable[str], limit: int = NAMES_LISTED, *, total: int | None = None, separator: str = ", "
 ) -> str:
-    """Join the first `limit` items and count the rest, as in `a, b and 3 more`.
+    """Join the first `limit` items, and say how many more there are, as in `a, b and 3 more`.
 
-    Pass `total` if `items` is already a sample of a longer list.
+    If `items` is only the start of a longer list, pass the length of that list as `total`.
     """
     everything = list(items)
     listed = everything[:limit]

@@ -1,6 +1,7 @@
-"""Summarises a difference in one line for the whole system and one line for each affected server.
+"""Summarises the changes between two documents in one line for the whole system, and in one line for each affected
+server.
 
-A line is never longer than `CHARACTERS`. The parts that do not fit are counted.
+A line is never longer than `CHARACTERS`. Changes that do not fit are replaced with a count, such as `and 3 more`.
 """
 
 from collections.abc import Iterable, Iterator
@@ -23,15 +24,17 @@ class Summary(msgspec.Struct, frozen=True, array_like=True):
     """Each distinct summary line, together with the servers to which it applies."""
 
     def of(self, server: str) -> str:
-        """Return the line for a server, or an empty string if nothing changed there."""
+        """Return the one-line summary of the changes on a server, or an empty string if nothing changed on that
+        server.
+        """
         return next((line for line, some in self.servers if server in some), "")
 
 
 def summary(difference: diff.Difference) -> Summary:
     """Summarise the difference between two documents."""
     lines: dict[str, list[names.ServerName]] = {}
-    for server, told in sorted(_by_server(difference).items()):
-        lines.setdefault(_joined(told), []).append(server)
+    for server, descriptions in sorted(_by_server(difference).items()):
+        lines.setdefault(_joined(descriptions), []).append(server)
     return Summary(_joined(_whole(difference)), tuple((line, tuple(some)) for line, some in lines.items()))
 
 
@@ -54,16 +57,16 @@ def _whole(difference: diff.Difference) -> Iterator[str]:
 
 
 def _by_server(difference: diff.Difference) -> dict[names.ServerName, list[str]]:
-    found: dict[names.ServerName, list[str]] = {}
+    lines_by_server: dict[names.ServerName, list[str]] = {}
     for item in difference.servers:
-        found.setdefault(names.ServerName(item.name), []).append(f"server {item.action}")
+        lines_by_server.setdefault(names.ServerName(item.name), []).append(f"server {item.action}")
     for change in difference.roles:
-        told = f"{change.action} {change.template or change.role}{_paths(change)}"
+        description = f"{change.action} {change.template or change.role}{_paths(change)}"
         for server in dict.fromkeys(spot.server for spot in (change.old, change.new) if spot is not None):
-            lines = found.setdefault(server, [])
-            if told not in lines:
-                lines.append(told)
-    return found
+            lines = lines_by_server.setdefault(server, [])
+            if description not in lines:
+                lines.append(description)
+    return lines_by_server
 
 
 def _paths(change: diff.RoleChange) -> str:
@@ -73,11 +76,13 @@ def _paths(change: diff.RoleChange) -> str:
 
 
 def _joined(parts: Iterable[str]) -> str:
-    """Join as many parts as fit, and count the rest."""
-    some = list(parts)
-    line = "; ".join(some)
-    kept = len(some)
-    while len(line) > CHARACTERS and kept > 1:
-        kept -= 1
-        line = "; ".join([*some[:kept], wording.and_more(len(some) - kept)])
+    """Join the parts of a summary into one line. Parts that exceed the length limit are replaced with a count, such
+    as `and 3 more`.
+    """
+    all_parts = list(parts)
+    line = "; ".join(all_parts)
+    part_count = len(all_parts)
+    while len(line) > CHARACTERS and part_count > 1:
+        part_count -= 1
+        line = "; ".join([*all_parts[:part_count], wording.and_more(len(all_parts) - part_count)])
     return line if len(line) <= CHARACTERS else f"{line[: CHARACTERS - 3]}..."

@@ -120,12 +120,14 @@ Running = Mapping[names.RoleName, expansion.PlacedRole]
 
 
 def running(expanded: expansion.Expanded) -> Running:
-    """Return the roles that run under a document."""
+    """Return the roles of a document that are enabled and placed on a server."""
     return {name: placed for name, placed in expanded.roles.items() if placed.running}
 
 
 def applied(difference: Difference, before: Running) -> Running:
-    """Return the running roles after all changes are applied to `before`."""
+    """Apply the role changes in `difference` to the running roles `before`, and return the roles that run
+    afterwards.
+    """
     after = dict(before)
     for change in difference.roles:
         if change.placed is None:
@@ -136,8 +138,8 @@ def applied(difference: Difference, before: Running) -> Running:
 
 
 def difference(old: model.Document, new: model.Document, catalogue: role.Catalogue) -> Difference:
-    """Return the differences from `old` to `new`. A role type that the catalogue lacks is assumed to need a
-    restart.
+    """Return the differences between the documents `old` and `new`. If a changed role has a type that is not in the
+    catalogue, the role is assumed to need a restart.
     """
     return between(expansion.expand(old), expansion.expand(new), catalogue)
 
@@ -208,23 +210,25 @@ def _role_change(
         assert new is not None
         return RoleChange(new.name, Action.START, *spots, placed=new)
     if new is None:
-        return RoleChange(old.name, Action.STOP, *spots, keeps=_kept(old, catalogue))
+        return RoleChange(old.name, Action.STOP, *spots, keeps=_data_folder(old, catalogue))
     if old == new and spots[0] == spots[1]:
         return None
     assert spots[0] is not None
     assert spots[1] is not None
-    changes = tuple(_why(old, new, (spots[0], spots[1])))
+    changes = tuple(_changed_values(old, new, (spots[0], spots[1])))
     action = _action(old, new, spots[0].node != spots[1].node, catalogue)
-    keeps = _kept(old, catalogue) if action is Action.MOVE else ""
+    keeps = _data_folder(old, catalogue) if action is Action.MOVE else ""
     return RoleChange(new.name, action, *spots, changes=changes, placed=new, keeps=keeps)
 
 
-def _kept(old: expansion.PlacedRole, catalogue: role.Catalogue) -> str:
+def _data_folder(old: expansion.PlacedRole, catalogue: role.Catalogue) -> str:
     known = catalogue.get(old.type)
     return f"state/{old.name}/" if known is not None and known.keeps_data else ""
 
 
-def _why(old: expansion.PlacedRole, new: expansion.PlacedRole, spots: tuple[Spot, Spot]) -> Iterator[Change]:
+def _changed_values(
+    old: expansion.PlacedRole, new: expansion.PlacedRole, spots: tuple[Spot, Spot]
+) -> Iterator[Change]:
     for field, path in _PLAIN.items():
         before, after = getattr(old, field), getattr(new, field)
         if before != after:
@@ -245,12 +249,14 @@ def _action(
         return Action.MOVE
     if renamed or any(getattr(old, field) != getattr(new, field) for field in _NEEDS_RESTART):
         return Action.RESTART
-    if old.running_params == new.running_params or _hot(old, new, catalogue):
+    if old.running_params == new.running_params or _reloads_in_place(old, new, catalogue):
         return Action.HOT
     return Action.RESTART
 
 
-def _hot(old: expansion.PlacedRole, new: expansion.PlacedRole, catalogue: role.Catalogue) -> bool:
+def _reloads_in_place(
+    old: expansion.PlacedRole, new: expansion.PlacedRole, catalogue: role.Catalogue
+) -> bool:
     known = catalogue.get(new.type)
     if known is None:
         return False

@@ -1,7 +1,7 @@
-"""Shortens plans and diffs to fit a response, keeping the first items of every kind and counting the rest. The
-module is pure.
+"""Shortens plans and diffs so that they fit into an API response. The module does no I/O.
 
-A value that fits is returned unchanged. Items that need the user's action take precedence.
+A plan or diff that fits is returned unchanged. Otherwise, the first items of each list are kept, and the number of
+omitted items is reported. Items that require action from the user take precedence.
 """
 
 import itertools
@@ -58,7 +58,7 @@ def difference(difference: diff.Difference, *, full: bool) -> Told:
 
 def of_plan(made: transition.Plan, room_bytes: int) -> msgspec.Raw:
     """Encode a plan as JSON, shortened to about `room_bytes` if it is larger."""
-    cut = _Cut(room_bytes)
+    cut = _SizeBudget(room_bytes)
     refusals, warnings = cut.first("refusals", made.refusals), cut.first("warnings", made.warnings)
     absent, differs = cut.first("absent", made.absent), _difference(made.difference, cut)
     if not cut.left_out:
@@ -69,14 +69,14 @@ def of_plan(made: transition.Plan, room_bytes: int) -> msgspec.Raw:
 
 def of_difference(difference: diff.Difference, room_bytes: int) -> msgspec.Raw:
     """Encode a difference as JSON, shortened to about `room_bytes` if it is larger."""
-    cut = _Cut(room_bytes)
+    cut = _SizeBudget(room_bytes)
     short = _difference(difference, cut)
     if cut.left_out:
         return msgspec.Raw(msgspec.json.encode(_Short(**_fields(short), left_out=cut.left_out)))
     return msgspec.Raw(msgspec.json.encode(short))
 
 
-def _difference(difference: diff.Difference, cut: "_Cut") -> _Difference:
+def _difference(difference: diff.Difference, cut: "_SizeBudget") -> _Difference:
     fields = _fields(difference)
     groups = cut.groups(group_summary.summaries(difference))
     for name in ("sites", "servers", "settings", "templates", "idle"):
@@ -91,7 +91,7 @@ def _fields(some: msgspec.Struct) -> dict[str, Any]:
     return {name: getattr(some, name) for name in some.__struct_fields__}
 
 
-class _Cut:
+class _SizeBudget:
     """Divides the available bytes of a response among the kinds of items that it lists."""
 
     def __init__(self, room_bytes: int) -> None:
@@ -99,7 +99,9 @@ class _Cut:
         self._room = room_bytes
 
     def first(self, kind: str, items: Sequence[_Item]) -> tuple[_Item, ...]:
-        """Return as many leading items as fit."""
+        """Return as many items from the start of the list as fit into the remaining bytes, and record how many
+        items of this kind were omitted.
+        """
         for index, item in enumerate(items):
             self._room -= len(msgspec.json.encode(item))
             if self._room < 0:
@@ -108,14 +110,18 @@ class _Cut:
         return tuple(items)
 
     def groups(self, summaries: Iterable[group_summary.Summary]) -> tuple[group_summary.Summary, ...]:
-        """Return as many leading summaries as fit into their share of the available bytes."""
-        share = _Cut(self._room // GROUPS_SHARE)
+        """Return as many group summaries from the start of the list as fit into the part of the response that is
+        reserved for summaries.
+        """
+        share = _SizeBudget(self._room // GROUPS_SHARE)
         fitting = share.first("groups", list(itertools.islice(summaries, GROUPS)))
         self._room -= sum(len(msgspec.json.encode(item)) for item in fitting)
         return fitting
 
     def texts(self, changes: Sequence[text_changes.Shared]) -> tuple[text_changes.TextChange, ...]:
-        """Return as many text changes as fit into their share of the space."""
+        """Return as many line diffs from the start of the list as fit into the part of the response that is
+        reserved for changed texts.
+        """
         report, share = list[text_changes.TextChange](), self._room // TEXTS_SHARE
         for change in changes:
             item = change.told()

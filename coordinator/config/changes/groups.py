@@ -1,4 +1,5 @@
-"""Groups the identical changes of a plan, so that one line stands for a hundred sites and a rare change stays visible.
+"""Groups the identical changes of a plan. A change that affects a hundred sites then takes one line, and a change
+that affects only a few roles is easy to spot.
 
 Every changed role belongs to exactly one group.
 """
@@ -69,8 +70,8 @@ def of_roles(changes: Iterable[diff.RoleChange], *, single: bool = False) -> lis
 
 
 def of_items(items: Iterable[diff.ItemChange]) -> list[list[diff.ItemChange]]:
-    """Group sites, servers or idle roles by action and changed fields. Removals come first, followed by the other
-    groups from smallest to largest.
+    """Group changed sites, servers or roles that do not run by their action and changed fields. Removals come
+    first, followed by the other groups from smallest to largest.
     """
     alike: dict[Hashable, list[diff.ItemChange]] = {}
     for item in items:
@@ -84,12 +85,16 @@ def of_items(items: Iterable[diff.ItemChange]) -> list[list[diff.ItemChange]]:
 
 
 def general_path(change: diff.Change, site: str) -> str:
-    """Return the path of a change, with `*` for the site in the name of a referenced role."""
+    """Return the path of a changed value in a form that is the same on every site. In a reference such as
+    `{address:b001-pg}`, the site's name is replaced with `*`.
+    """
     return change.path.replace(site, "*") if change.path.startswith("{") else change.path
 
 
 def essence(change: diff.Change, site: str) -> str:
-    """Return the part of a change that two roles must share for the change to count as the same."""
+    """Return a key for grouping changed values. Two roles have the same change if their keys are equal. The key
+    ignores the site's name, unchanged lines and the role's placement.
+    """
     if change.path in _OF_THE_PLACE or change.path.startswith("{"):
         return ""
     old, new = change.old, change.new

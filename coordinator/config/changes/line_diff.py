@@ -19,12 +19,14 @@ Region = tuple[int, int, int, int]
 
 
 def unified(old: Sequence[str], new: Sequence[str]) -> tuple[str, ...]:
-    """Return the hunks with their `@@` lines, but without the file name header."""
+    """Return the unified diff of two lists of lines: the hunks with their `@@` lines, but without the file name
+    header.
+    """
     return tuple(line for hunk in _hunks(regions(old, new)) for line in _printed(old, new, hunk))
 
 
 def regions(old: Sequence[str], new: Sequence[str]) -> list[Region]:
-    """Return the regions that differ, in order. No two regions are adjacent."""
+    """Return the line ranges in which the old and the new text differ, in order. Adjacent ranges are merged."""
     result: list[Region] = []
     waiting = [((0, len(old), 0, len(new)), DEPTH)]
     while waiting:
@@ -76,15 +78,19 @@ def _anchors(old: Sequence[str], new: Sequence[str], region: Region) -> list[tup
     a1, a2, b1, b2 = region
     once = {line for line, count in collections.Counter(old[a1:a2]).items() if count == 1}
     counts = collections.Counter(new[b1:b2])
-    there = {new[place]: place for place in range(b1, b2) if counts[new[place]] == 1}
+    new_index = {new[place]: place for place in range(b1, b2) if counts[new[place]] == 1}
     pairs = [
-        (place, there[old[place]]) for place in range(a1, a2) if old[place] in once and old[place] in there
+        (place, new_index[old[place]])
+        for place in range(a1, a2)
+        if old[place] in once and old[place] in new_index
     ]
     return _rising(pairs)
 
 
 def _rising(pairs: Sequence[tuple[int, int]]) -> list[tuple[int, int]]:
-    """Return the longest subsequence whose second numbers increase."""
+    """Given pairs of old and new line numbers, return the longest subsequence in which the new line numbers
+    increase.
+    """
     tails: list[int] = []
     last: list[int] = []
     before: list[int] = []
@@ -105,7 +111,9 @@ def _rising(pairs: Sequence[tuple[int, int]]) -> list[tuple[int, int]]:
 
 
 def _hunks(items: Sequence[Region]) -> Iterator[list[Region]]:
-    """Group the regions into hunks, merging those whose context lines would meet."""
+    """Group the changed line ranges into diff hunks. Ranges share a hunk if their context lines would touch or
+    overlap.
+    """
     hunk: list[Region] = []
     for region in items:
         if hunk and region[0] - hunk[-1][1] > 2 * CONTEXT:
@@ -130,6 +138,8 @@ def _printed(old: Sequence[str], new: Sequence[str], hunk: Sequence[Region]) -> 
 
 
 def _range(start: int, end: int) -> str:
-    """Format a line range. Lines are numbered from 1, and an empty range refers to the line before it."""
+    """Format a line range for the `@@` header of a diff hunk. Lines are numbered from 1, and an empty range is
+    given by the number of the preceding line.
+    """
     count = end - start
     return str(start + 1) if count == 1 else f"{start + 1 if count else start},{count}"

@@ -15,9 +15,9 @@ from coordinator.config.changes import diff
 from coordinator.support import wording
 
 UNSAID = -1
-"""The default of the API: a change is rejected only if it removes most of a large system."""
+"""The API's default limit on removals: a change is rejected only if it removes most of a large system."""
 NO_SITE = -2
-"""The default of the command line: a change is also rejected if it removes a whole site."""
+"""The command line's default limit on removals: a change is also rejected if it removes a whole site."""
 UNGUARDED = -3
 """The value that allows any removal. Release 0.2.0 treats this value like `UNSAID`."""
 
@@ -45,20 +45,20 @@ class Removals(msgspec.Struct, frozen=True):
 def removals(old: model.Document, new: model.Document, difference: diff.Difference) -> Removals:
     """Count what the change from `old` to `new` removes."""
     before, after = topology.places(old), topology.places(new)
-    gone = before.keys() - after.keys()
+    removed_servers = before.keys() - after.keys()
     staying = {name for servers in new.structure.values() for name in servers}
     sites = tuple(
         sorted(site for site, servers in old.structure.items() if not _stays(site, servers, new, staying))
     )
     stopped = [one for one in difference.roles if one.action is diff.Action.STOP]
-    roles = sum(one.old is not None and one.old.server not in gone for one in stopped)
+    roles = sum(one.old is not None and one.old.server not in removed_servers for one in stopped)
     empty = sum(not old.structure[site] for site in sites)
     fewer_roles = len(stopped) - difference.count(diff.Action.START)
     return Removals(
         sites,
-        len(gone),
+        len(removed_servers),
         roles,
-        len(gone) + roles + empty,
+        len(removed_servers) + roles + empty,
         _most(len(before) - len(after), len(before))
         or _most(fewer_roles, difference.unchanged + sum(one.old is not None for one in difference.roles)),
     )
@@ -81,10 +81,10 @@ def _most(fewer: int, before: int) -> bool:
 
 
 def check(gone: Removals, allowed: int, *, waived: bool = False) -> None:
-    """Raise `RefusedError` if the change removes more than `allowed`, which is a number or one of the constants
-    above.
+    """Raise `RefusedError` if the change removes more than is allowed. `allowed` is the maximum number of removals,
+    or one of `UNSAID`, `NO_SITE` and `UNGUARDED`.
 
-    `waived` disables the default limits; it is set for a rollback and in compatibility mode. An explicit number
+    `waived` disables the default limits, and is set for a rollback and in compatibility mode. An explicit number
     always applies.
     """
     unsaid = allowed < 0

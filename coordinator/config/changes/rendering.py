@@ -27,10 +27,12 @@ def render_finding(finding: findings.Finding, text: str) -> str:
 
 
 def render_pointed(finding: findings.Finding, shown: str, caret: int) -> str:
-    """Format a finding like `render_finding`, given the source line that was already extracted."""
+    """Format a validation error or warning like `render_finding`, for a caller that already has the source line.
+    `shown` is that line, and `caret` is the column to mark.
+    """
     place = f"{finding.file}:{finding.line}:{finding.column}: " if finding.file else ""
     lines = [f"{place}{finding.severity} {finding.rule}: {finding.message}"]
-    lines += _pointed(finding, shown, caret)
+    lines += _source_lines(finding, shown, caret)
     if finding.hint:
         lines.append(f"  hint: {finding.hint}")
     return "\n".join(lines)
@@ -45,30 +47,33 @@ def excerpt(finding: findings.Finding, text: str) -> tuple[str, int]:
         return "", 0
     line = lines[finding.line - 1].rstrip("\r")
     start = max(0, finding.column - 1 - LINE_CHARACTERS // 2) if len(line) > LINE_CHARACTERS else 0
-    before = min(start, LINE_CHARACTERS)  # a name that stands before the part that is shown
-    shown = redaction.masked(line[start - before : start + LINE_CHARACTERS])[before:]
-    return shown.replace("\t", " "), finding.column - start
+    before = min(start, LINE_CHARACTERS)  # a secret's name may precede the visible part
+    visible_text = redaction.masked(line[start - before : start + LINE_CHARACTERS])[before:]
+    return visible_text.replace("\t", " "), finding.column - start
 
 
-def _pointed(finding: findings.Finding, shown: str, caret: int) -> list[str]:
-    if not shown:
+def _source_lines(finding: findings.Finding, source_line: str, caret: int) -> list[str]:
+    if not source_line:
         return []
     number = str(finding.line)
     margin = " " * len(number)
-    return [f"  {number} | {shown}", f"  {margin} | {' ' * (caret - 1)}^"]
+    return [f"  {number} | {source_line}", f"  {margin} | {' ' * (caret - 1)}^"]
 
 
 def render_plan(plan: transition.Plan, *, full: bool = False, room: int = UNBOUNDED) -> str:
-    """Format the changed roles, offline servers, warnings, violated rules and a summary.
+    """Format a plan as text: the changed roles, the offline servers, the warnings, the violated rules and a
+    summary.
 
-    The parts that require action come last, so that they stay on the screen, and get their share of `room` (in
-    bytes) first.
+    The parts that require action from the user come last, so that they stay on the screen. `room` is the size limit
+    in bytes. If the text is too large, the other parts are shortened first.
     """
     return plan_page(plan, full=full, room=room).text
 
 
 def render_difference(difference: diff.Difference, *, full: bool = False, room: int = UNBOUNDED) -> str:
-    """Format the differences, followed by a line of counts."""
+    """Format the differences between two documents as text. The last line gives the number of roles for each
+    action.
+    """
     return difference_page(difference, full=full, room=room).text
 
 
@@ -81,7 +86,7 @@ class Rendered(msgspec.Struct, frozen=True):
 
 
 def plan_page(plan: transition.Plan, *, full: bool = False, room: int = UNBOUNDED) -> Rendered:
-    """Format a plan like `render_plan`, and count what was omitted."""
+    """Format a plan like `render_plan`. Return the text together with the number of lines and items that it omits."""
     page = _Page(room, full=full)
     refused = list(_refusals(plan, page))
     warned = page.first(plan.warnings, lambda item: f"warning {item.rule}: {item.message}", "warnings")
@@ -90,21 +95,25 @@ def plan_page(plan: transition.Plan, *, full: bool = False, room: int = UNBOUNDE
         if full
         else sorted(plan.absent, key=lambda absent_server: absent_server.outcome, reverse=True)
     )
-    away = page.first(
+    offline_lines = page.first(
         absent,
         lambda absent_server: f"absent {absent_server.name}: {absent_server.told}",
         "absent servers",
     )
-    gone = plan.removals
+    removals = plan.removals
     removed = (
-        [f"removes {gone}; to confirm, add --allow-removals {gone.count}"] if gone.sites or gone.most else []
+        [f"removes {removals}; to confirm, add --allow-removals {removals.count}"]
+        if removals.sites or removals.most
+        else []
     )
-    lines = [*_difference(plan.difference, page), *away, *removed, *warned, *refused, summary(plan)]
+    lines = [*_difference(plan.difference, page), *offline_lines, *removed, *warned, *refused, summary(plan)]
     return Rendered("\n".join(lines), page.left_out)
 
 
 def difference_page(difference: diff.Difference, *, full: bool = False, room: int = UNBOUNDED) -> Rendered:
-    """Format a difference like `render_difference`, and count what was omitted."""
+    """Format the differences between two documents like `render_difference`. Return the text together with the
+    number of lines and items that it omits.
+    """
     page = _Page(room, full=full)
     lines = [*_difference(difference, page), _counts(difference)]
     return Rendered("\n".join(lines), page.left_out)
@@ -126,7 +135,7 @@ class _Page:
 
     @property
     def left_out(self) -> int:
-        """Return the number of items and lines that were counted but not listed."""
+        """Return the number of items and lines that were omitted from the output or only included in a count."""
         return self._left_out + self._texts.left_out
 
     def first(
@@ -152,17 +161,23 @@ class _Page:
         return [*lines, f"{wording.and_more(left)} {things}"] if left else lines
 
     def roles(self, changes: Sequence[diff.RoleChange]) -> list[str]:
-        """Return the lines for the changed roles. Full output lists each role individually."""
+        """Return the plan's lines for the changed roles. Identical changes share one line, unless the full output
+        was requested.
+        """
         grouped = groups.of_roles(changes, single=self._most is None)
         return self.first(grouped, _roles, "roles", lambda group: len(group.changes))
 
     def items(self, items: Sequence[diff.ItemChange], noun: str) -> list[str]:
-        """Return the lines for the changed sites or servers. Full output lists each one individually."""
+        """Return the plan's lines for the changed sites or servers. Identical changes share one line, unless the
+        full output was requested.
+        """
         grouped = [[item] for item in items] if self._most is None else groups.of_items(items)
         return self.first(grouped, lambda group: _items(group, noun), f"{noun}s", len)
 
     def texts(self, changes: Sequence[text_changes.Shared]) -> list[str]:
-        """Return the changed lines of the texts that fit, and a count of the other texts."""
+        """Return the line diffs of as many changed texts as fit, followed by a line that says how many texts were
+        omitted.
+        """
         lines: list[str] = []
         for change in changes:
             if self._texts.lines <= 0 and not self._texts.full:
@@ -195,7 +210,7 @@ def _counts(difference: diff.Difference) -> str:
 
 
 def _verb(action: diff.Action) -> str:
-    """Return the word with which a line of the plan starts."""
+    """Return the verb that starts a role's line in the plan, such as `restart` or `reload`."""
     return "reload" if action is diff.Action.HOT else action
 
 
@@ -252,7 +267,7 @@ def _roles(group: groups.Group) -> str:
 
 
 def _item(item: diff.ItemChange) -> str:
-    return f"{item.name} {item.action}{_why(item.changes)}"
+    return f"{item.name} {item.action}{_format_changes(item.changes)}"
 
 
 def _role(change: diff.RoleChange) -> str:
@@ -260,10 +275,10 @@ def _role(change: diff.RoleChange) -> str:
     where = f"{spot.server} ({spot.site})"
     if change.action is diff.Action.MOVE and change.old is not None:
         where = f"{change.old.server} -> {where}"
-    return f"{_verb(change.action):<8}{change.role} on {where}{_why(_shown_changes(change))}{_kept(change)}"
+    return f"{_verb(change.action):<8}{change.role} on {where}{_format_changes(_shown_changes(change))}{_data_note(change)}"
 
 
-def _kept(change: diff.RoleChange) -> str:
+def _data_note(change: diff.RoleChange) -> str:
     """Describe where the data of a removed role stays."""
     if not change.keeps or change.old is None:
         return ""
@@ -277,7 +292,7 @@ def _shown_changes(change: diff.RoleChange) -> tuple[diff.Change, ...]:
     return tuple(item for item in change.changes if item.path not in {"site", "server", "address", "node"})
 
 
-def _why(changes: tuple[diff.Change, ...]) -> str:
+def _format_changes(changes: tuple[diff.Change, ...]) -> str:
     return (
         f": {wording.listing(map(_change, changes[:CHANGES]), CHANGES, total=len(changes))}"
         if changes
@@ -286,8 +301,8 @@ def _why(changes: tuple[diff.Change, ...]) -> str:
 
 
 def _change(change: diff.Change) -> str:
-    """Format the old and new value. For a secret, or a text whose lines are listed separately, return only the
-    path.
+    """Format a changed value as `path old -> new`. If the value looks like a secret, or is a long text that gets
+    its own line diff, return only the path.
     """
     if redaction.names_secret(change.path.rpartition(".")[2]):
         return change.path

@@ -9,8 +9,8 @@ from coordinator.support import wording
 
 
 def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
-    """Yield one warning for each instance that leaves a standby set, and for each set that merges separate
-    instances.
+    """Yield a warning for each instance that a change removes from a standby set, and for each standby set that
+    would combine instances which were independent before.
     """
     before, after = standby.contests(old), standby.contests(new)
     if not before and not after:

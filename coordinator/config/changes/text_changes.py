@@ -1,7 +1,8 @@
-"""Shows changed texts, such as files and commands, as line differences, once for all roles that share a change.
+"""Computes line diffs for the long values that a change modifies, such as files and commands. If several roles have
+the same change, they share one diff.
 
-Values are compared in full and shortened only for display. Two different values never produce the same lines, and
-every role with a changed text is counted in exactly one change of that text.
+Values are compared in full and shortened only for display. Two different values always produce a diff that is not
+empty. If a role's text has changed, the role is counted in exactly one diff of that text.
 """
 
 from collections.abc import Hashable, Iterator, Mapping
@@ -50,8 +51,8 @@ class Shared(msgspec.Struct):
         added, removed = (sum(line.startswith(sign) for line in lines) for sign in "+-")
         sites = len({groups.spot(role).site for role in self.roles})
         template = self.roles[0].template if self.roles else ""
-        what = self.owner or self._of_template(template, sites) or self._of_roles()
-        return TextChange(what, self.change.path, template, len(self.roles), sites, added, removed, lines)
+        heading = self.owner or self._of_template(template, sites) or self._of_roles()
+        return TextChange(heading, self.change.path, template, len(self.roles), sites, added, removed, lines)
 
     def _of_template(self, template: str, sites: int) -> str:
         return (
@@ -67,7 +68,9 @@ class Shared(msgspec.Struct):
 
 
 def inline(value: object) -> str | None:
-    """Return a short value as JSON, or None for a value that is better compared line by line."""
+    """Format a short value as JSON for display within a line of the plan. Return None if the value is too long or
+    has several lines, so that it needs a line diff.
+    """
     if value is None:
         return "none"
     if isinstance(value, str) and (pin := secret_references.abbreviated(value)) != value:
@@ -90,12 +93,16 @@ def _key(value: object) -> bytes | str:
 
 
 def is_text(change: diff.Change) -> bool:
-    """Return whether the change should be shown line by line."""
+    """Return whether a changed value is too long or has too many lines to be shown within one line of the plan, so
+    that it needs a line diff.
+    """
     return _long(_key(change.old)) or _long(_key(change.new))
 
 
 def found(difference: diff.Difference) -> tuple[Shared, ...]:
-    """Return all changed texts: first those of settings, sites and servers, then those of roles."""
+    """Return all changed values that need a line diff. Those of settings, sites and servers come first, followed by
+    those of roles.
+    """
     other = [
         Shared(change, owner=owner)
         for owner, changes in (
@@ -153,7 +160,9 @@ def _aligned(value: object, other: object) -> object:
 
 
 def _lines(value: object) -> Iterator[str]:
-    """Yield the lines of a text, the words of a command or the entries of a map."""
+    """Convert a value to lines for a line diff. A string is split into its lines, a list such as a command gives
+    one line per item, and a map gives `key: value` lines.
+    """
     if value is None:
         return
     if isinstance(value, str):

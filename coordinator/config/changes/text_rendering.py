@@ -19,7 +19,7 @@ INDENT = "    "
 
 
 class Room:
-    """Counts the lines that may still be shown and the lines that were omitted."""
+    """Tracks how many more diff lines a plan may show, and how many lines have been omitted."""
 
     def __init__(self, *, full: bool) -> None:
         self.full = full
@@ -28,20 +28,22 @@ class Room:
 
 
 def block(change: text_changes.TextChange, room: Room) -> str:
-    """Format a heading and the indented lines that differ."""
+    """Format one changed text for the terminal: a heading, followed by the indented lines of the diff."""
     head = f"{change.what}: {change.path} +{change.added} -{change.removed}"
     most = len(change.lines) if room.full else min(LINES, room.lines)
-    shown = [INDENT + line for line in _readable(change.lines[:most], cut=not room.full)]
-    room.lines -= len(shown)
+    lines = [INDENT + line for line in _readable(change.lines[:most], cut=not room.full)]
+    room.lines -= len(lines)
     left = len(change.lines) - most
     if left > 0:
         room.left_out += left
-        shown.append(INDENT + wording.and_more(left, "line"))
-    return "\n".join([head, *shown])
+        lines.append(INDENT + wording.and_more(left, "line"))
+    return "\n".join([head, *lines])
 
 
 def _readable(lines: Sequence[str], *, cut: bool) -> Iterator[str]:
-    """Yield the lines for display. Each removed line is compared with the added line that replaces it."""
+    """Yield the lines of a diff for display. Each removed line is paired with the added line that replaces it, so
+    that their difference can be made visible.
+    """
     start = 0
     while start < len(lines):
         removed = _run(lines, start, "-")
@@ -50,8 +52,11 @@ def _readable(lines: Sequence[str], *, cut: bool) -> Iterator[str]:
             yield _line(lines[start], "", cut=cut)
             start += 1
             continue
-        gone, come = lines[start : start + removed], lines[start + removed : start + removed + added]
-        for some, others in ((gone, come), (come, gone)):
+        old_lines, new_lines = (
+            lines[start : start + removed],
+            lines[start + removed : start + removed + added],
+        )
+        for some, others in ((old_lines, new_lines), (new_lines, old_lines)):
             for index, line in enumerate(some):
                 yield _line(line, others[index] if index < len(others) else "", cut=cut)
         start += removed + added
@@ -65,7 +70,9 @@ def _run(lines: Sequence[str], start: int, sign: str) -> int:
 
 
 def _line(line: str, other: str, *, cut: bool) -> str:
-    """Format one line. `other` is the corresponding line on the other side, or empty if there is none."""
+    """Format one line of a diff for the terminal. `other` is the line that this line replaces or is replaced by, or
+    empty if there is none. If `cut` is set, a long line is shortened to the part that differs.
+    """
     sign, text, beside = line[:1], line[1:], other[1:]
     if sign == "@":
         return line
@@ -73,7 +80,7 @@ def _line(line: str, other: str, *, cut: bool) -> str:
         common = _common(text, beside) if other else 0
         start = max(0, min(common - BEFORE, len(text) - CHARACTERS))
         text, beside = _window(text, start), _window(beside, start)
-    if other and (_seen(text) == _seen(beside) or _tabbed(text, beside)):
+    if other and (_seen(text) == _seen(beside) or _differs_in_tabs(text, beside)):
         return sign + json.dumps(text)
     return sign + visible(text)
 
@@ -94,13 +101,13 @@ def _seen(text: str) -> str:
     return unicodedata.normalize("NFKC", text.expandtabs().rstrip())
 
 
-def _tabbed(text: str, other: str) -> bool:
+def _differs_in_tabs(text: str, other: str) -> bool:
     """Return whether the texts differ only in white space that includes tabs, which look like spaces."""
     return "\t" in text + other and text.split() == other.split()
 
 
 def visible(text: str) -> str:
-    """Replace invisible characters with escapes. Tabs stay."""
+    """Replace invisible characters other than tabs with escape sequences."""
     if text.isprintable():
         return text
     return "".join(item if item.isprintable() or item == "\t" else json.dumps(item)[1:-1] for item in text)

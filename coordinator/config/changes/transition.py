@@ -1,8 +1,8 @@
-"""Plans a change from the live documents to a target document. The user sees the plan before applying the change.
+"""Computes the plan for a change to a new document (the target). The user sees the plan before applying the change.
 
-The live documents are the active document and every older one that a server still has. The verdict is the worst
-result for any live document. Each obstacle that `change_rules` finds either rejects the change, or is overridden
-and reported as a warning.
+The target is compared with every *live* document: the active document, and every older document that a server still
+has. The plan's verdict is the worst result of these comparisons. Each violation of a change rule either causes the
+change to be rejected or, if the rule is overridden, is reported as a warning.
 """
 
 import datetime as dt
@@ -21,12 +21,14 @@ Verdict = Literal["unchanged", "direct", "refused"]
 
 
 class Live(msgspec.Struct, frozen=True):
-    """A document that is in force on some server."""
+    """A document that at least one server currently uses. This is the active document, or an older one that a
+    server has not replaced yet.
+    """
 
     version: names.Version | None
     document: model.Document
     servers: frozenset[names.ServerName] = frozenset()
-    """The servers that still hold the document and have not acknowledged `released`."""
+    """The servers that still have the document, because they have not yet sent the acknowledgement `released`."""
     attached: Mapping[names.RoleName, tuple[str, ...]] = {}
     """The domain entities that are attached to each role of the document, for rule D7."""
     inhabited: Mapping[str, str] = {}
@@ -83,8 +85,10 @@ class Plan(msgspec.Struct, frozen=True):
     removals: removal_guard.Removals = removal_guard.Removals()
 
 
-class _World(msgspec.Struct, frozen=True):
-    """The input for planning. Each document is expanded only one time."""
+class _PlanInput(msgspec.Struct, frozen=True):
+    """The documents and the system state from which a plan is computed. The expanded documents are kept here so
+    that each is expanded only once.
+    """
 
     live: tuple[tuple[Live, expansion.Expanded], ...]
     target: expansion.Expanded
@@ -113,26 +117,30 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     stepping: bool = False,
     abandoned: Sequence[Live] = (),
 ) -> Plan:
-    """Plan the change to the valid document `target`. The first item of `live` is the active document.
+    """Compute the plan for a change to the valid document `target`.
 
-    `absent` lists the offline servers, and `unenrolled` those among them that have no identity yet. `members`
-    lists the servers with a member of the store (D1). Overrides apply only if `today` is given. `entry` says how
-    the request reached the coordinator (D12), and `older` lists the connected servers with an older protocol
-    (D13). `stepping` means that the target is a step of a migration. `abandoned` holds the documents of offline
-    servers that the user has chosen to skip; those servers are not in `absent`.
+    - `live` lists the documents that servers currently use, starting with the active document.
+    - `absent` lists the offline servers, and `unenrolled` lists the offline servers that have no identity yet.
+    - `members` lists the servers that run a member of the store (rule D1).
+    - `today` is the current date. Without it, overrides do not apply.
+    - `entry` says how the request reached the coordinator (rule D12).
+    - `older` maps each connected server with an older protocol to its protocol version (rule D13).
+    - `stepping` means that `target` is a step of a migration.
+    - `abandoned` holds the documents of the offline servers that the user has chosen to skip. Those servers are not
+      in `absent`.
     """
     expanded = expansion.expand(target)
     lives = tuple((item, expansion.expand(item.document)) for item in live)
-    world = _World(lives, expanded, absent, unenrolled, entry, stepping)
-    before = world.live[0][1] if live else expansion.expand(_nothing(target))
-    difference, lost = _lost(diff.between(before, expanded, catalogue), older or {})
-    fates = _fates(world)
-    offline_outcomes = (*fates, *_fates_of_abandoned(world, abandoned))
+    world = _PlanInput(lives, expanded, absent, unenrolled, entry, stepping)
+    before = world.live[0][1] if live else expansion.expand(_empty_document(target))
+    difference, lost = _warn_of_data_loss(diff.between(before, expanded, catalogue), older or {})
+    fates = _offline_outcomes(world)
+    offline_outcomes = (*fates, *_outcomes_of_skipped(world, abandoned))
     if live and target == live[0].document:
         return Plan("unchanged", difference, absent=offline_outcomes)
     unreadable = tuple(change_rules.unreadable(expanded, catalogue, older or {}))
     result = _obstacles(world, catalogue, members) + _stranded(fates) + unreadable
-    refusals, warnings = _judged(result, target.overrides, today)
+    refusals, warnings = _apply_overrides(result, target.overrides, today)
     warnings += lost
     warnings += tuple(Warned("standby", text) for text in standby_changes.warnings(before, expanded))
     removals = removal_guard.removals(before.document, target, difference)
@@ -141,7 +149,7 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     )
 
 
-def _lost(
+def _warn_of_data_loss(
     difference: diff.Difference, older: Mapping[names.ServerName, int]
 ) -> tuple[diff.Difference, tuple[Warned, ...]]:
     """Warn about servers on version 0.1.0, which delete the data of a role that is removed from them."""
@@ -162,12 +170,12 @@ def _lost(
     )
 
 
-def _nothing(target: model.Document) -> model.Document:
+def _empty_document(target: model.Document) -> model.Document:
     return model.Document(schema=target.schema, general=target.general)
 
 
 def _obstacles(
-    world: _World, catalogue: role.Catalogue, members: frozenset[names.ServerName] | None
+    world: _PlanInput, catalogue: role.Catalogue, members: frozenset[names.ServerName] | None
 ) -> tuple[change_rules.Obstacle, ...]:
     result: dict[tuple[str, str], change_rules.Obstacle] = {}
     new_places = topology.places(world.target.document)
@@ -207,7 +215,7 @@ def _of(live: Live, message: str) -> str:
     )
 
 
-def _judged(
+def _apply_overrides(
     items: tuple[change_rules.Obstacle, ...], overrides: Mapping[str, model.Override], today: dt.date | None
 ) -> tuple[tuple[Refusal, ...], tuple[Warned, ...]]:
     refusals, warnings = [], []
@@ -226,7 +234,9 @@ def _judged(
 
 
 def _override_fault(rule: str, override: model.Override | None, today: dt.date | None) -> str:
-    """Return why an override does not apply, or an empty string if it applies or does not exist."""
+    """Return why the override of a change rule is not valid, for example because it has expired. Return an empty
+    string if the override is valid or if there is no override.
+    """
     if override is None:
         return ""
     if rule in change_rules.NOT_OVERRIDABLE:
@@ -241,35 +251,39 @@ def _override_fault(rule: str, override: model.Override | None, today: dt.date |
     return ""
 
 
-def _fates(world: _World) -> tuple[AbsentServer, ...]:
-    """Return what the change means for each offline server. A server is included if it is in the target or the
-    active document, or if it still has an older document.
+def _offline_outcomes(world: _PlanInput) -> tuple[AbsentServer, ...]:
+    """Return whether each offline server will be able to reconnect after the change. A server is included if it is
+    in the new or the active document, or if it still has an older document.
     """
-    request = set(topology.places(world.target.document))
-    request.update(*(topology.places(expanded.document) for _, expanded in world.live[:1]))
-    request.update(*(live.servers for live, _ in world.live))
-    offline = sorted(world.absent & request)
+    servers = set(topology.places(world.target.document))
+    servers.update(*(topology.places(expanded.document) for _, expanded in world.live[:1]))
+    servers.update(*(live.servers for live, _ in world.live))
+    offline = sorted(world.absent & servers)
     if not offline:
         return ()
-    answering = _answering(world)
+    listening = _listening_endpoints(world)
     known = [
         (live, topology.places(expanded.document), _Addresses(expanded, world.target.document))
         for live, expanded in world.live
     ]
     fates: list[AbsentServer] = []
     for name in offline:
-        waits = name in world.unenrolled
-        fates.append(AbsentServer(name, "not enrolled yet") if waits else _fate(name, known, answering))
+        is_unenrolled = name in world.unenrolled
+        fates.append(
+            AbsentServer(name, "not enrolled yet")
+            if is_unenrolled
+            else _offline_outcome(name, known, listening)
+        )
     return tuple(fates)
 
 
-def _fates_of_abandoned(world: _World, abandoned: Sequence[Live]) -> tuple[AbsentServer, ...]:
+def _outcomes_of_skipped(world: _PlanInput, abandoned: Sequence[Live]) -> tuple[AbsentServer, ...]:
     if not abandoned:
         return ()
     lives = tuple((item, expansion.expand(item.document)) for item in abandoned)
     servers = frozenset(server for item in abandoned for server in item.servers)
     beside = msgspec.structs.replace(world, live=lives, absent=world.absent | servers)
-    return tuple(fate for fate in _fates(beside) if fate.name in servers)
+    return tuple(fate for fate in _offline_outcomes(beside) if fate.name in servers)
 
 
 _Endpoints = frozenset[tuple[str, str, int]]
@@ -277,7 +291,9 @@ _Endpoints = frozenset[tuple[str, str, int]]
 
 
 class _Addresses:
-    """Looks up the parent endpoints of the servers in one document. All servers of a site have the same parents."""
+    """Looks up the addresses to which a server tries to connect under one document. The result is cached per site,
+    because all servers of a site have the same parents.
+    """
 
     def __init__(self, expanded: expansion.Expanded, target: model.Document) -> None:
         self._expanded = expanded
@@ -286,38 +302,38 @@ class _Addresses:
 
     def of(self, server: names.ServerName, site: names.SiteName) -> _Endpoints:
         if site not in self._by_site:
-            tried = topology.parents(self._expanded, server)
+            parents = topology.parents(self._expanded, server)
             self._by_site[site] = frozenset(
                 (self._private.get(parent.server, networks.ROUTED), parent.address, parent.port)
-                for parent in tried
+                for parent in parents
             )
         return self._by_site[site]
 
 
-def _fate(
+def _offline_outcome(
     name: names.ServerName,
     known: Sequence[tuple[Live, Mapping[names.ServerName, names.SiteName], _Addresses]],
-    answering: _Endpoints,
+    listening: _Endpoints,
 ) -> AbsentServer:
-    """Return whether an offline server will catch up or be unable to reconnect. The result is based on the older
-    document that the server has, or on the active document if the server has no older one.
+    """Return whether an offline server will be able to reconnect after the change. The check uses the addresses in
+    the older document that the server still has, or those in the active document if the server has no older one.
     """
     documents = [item for item in known if name in item[0].servers] or list(known[:1])
     for _, sites, addresses in documents:
         if name in sites:
-            tried = addresses.of(name, sites[name])
-            if tried and not tried & answering:
-                return AbsentServer(name, "would be stranded", _nowhere(tried))
+            parent_endpoints = addresses.of(name, sites[name])
+            if parent_endpoints and not parent_endpoints & listening:
+                return AbsentServer(name, "would be stranded", _describe_dead_endpoints(parent_endpoints))
             break
     return AbsentServer(name, "will catch up")
 
 
-def _nowhere(tried: _Endpoints) -> str:
-    places = sorted(str(endpoints.Endpoint(address, port)) for _network, address, port in tried)
+def _describe_dead_endpoints(parent_endpoints: _Endpoints) -> str:
+    places = sorted(str(endpoints.Endpoint(address, port)) for _network, address, port in parent_endpoints)
     return f"the server would connect to {wording.listing(places, NAMED)}, where nothing listens after the change"
 
 
-def _answering(world: _World) -> _Endpoints:
+def _listening_endpoints(world: _PlanInput) -> _Endpoints:
     """Return every endpoint that will be listening when the target is active. The coordinator is included even if
     its server is offline, because the coordinator is making this plan.
     """

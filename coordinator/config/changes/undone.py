@@ -34,28 +34,32 @@ def told(place: Place) -> str:
 
 
 def places(before: bytes, after: bytes, active: bytes, target: bytes) -> Found:
-    """Find the parts of the change from `before` to `after` that `active` still has but `target` does not."""
+    """Find the values of an earlier change that a new document would revert or overwrite. The earlier change went
+    from `before` to `after`, and `target` is the new document. Only values that the `active` document still has are
+    reported.
+    """
     bodies = tuple(_SECTIONS.decode(body) for body in (before, after, active, target))
-    found = [one for name in _names(bodies) for one in _in_section(name, bodies)]
+    conflicts = [one for name in _names(bodies) for one in _in_section(name, bodies)]
     return Found(
-        tuple(place for place, is_undone in found if is_undone),
-        tuple(place for place, is_undone in found if not is_undone),
+        tuple(place for place, is_undone in conflicts if is_undone),
+        tuple(place for place, is_undone in conflicts if not is_undone),
     )
 
 
 def holding(older: bytes, active: bytes, target: bytes, wanted: Iterable[Place]) -> frozenset[Place]:
-    """Return the paths in `wanted` at which the document `target` has the same value as the earlier document
+    """Return the paths in `wanted` at which the new document `target` has the same value as the earlier revision
     `older`.
 
-    If other lines of a text have been edited since `older`, the text is compared line by line.
+    A multi-line text also counts if `target` restores the lines from `older` and other lines have been edited
+    since.
     """
     bodies = tuple(_SECTIONS.decode(body) for body in (older, active, target))
-    found = set[Place]()
+    paths = set[Place]()
     for place in wanted:
         before, present, new = (_at(body, place) for body in bodies)
-        if before == new or _lines_taken_back([before, present, present, new]):
-            found.add(place)
-    return frozenset(found)
+        if before == new or _reverts_lines([before, present, present, new]):
+            paths.add(place)
+    return frozenset(paths)
 
 
 def touches(before: bytes, after: bytes, wanted: Iterable[Place]) -> bool:
@@ -66,12 +70,12 @@ def touches(before: bytes, after: bytes, wanted: Iterable[Place]) -> bool:
 
 def _at(sections: Mapping[str, msgspec.Raw], place: Place) -> object:
     """Return the value at a path, or None if there is none."""
-    found: Any = sections.get(place[0])
+    value: Any = sections.get(place[0])
     for index, key in enumerate(place[1:], 1):
-        if isinstance(found, msgspec.Raw):  # large maps are read entry by entry
-            found = _SECTIONS.decode(found) if index == 1 and bytes(found).startswith(b"{") else _plain(found)
-        found = found.get(key) if isinstance(found, dict) else None
-    return _plain(found) if isinstance(found, msgspec.Raw) else found
+        if isinstance(value, msgspec.Raw):  # large maps are read entry by entry
+            value = _SECTIONS.decode(value) if index == 1 and bytes(value).startswith(b"{") else _plain(value)
+        value = value.get(key) if isinstance(value, dict) else None
+    return _plain(value) if isinstance(value, msgspec.Raw) else value
 
 
 _Bodies = tuple[Mapping[str, Any], ...]
@@ -96,16 +100,16 @@ def _in_section(name: str, bodies: _Bodies) -> Iterator[tuple[Place, bool]]:
     if all(raw is None or bytes(raw).startswith(b"{") for raw in raws):
         entries = tuple({} if raw is None else _SECTIONS.decode(raw) for raw in raws)
         for key in _names(entries):
-            yield from _taken_back((name, key), [_plain(entry.get(key)) for entry in entries])
+            yield from _reverted_paths((name, key), [_plain(entry.get(key)) for entry in entries])
     else:
-        yield from _taken_back((name,), [_plain(raw) for raw in raws])
+        yield from _reverted_paths((name,), [_plain(raw) for raw in raws])
 
 
 def _plain(raw: msgspec.Raw | None) -> object:
     return None if raw is None else msgspec.json.decode(raw)
 
 
-def _taken_back(place: Place, values: list[Any]) -> Iterator[tuple[Place, bool]]:
+def _reverted_paths(place: Place, values: list[Any]) -> Iterator[tuple[Place, bool]]:
     """Yield each path at or below `place` at which the new document reverts (True) or overwrites (False) the
     earlier change.
     """
@@ -115,14 +119,14 @@ def _taken_back(place: Place, values: list[Any]) -> Iterator[tuple[Place, bool]]
     if isinstance(before, dict) and isinstance(after, dict):
         maps = tuple(value if isinstance(value, dict) else {} for value in values)
         for key in _names(maps):
-            yield from _taken_back((*place, key), [one.get(key) for one in maps])
-    elif (active, target) == (after, before) or _lines_taken_back(values):
+            yield from _reverted_paths((*place, key), [one.get(key) for one in maps])
+    elif (active, target) == (after, before) or _reverts_lines(values):
         yield place, True
     elif active == after:
         yield place, False
 
 
-def _lines_taken_back(values: list[Any]) -> bool:
+def _reverts_lines(values: list[Any]) -> bool:
     """Return whether the new document reverts the lines that the earlier change added to or removed from a text
     or list. Other lines may have been edited since that change.
     """

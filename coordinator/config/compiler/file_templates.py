@@ -133,7 +133,9 @@ class _Variables(sandbox.Value):
 
 
 def _sorted(value: object) -> object:
-    """Sort maps, because the order of keys in a document has no meaning."""
+    """Return the value with the keys of all its maps sorted, so that a template's output does not depend on the
+    order of keys in the document.
+    """
     sandbox.METER.get().spend(1)
     if isinstance(value, dict):
         return {key: _sorted(value[key]) for key in sorted(value)}
@@ -141,7 +143,7 @@ def _sorted(value: object) -> object:
 
 
 def _field(context: values.Context, role: layout.Role, name: str) -> object:
-    """Return a field of a role or of its template."""
+    """Return a field of a role. If the role does not set the field, return the value from the role's template."""
     value = role.definition.field(name)
     template = context.shared.document.templates.get(role.definition.field("like") or "")
     return getattr(template, name, None) if value is None else value
@@ -158,7 +160,9 @@ def _running(context: values.Context, roles: Iterable[layout.Role]) -> list[_Rol
 
 
 def _roles(context: values.Context, like: str | None = None, **criteria: Any) -> list[_Role]:  # noqa: ANN401 values of a template
-    """Implement `roles(like=..., type=..., site=...)`."""
+    """Implement the template function `roles(like=..., type=..., site=...)`, which returns the enabled, placed
+    roles that match all given criteria.
+    """
     shared, own_site = context.shared, context.role.site
     if unknown := criteria.keys() - {"type", "site"}:
         raise jinja2.TemplateRuntimeError(
@@ -185,7 +189,9 @@ def _roles(context: values.Context, like: str | None = None, **criteria: Any) ->
 
 @functools.lru_cache(256)
 def _compiled(text: str) -> tuple[jinja2.Template, frozenset[str]]:
-    """Compile a template. Also return the words that it contains, which may be variable names."""
+    """Compile a file template. Also return the words inside its Jinja tags, so that only the variables that the
+    template may use have to be evaluated.
+    """
     return sandbox.compiled(text), frozenset(
         re.findall(r"\w+", " ".join(re.findall(r"(?s)\{[{%].*?[%}]\}", text)))
     )
@@ -244,7 +250,9 @@ def _names(context: values.Context, words: frozenset[str], meter: sandbox.Meter)
 
 
 def _report(context: values.Context, text: str, error: Exception) -> None:
-    """Report a failure at the word or line of the template that has caused it."""
+    """Report an exception from a file template as a validation error that points to the responsible word or line of
+    the template.
+    """
     frames = [
         frame for frame in traceback.extract_tb(error.__traceback__) if frame.filename == sandbox.FILE_NAME
     ]

@@ -1,7 +1,8 @@
-"""Builds the flat document from a source document.
+"""Builds the flat document (the expanded form that servers receive) from a `tiercast/2` source document.
 
-Roles keep their `like`. If most roles of a template get the same value for a parameter, the value stays in the
-template, so that a large file is stored and validated once; the other roles override it.
+Each role keeps its reference to its template (`like`). If most roles of a template get the same value for a
+parameter, that value stays in the template, and the other roles override it. A large file is therefore stored and
+validated only once.
 """
 
 import collections
@@ -44,7 +45,9 @@ def compiled(
     collector: findings.Findings,
     catalogue: role_api.Catalogue,
 ) -> Compiled | None:
-    """Compile a document and report its errors. Return None if the errors leave nothing that could be validated."""
+    """Compile a `tiercast/2` source document to a flat document, and report errors to `collector`. Return None if
+    the errors prevent a flat document from being built.
+    """
     try:
         generated = layout.of(document, collector)
         if findings.invalid(collector.result()):
@@ -87,7 +90,7 @@ def _hashable(value: object) -> object:
 
 
 class _Flattener:
-    """Compiles one document."""
+    """Compiles one `tiercast/2` source document to a flat document."""
 
     def __init__(self, shared: values.Shared, catalogue: role_api.Catalogue) -> None:
         self._shared = shared
@@ -120,7 +123,10 @@ class _Flattener:
         return Compiled(msgspec.structs.replace(document, schema=schema), self._origins, self._variables)
 
     def _implied_templates(self) -> Iterator[tuple[Path, str]]:
-        """Create a role template for each repeated role that has parameters and no `like`."""
+        """Create a role template for each role definition that can generate many roles, has parameters and has no
+        `like`. The generated roles then share one copy of the parameters. Yield the source path and the name of
+        each new template.
+        """
         used = {role.definition for role in self._shared.layout.roles.values()}
         bases = {d.layers[-1][0]: d.layers[-1][1] for d in used if d.field("like") is None}
         for path in sorted(bases):
@@ -146,7 +152,7 @@ class _Flattener:
             own = parameters.layered(own, parameters.with_file_templates(layer.params))
         template = self._templates.get(fields["like"] or "", _NO_TEMPLATE)
         if len(layers) > 1:
-            own = _without_spent_removals(own, template.params)
+            own = _drop_unneeded_nulls(own, template.params)
         kind = fields["type"] or template.type
         shape = _Shape(
             model.Role(**fields, params=own),
@@ -280,7 +286,7 @@ class _Flattener:
             and role.like in templates
             and templates[role.like] is not self._templates[role.like]
         ):
-            params = _without_spent_removals(params, templates[role.like].params)
+            params = _drop_unneeded_nulls(params, templates[role.like].params)
         if params is role.params and item.group is None:
             return role
         return msgspec.structs.replace(role, params=params, group=item.group or role.group)
@@ -342,11 +348,13 @@ def _flat_template(template: model.Template, common: list[tuple[parameters.Keys,
     return msgspec.structs.replace(template, params=params, group=group)
 
 
-def _without_spent_removals(own: parameters.Params, template: object) -> parameters.Params:
-    """Drop each `null` parameter that would remove a key which the template no longer has."""
+def _drop_unneeded_nulls(own: parameters.Params, template: object) -> parameters.Params:
+    """Remove unnecessary `null` values from a role's parameters. A `null` deletes a key that the role inherits from
+    its template, so it is unnecessary if the template does not have that key.
+    """
     below = template if isinstance(template, dict) else {}
     return {
-        key: _without_spent_removals(value, below.get(key)) if isinstance(value, dict) else value
+        key: _drop_unneeded_nulls(value, below.get(key)) if isinstance(value, dict) else value
         for key, value in own.items()
         if value is not None or key in below
     }

@@ -1,7 +1,8 @@
-"""Generates the sites, servers and roles of a source document, with their names and placement.
+"""Generates the sites, servers and roles that a `tiercast/2` source document describes, with their names and
+placement.
 
-This module only merges parameters; `values` fills them in. The numbers of servers and roles are checked against
-the limits before anything is generated.
+This module only merges the roles' parameters; the module `values` fills in their placeholders. The numbers of
+servers and roles are checked against the limits before anything is generated.
 """
 
 import collections
@@ -33,19 +34,23 @@ class Definition(msgspec.Struct, eq=False):
     """
 
     key: str
-    """The name under which the role is written."""
+    """The role's key in the `roles` section of the source document."""
     layers: tuple[tuple[Path, source.SourceRole], ...]
     """The layers with their source paths, starting with the most specific layer."""
 
     def field(self, name: str) -> Any:  # noqa: ANN401 any field of a role
-        """Return a field from the most specific layer that sets it."""
+        """Return the value of a role field. A site's own definition of the role takes precedence over the
+        definitions in its site templates. Return None if no definition sets the field.
+        """
         for _path, layer in self.layers:
             if (value := getattr(layer, name)) is not None:
                 return value
         return None
 
     def path(self, name: str) -> Path:
-        """Return the path at which a field is set, or the path of the role if no layer sets the field."""
+        """Return the source path at which a field of the role is set. If the field is not set, return the path of
+        the role itself.
+        """
         paths = ((*path, name) for path, layer in self.layers if getattr(layer, name) is not None)
         return next(paths, self.layers[0][0])
 
@@ -60,12 +65,16 @@ class Blueprint(msgspec.Struct, frozen=True, eq=False):
     """For each role, the short name of its server and the path at which it is placed."""
 
     def field(self, name: str) -> Any:  # noqa: ANN401 any field of a site
-        """Return a field from the most specific layer that sets it."""
+        """Return the value of a site field. The site's own value takes precedence over the values in its site
+        templates. Return None if the field is not set anywhere.
+        """
         values = (getattr(layer, name) for _path, layer in self.layers)
         return next((value for value in values if value is not None), None)
 
     def pattern(self, kind: str, default: str) -> tuple[str, Path]:
-        """Return the naming pattern for `server` or `role`, and its path."""
+        """Return the pattern for the names of the site's servers (`kind` is `server`) or roles (`kind` is `role`),
+        and the source path at which the pattern is set.
+        """
         for path, layer in self.layers:
             if (pattern := getattr(layer.names, kind)) is not None:
                 return pattern, (*path, "names", kind)
@@ -113,7 +122,7 @@ class Role(msgspec.Struct, eq=False):
 
 
 class Layout(msgspec.Struct, frozen=True):
-    """Everything that a source document generates, by full name."""
+    """All sites, servers and roles that a source document generates, keyed by their full names."""
 
     sites: dict[str, Site] = {}
     servers: dict[str, Server] = {}
@@ -129,12 +138,16 @@ class LimitError(Exception):
 
 
 def of(document: source.SourceDocument, collector: findings.Findings) -> Layout:
-    """Generate the layout and report its errors. Raises `LimitError` if the document expands beyond a limit."""
+    """Generate the sites, servers and roles of a source document, and report errors to `collector`. Raises
+    `LimitError` if the document expands beyond a limit.
+    """
     return _Builder(document, collector).build()
 
 
 def named(pattern: str, **words: str) -> str:
-    """Fill in a naming pattern. An unknown word stays in its braces."""
+    """Replace placeholders such as `{site}` in a naming pattern with the given values. An unknown placeholder is
+    left unchanged.
+    """
     for word, value in words.items():
         pattern = pattern.replace(f"{{{word}}}", value)
     return pattern
@@ -173,7 +186,7 @@ def _copied_bytes(layer: source.SiteTemplate) -> int:
 
 
 class _Builder:
-    """Builds the layout of one document."""
+    """Generates the sites, servers and roles of one source document."""
 
     def __init__(self, document: source.SourceDocument, collector: findings.Findings) -> None:
         self._document = document
@@ -228,7 +241,9 @@ class _Builder:
             self._template(name, (), ())
 
     def _template(self, name: str, path: Path, chain: tuple[str, ...]) -> Blueprint | None:
-        """Return the blueprint of a site template, or None after an error."""
+        """Return a site template together with everything that it inherits. If the template does not exist or
+        inherits from itself, report an error and return None.
+        """
         templates = self._document.site_templates
         if name not in templates:
             hint = self._collector.near(name, templates, "define the site template under `site_templates`")
@@ -472,7 +487,9 @@ class _Builder:
 
 
 def _merged_server(layers: Sequence[source.SiteServer]) -> source.SiteServer:
-    """Merge the layers of a server. The most specific layer must come first."""
+    """Merge the definitions that a site and its site templates give for one server. The definition that takes
+    precedence must come first.
+    """
     fields: dict[str, Any] = {}
     for layer in reversed(layers):
         for name, value in msgspec.structs.asdict(layer).items():

@@ -34,7 +34,9 @@ class Origins:
         return self._of_structure(path) if section == ("structure",) else path
 
     def of_role(self, role: layout.Role, below: Path) -> Path:
-        """Return the source path of a value of a role."""
+        """Return the path in the source document at which one of a role's values is written. `below` is the value's
+        path within the role.
+        """
         paths = [path for path, _layer in role.definition.layers]
         like = role.definition.field("like")
         if below and like in self._document.templates:
@@ -47,7 +49,9 @@ class Origins:
         return result
 
     def of_server(self, server: layout.Server, below: Path) -> Path:
-        """Return the source path of a value of a server."""
+        """Return the path in the source document at which one of a server's values is written. `below` is the
+        value's path within the server.
+        """
         for path in server.paths:
             if (
                 below[:1] == ("interfaces",)
@@ -60,9 +64,11 @@ class Origins:
         return (*server.paths[0], *below)
 
     def _of_site(self, site: layout.Site, below: Path) -> Path:
-        """Return the source path at which one of a site's values is written. If `below` is empty, the error is
-        about the whole site and therefore about its roles. The result is then the most specific layer that
-        defines roles.
+        """Return the path in the source document at which one of a site's values is written. `below` is the value's
+        path within the site.
+
+        An empty `below` refers to the whole site. Errors about a whole site concern its roles, so the result is
+        then the site itself or its nearest site template that defines roles.
         """
         layers = site.blueprint.layers
         if not below:
@@ -82,9 +88,10 @@ class Origins:
         return generated[int(path[3]) - len(listed)].placed_at if len(path) > 3 else server.paths[0]
 
     def _deepest(self, layers: Iterable[Path], below: Path) -> Path:
-        """Return the source path of a value that any of several layers may define. `below` is the value's path
-        within a layer. The layer that contains the longest prefix of that path is chosen; in a tie, the most
-        specific layer wins.
+        """Return the source path of a value that may be defined in several places, such as a site and its site
+        templates. `layers` are the paths of those places, and `below` is the value's path within each.
+
+        The place that contains the longest prefix of `below` is chosen. In a tie, the first place wins.
         """
         return (*max(layers, key=lambda layer: self._depth((*layer, *below)) - len(layer)), *below)
 

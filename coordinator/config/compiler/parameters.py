@@ -1,6 +1,7 @@
-"""Merges the layers of a role's parameters and finds the values in them that differ from role to role.
+"""Merges a role's parameters with those that it inherits, and finds the values that contain placeholders and may
+therefore differ from role to role.
 
-This is done once for each role definition, however many roles the definition generates.
+This work is done once for each role definition, however many roles the definition generates.
 """
 
 from collections.abc import Iterator, Mapping
@@ -29,7 +30,9 @@ class FileTemplate(str):
 
 
 class Leaf(msgspec.Struct, frozen=True, gc=False):
-    """A text or list in the parameters that has to be filled in for each role."""
+    """A string or list in a role's parameters that contains placeholders, and must therefore be evaluated
+    separately for each generated role.
+    """
 
     keys: Keys
     value: Any
@@ -61,7 +64,9 @@ def _marked(file: Params) -> object:
 
 
 def layered(base: Params, over: Params) -> Params:
-    """Merge like `expansion.merged`, but keep `None`, which still has to remove a key of the role template."""
+    """Merge the parameters `over` into `base`. Unlike `expansion.merged`, keep `None` values, because they are
+    needed later to remove keys that the role inherits from its role template.
+    """
     result = dict(base)
     for key, value in over.items():
         below = result.get(key)
@@ -70,7 +75,9 @@ def layered(base: Params, over: Params) -> Params:
 
 
 def walk(params: Params, keys: Keys = ()) -> Iterator[tuple[Keys, Any]]:
-    """Yield every value that is not a map. Lists are not entered, because a merge replaces a list as a whole."""
+    """Yield the key path and the value of every parameter that is not a map, including those in nested maps. A list
+    is yielded as one value, because a merge replaces a list as a whole.
+    """
     for key, value in params.items():
         if isinstance(value, dict):
             yield from walk(value, (*keys, key))
@@ -120,7 +127,9 @@ def fillers(kind: str, params: Params) -> Iterator[tuple[Keys, Any, placeholders
 
 
 class Scanner:
-    """Finds the values that must be filled in for each role. It caches the parsed form of each distinct text."""
+    """Finds the parameter values that contain placeholders for the compiler. The parsed form of each distinct
+    string is cached.
+    """
 
     def __init__(self) -> None:
         self._texts: dict[placeholders.Filler, dict[str, placeholders.Text]] = {
@@ -128,7 +137,7 @@ class Scanner:
         }
 
     def text(self, text: str, filler: placeholders.Filler) -> placeholders.Text:
-        """Return the parsed text."""
+        """Split a string into plain text and placeholders, and cache the result."""
         known = self._texts[filler]
         parsed = known.get(text)
         if parsed is None:
@@ -136,7 +145,9 @@ class Scanner:
         return parsed
 
     def leaves(self, kind: str, template: Params, own: Params) -> tuple[Leaf, ...]:
-        """Merge a role's parameters over those of its template, and return the values that must be filled in."""
+        """Merge a role's own parameters with those of its template, and return the values that must be evaluated
+        separately for each generated role.
+        """
         return tuple(
             Leaf(keys, value, filler, inherited=contains(own, keys) < len(keys))
             for keys, value, filler in fillers(kind, expansion.merged(template, own))

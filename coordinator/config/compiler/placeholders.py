@@ -48,7 +48,7 @@ class Slot(msgspec.Struct, frozen=True, gc=False):
 
 
 class Text(msgspec.Struct, frozen=True, eq=False, gc=False):
-    """A text that is split at its placeholders."""
+    """A string that has been split into plain text and placeholders."""
 
     pieces: tuple[str | int, ...]
     """The parts of the text. Each part is plain text or an index into `slots`."""
@@ -86,5 +86,7 @@ def matches(text: str, filler: Filler) -> Iterator[re.Match[str]]:
 
 
 def known() -> tuple[str, ...]:
-    """Return the known placeholders: each simple name, and each kind followed by a colon."""
+    """Return the names of all known placeholders. A placeholder that takes an argument is listed with a trailing
+    colon, such as `var:`.
+    """
     return (*OF_THE_SERVER, *(f"{kind}:" for kind in (VARIABLE, *REFERENCES, LITERAL, *PASSED_ON)))

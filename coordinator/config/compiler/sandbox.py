@@ -109,7 +109,9 @@ def _check_size(size: int) -> None:
 
 
 def _weighed(value: Any) -> Any:  # noqa: ANN401 any value of a template
-    """Charge the meter in proportion to a value's size, and return the value."""
+    """Add evaluation steps to the meter in proportion to a value's size, and return the value. Raises
+    `ExceededError` if the value is too large.
+    """
     if isinstance(value, Iterator):
         value = list(value)
     characters, items, waiting = 0, 0, [value]
@@ -190,8 +192,8 @@ def _range(*args: int) -> list[int]:
 
 
 class _Metering(visitor.NodeTransformer):
-    """Rewrites a template's syntax tree so that its work is charged to the `Meter`. Every loop is charged, and so
-    is every value that the template builds, compares or prints.
+    """Rewrites a template's syntax tree so that rendering it counts evaluation steps on the `Meter`. Steps are
+    counted for every loop, and for every value that the template builds, compares or prints.
     """
 
     def generic_visit(self, node: nodes.Node, *args: object, **kwargs: object) -> nodes.Node:

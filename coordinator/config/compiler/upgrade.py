@@ -14,7 +14,9 @@ from coordinator.config.compiler import parameters, placeholders, source
 
 
 def upgraded(document: model.Document) -> source.SourceDocument:
-    """Return the document with `schema: tiercast/2` and with its plain braces escaped."""
+    """Convert a document to `schema: tiercast/2`. Braces that are meant as plain text are escaped, so that the
+    compiler does not treat them as placeholders.
+    """
     expanded = expansion.expand(document, aliased=False, referring=False)
     templates = {
         name: msgspec.structs.replace(

@@ -1,8 +1,8 @@
-"""Fills in the variables, references and other placeholders of one role.
+"""Fills in the variables, references and other placeholders in the parameters of one role.
 
-This module only renames a reference, for example from `{address:pg}` to `{address:b001-pg}`. The server resolves
-the reference, so the value follows the active instance of a standby group. A placeholder with an error is left
-unchanged.
+A reference to another role is not resolved here. It only gets the role's full name, so that `{address:pg}` becomes
+`{address:b001-pg}`. The server resolves the reference later, so the value can follow the active instance of a
+standby group. A placeholder with an error is left unchanged.
 """
 
 import functools
@@ -52,8 +52,8 @@ class Shared:
         return result
 
     def count(self, values: int, path: Callable[[], Path]) -> None:
-        """Add `values` to the number of values that the compiler fills in or copies. Call this before doing that
-        work. Raises `LimitError` if the total exceeds the limit.
+        """Add `values` to the running total of placeholders and items that the compiler processes. Call this method
+        before processing them. Raises `LimitError` if the total exceeds the limit.
         """
         self._values += values
         if self._values > VALUES:
@@ -65,8 +65,8 @@ class Shared:
             )
 
     def intern(self, text: str, path: Callable[[], Path]) -> str:
-        """Return the shared string that equals a rendered text. Raises `LimitError` if the document grows too
-        large.
+        """Return one shared string object for equal outputs of file templates, to save memory. Raises `LimitError`
+        if the document grows too large.
         """
         if text not in self._interned:
             self._charge(len(text), path)
@@ -95,12 +95,12 @@ def too_large(path: Path) -> layout.LimitError:
 
 
 def as_text(value: object) -> str:
-    """Return a scalar as it appears inside a text."""
+    """Convert a scalar to the string that replaces its placeholder. Numbers and booleans are written as in JSON."""
     return value if isinstance(value, str) else msgspec.json.encode(value).decode()
 
 
 class Context:
-    """Evaluates texts for one role."""
+    """Fills in the placeholders in the parameters of one role."""
 
     def __init__(
         self,
@@ -114,7 +114,7 @@ class Context:
         self.shared = shared
         self.role = role
         self.params = params
-        """The merged parameters, before they are filled in."""
+        """The role's merged parameters, before their placeholders are filled in."""
         self._kind = kind
         self.path: Callable[[], Path] = tuple
         """Returns the place in the source of the value that is being evaluated."""
@@ -135,7 +135,10 @@ class Context:
         return self._scopes
 
     def value(self, value: Any, filler: Filler, *, typed: bool = False) -> Any:  # noqa: ANN401 plain data
-        """Fill in plain data. If `typed` is set, a text that is only `{var:name}` takes the variable's type."""
+        """Fill in the placeholders in every string of a value, including those in nested lists and maps. If `typed`
+        is set, a string that consists only of `{var:name}` is replaced with the variable's value and takes its
+        type.
+        """
         if isinstance(value, str):
             return self.text(value, filler, typed=typed) if "{" in value else value
         if isinstance(value, list | dict):
@@ -147,7 +150,9 @@ class Context:
         return value
 
     def text(self, text: str, filler: Filler, *, typed: bool = False) -> Any:  # noqa: ANN401 any type if `typed`
-        """Fill in one text."""
+        """Return a string with its placeholders filled in. If `typed` is set and the string consists only of
+        `{var:name}`, return the variable's value with its own type.
+        """
         parsed = self.shared.scanner.text(text, filler)
         if not parsed.slots:
             return text
@@ -188,7 +193,7 @@ class Context:
         return result
 
     def variable_names(self) -> Collection[str]:
-        """Return the names of all variables that the role sees."""
+        """Return the names of all variables that are in scope for the role."""
         return sorted({name for _path, variables in self.scopes for name in variables})
 
     def find_role(self, name: str) -> layout.Role | None:
@@ -201,7 +206,9 @@ class Context:
         )
 
     def full_names(self, key: str, value: Any) -> Any:  # noqa: ANN401 the static rules report other types
-        """Replace the short names in `start_after` or `standby_on`."""
+        """Replace the short role names in `start_after`, or the short server name in `standby_on`, with the full
+        generated names.
+        """
         if key == parameters.ROLE_NAMES and isinstance(value, list):
             roles = [self.find_role(name) if isinstance(name, str) else None for name in value]
             return [role.name if role else name for role, name in zip(roles, value, strict=True)]
@@ -211,7 +218,9 @@ class Context:
         return value
 
     def error(self, word: str, message: str, hint: str = "", *, severity: str = "error") -> str:
-        """Report a validation error at a word of the current value, and return the word."""
+        """Report a validation error that points to `word` within the value that is being evaluated. Return `word`,
+        so that the caller can leave the faulty placeholder unchanged.
+        """
         if not self.quiet:
             finding = findings.Pointed("S08", severity, self.path(), message, hint, word=word)
             self.shared.collector.add(finding, subject_of(self.role))
@@ -336,8 +345,8 @@ class Context:
 
 
 def subject_of(role: layout.Role) -> findings.Subject:
-    """Return the site, server and name of a role. With these names, the same error in several similar roles can
-    be merged into one.
+    """Return the names of a role, its server and its site for a validation error. The collector uses these names to
+    merge the same error in several similar roles into one.
     """
     return findings.Subject(
         role.site.name if role.site else "", role.server.name if role.server else "", role.name

@@ -1,6 +1,7 @@
-"""The migration for rule D3: a server listens on its old and new address until every server knows the new one.
+"""Plans the migration that changes a server's address (rule D3). The server listens on both its old and its new
+address until every other server knows the new address.
 
-The worker processes of a server restart when its address changes, so the servers change in batches.
+The worker processes of a server restart when its address changes, so the addresses are changed in batches.
 """
 
 import math
@@ -18,8 +19,8 @@ _Former = Mapping[str, tuple[str, ...]]
 
 
 def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
-    """Change the next batch of addresses. Keep each old address in `former` until no server has a document that
-    uses the address.
+    """Propose the migration step that changes the addresses of the next batch of servers. Each old address is kept
+    in `former` until no server has a document that uses the address.
     """
     active = turn.active.document.servers
     old = {
@@ -30,9 +31,9 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     changing = frozenset(
         name for name, some in old.items() if _is_in_use(active[name], draft.servers[name], some)
     )
-    later = changing - _first(sorted(changing), sum(map(bool, old.values())), turn)
+    later = changing - _next_batch(sorted(changing), sum(map(bool, old.values())), turn)
     private = networks.private_servers(draft)
-    taken = {
+    owners = {
         (private.get(name), address): name
         for name, server in draft.servers.items()
         for address in server.interfaces.values()
@@ -46,18 +47,18 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
         free = [
             (alias, address)
             for alias, address in some
-            if taken.get((private.get(name), address), name) == name
+            if owners.get((private.get(name), address), name) == name
         ]
-        kept = _grouped(free) if changing else _grouped(_held(turn, name, free))
-        if kept:
+        former_addresses = _grouped(free) if changing else _grouped(_addresses_in_use(turn, name, free))
+        if former_addresses:
             servers[name] = msgspec.structs.replace(
-                draft.servers[name], former=_joined(draft.servers[name].former, kept)
+                draft.servers[name], former=_joined(draft.servers[name].former, former_addresses)
             )
         if name in changing:
-            notes += [_note(name, draft.servers[name], *item) for item in sorted(kept.items())]
-        elif some and not kept:
+            notes += [_note(name, draft.servers[name], *item) for item in sorted(former_addresses.items())]
+        elif some and not former_addresses:
             notes.append(f"{name} stops listening on {', '.join(address for _, address in some)}")
-    if any(some and name not in changing for name, some in old.items()):  # it is under way
+    if any(some and name not in changing for name, some in old.items()):  # the migration is in progress
         gates += kinds.running(turn.observed) if changing else kinds.settled(turn.observed)
     if servers != draft.servers:
         draft = msgspec.structs.replace(draft, servers=servers)
@@ -65,18 +66,22 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
 
 
 def _is_in_use(active: model.Server, goal: model.Server, old: Iterable[tuple[str, str]]) -> bool:
-    """Return whether a server still uses one of the addresses in `old`, according to the active document. If the
-    server also has an address in the goal, that address is in use only if the server agent currently listens on
-    it.
+    """Return whether the active document still uses one of the addresses in `old` as a current address of the
+    server. An address that the server also has in the goal document counts only if the server agent currently
+    listens on it.
     """
     used = {*active.interfaces.values()} - {*goal.interfaces.values()} | {expansion.control_address(active)}
     return any(address in used for _, address in old)
 
 
-def _first(changing: Sequence[names.ServerName], total: int, turn: kinds.Turn) -> frozenset[names.ServerName]:
-    """Return the servers that change in the next step, spread over as many sites as possible.
+def _next_batch(
+    changing: Sequence[names.ServerName], total: int, turn: kinds.Turn
+) -> frozenset[names.ServerName]:
+    """Choose the servers whose address changes in the next step. The batch is spread over as many sites as
+    possible.
 
-    `total` includes the servers that have changed already, so that the number of steps does not grow with the system.
+    The batch size is a fraction of `total`, which includes the servers that have already changed. The number of
+    steps therefore does not grow with the size of the system.
     """
     mics = {placed.server for placed in turn.active.by_type.get(core_params.MIC, ())}
     waiting = sorted(name for name in changing if name in mics)[
@@ -96,8 +101,8 @@ def _first(changing: Sequence[names.ServerName], total: int, turn: kinds.Turn) -
 
 
 def _old(active: model.Server, goal: model.Server) -> Iterator[tuple[str, str]]:
-    """Yield each address that a server has in the active document but gives up in the goal. Each address is
-    paired with the interface whose address replaces it.
+    """Yield an `(interface, address)` pair for each address that a server has in the active document but gives up
+    in the goal document. The interface is the one whose new address replaces the old address.
     """
     stays = set(goal.interfaces.values())
     control = expansion.control_interface(goal)
@@ -115,23 +120,23 @@ def _old(active: model.Server, goal: model.Server) -> Iterator[tuple[str, str]]:
                 yield now, address
 
 
-def _held(
+def _addresses_in_use(
     turn: kinds.Turn, name: names.ServerName, old: Iterable[tuple[str, str]]
 ) -> Iterator[tuple[str, str]]:
-    """Yield the items of `old` whose address other servers may still use to reach the server `name`, for example
-    because they still have an older document.
+    """Yield the old addresses of the server `name` that other servers may still use to reach it, for example
+    because they still have an older document. `old` and the result consist of `(interface, address)` pairs.
     """
     known = {
         address
         for live in turn.observed.live
         if name in live.document.servers
-        for address in _known(live.document.servers[name], turn.active.document.servers[name])
+        for address in _contact_addresses(live.document.servers[name], turn.active.document.servers[name])
     }
     known.update(_of_store(turn.observed, name))
     return (item for item in old if item[1] in known)
 
 
-def _known(before: model.Server, active: model.Server) -> Iterator[str]:
+def _contact_addresses(before: model.Server, active: model.Server) -> Iterator[str]:
     """Yield the addresses at which a server is contacted by servers that still have an older document. `before`
     is the server's definition in that older document.
     """

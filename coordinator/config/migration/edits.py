@@ -19,7 +19,9 @@ def unplaced(document: model.Document, server: names.ServerName) -> model.Docume
 
 
 def emptied(document: model.Document, server: names.ServerName, active: expansion.Expanded) -> model.Document:
-    """Remove a server from the structure. Roles that would move to it stay where the active document places them."""
+    """Remove a server from the document's `structure` section. A role that the document would move to that server
+    is placed on its server from the active document instead.
+    """
     sites = topology.places(document)
     if server not in sites:
         return document
@@ -50,14 +52,14 @@ def role_at(
         for at, placed in servers.items():
             if name in placed:
                 structure[other] = {**structure[other], at: tuple(role for role in placed if role != name)}
-    there = structure.get(site, {})
-    roles_there = (*there.get(server, ()), name)
+    site_servers = structure.get(site, {})
+    roles_there = (*site_servers.get(server, ()), name)
     for (
         servers
     ) in source.structure.values():  # in the order of `source`, or the document would differ from it
         if frozenset(servers.get(server, ())) == frozenset(roles_there):
             roles_there = servers[server]
-    structure[site] = {**there, server: roles_there}
+    structure[site] = {**site_servers, server: roles_there}
     servers_, roles = document.servers, document.roles
     if server not in servers_:
         servers_ = {**servers_, server: source.servers[server]}
@@ -94,7 +96,7 @@ def with_site(document: model.Document, site: names.SiteName, active: expansion.
 
 
 def with_role(document: model.Document, name: names.RoleName, role: model.Role) -> model.Document:
-    """Set the definition of a role."""
+    """Return the document with a role's definition added or replaced."""
     return msgspec.structs.replace(document, roles={**document.roles, name: role})
 
 

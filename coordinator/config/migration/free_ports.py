@@ -22,9 +22,10 @@ def fact(server: names.ServerName, place: endpoints.Endpoint) -> str:
 
 
 def needed(active: expansion.Expanded, new: expansion.Expanded, catalogue: role.Catalogue) -> Places:
-    """Return the endpoints that new roles will listen on and that no role uses yet, by server.
+    """Return, for each server, the addresses and ports on which its new roles will listen. Ports that an existing
+    role on that server already uses are omitted.
 
-    The coordinator's ports are excluded, because the store checks those itself.
+    The coordinator's ports are omitted too, because the store checks those ports itself.
     """
     result: dict[names.ServerName, frozenset[endpoints.Endpoint]] = {}
     for server, placed in new.by_server.items():
@@ -32,11 +33,11 @@ def needed(active: expansion.Expanded, new: expansion.Expanded, catalogue: role.
         names_before = {one.name for one in before}
         if all(one.name in names_before for one in placed):
             continue
-        taken = {place.port for one in before for place in _listens(one, catalogue)}
+        used_ports = {place.port for one in before for place in _listens(one, catalogue)}
         fresh = {
             place for one in placed if one.name not in names_before for place in _listens(one, catalogue)
         }
-        wanted = frozenset(place for place in fresh if place.port not in taken)
+        wanted = frozenset(place for place in fresh if place.port not in used_ports)
         if wanted:
             result[server] = wanted
     return result
@@ -55,12 +56,16 @@ def _listens(placed: expansion.PlacedRole, catalogue: role.Catalogue) -> Iterato
 
 
 def gates(places: Places, observed: kinds.Observed) -> tuple[kinds.Gate, ...]:
-    """Return an unmet precondition for each port that is in use, according to the latest observation."""
-    held = (
+    """Return an unmet precondition of the migration step for each required port that was in use when the servers
+    were last checked.
+    """
+    observations = (
         (server, place, observed.facts.get(fact(server, place), ""))
         for server, some in sorted(places.items())
         for place in sorted(some, key=str)
     )
     return tuple(
-        kinds.Gate(f"{server} can listen on {place}", closed=why) for server, place, why in held if why
+        kinds.Gate(f"{server} can listen on {place}", closed=reason)
+        for server, place, reason in observations
+        if reason
     )

@@ -55,10 +55,10 @@ class Observed(msgspec.Struct, frozen=True):
 
 
 class Gate(msgspec.Struct, frozen=True):
-    """A precondition of a step, which is evaluated again on every attempt."""
+    """A precondition of a migration step. It is evaluated again each time the coordinator tries to take the step."""
 
     text: str
-    """The condition, worded to follow `waits until`."""
+    """A description of the condition. A plan prints it after the words `waits until`."""
     servers: tuple[names.ServerName, ...] = ()
     """The servers that the step is waiting for."""
     closed: str = ""
@@ -78,10 +78,10 @@ class Gate(msgspec.Struct, frozen=True):
 
 
 class Action(msgspec.Struct, frozen=True):
-    """Work that the coordinator does outside the documents, through a handler in
-    `coordinator.mic.migration.actions`.
+    """A migration step that is not a document change, such as copying the store. The coordinator runs it through a
+    handler in `coordinator.mic.migration.actions`.
 
-    The action is repeated until it is no longer proposed, so its handler must be idempotent.
+    The action is repeated until the planner no longer proposes it, so its handler must be idempotent.
     """
 
     name: str
@@ -96,7 +96,9 @@ class Action(msgspec.Struct, frozen=True):
 
 
 class Turn(msgspec.Struct, frozen=True):
-    """The input of a `propose` function."""
+    """The input from which the next migration step is derived: the active document, the goal document and the
+    observed state of the system. Each `propose` function receives it.
+    """
 
     active: expansion.Expanded
     goal: expansion.Expanded
@@ -106,7 +108,9 @@ class Turn(msgspec.Struct, frozen=True):
 
 
 class Proposal(msgspec.Struct, frozen=True):
-    """What one kind of change contributes to the next migration step."""
+    """The document edits, preconditions and actions that one kind of change, such as an address change, contributes
+    to the next migration step.
+    """
 
     document: model.Document
     gates: tuple[Gate, ...] = ()
@@ -132,13 +136,15 @@ class Kind(Protocol):
 
 
 def settled(observed: Observed) -> tuple[Gate, ...]:
-    """Return the usual precondition of a second step: every server has the active document, and every connected
-    server runs it.
+    """Return the usual precondition for a migration step that depends on the previous step: every server must have
+    the active document, and every connected server must be ready on it.
     """
     waited = sorted(observed.holders | observed.unready.keys())
     return (Gate("every server has applied the previous step", tuple(waited)),)
 
 
 def running(observed: Observed) -> tuple[Gate, ...]:
-    """Return the precondition between the batches of a step: every connected server runs the active document."""
+    """Return the precondition for starting the next batch of servers in a migration: every connected server must be
+    ready on the active document.
+    """
     return (Gate("every connected server is ready on the previous step", tuple(sorted(observed.unready))),)

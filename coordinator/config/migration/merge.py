@@ -1,8 +1,9 @@
-"""Merges an ordinary change into a migration in progress, by applying the change to the active document and the
-goal.
+"""Merges an ordinary change into a migration that is in progress. The change is applied both to the active document
+and to the migration's goal document. The module does no I/O.
 
-A path that the migration does not change gets the new document's value. A path that the migration changes keeps
-its value in both documents, regardless of which of the two the new document was based on. The module is pure.
+A value that the migration does not change is taken from the new document. A value that the migration changes stays
+as it is in the active document and in the goal. This holds whether the new document was edited from the active
+document or from the goal.
 """
 
 from collections.abc import Mapping
@@ -26,7 +27,7 @@ class Merged(msgspec.Struct, frozen=True):
 
 
 class DisagreementError(Exception):
-    """The change modifies paths that the migration also modifies."""
+    """A new change conflicts with the migration in progress, because both modify the same paths of the document."""
 
     def __init__(self, places: tuple[str, ...]) -> None:
         super().__init__(", ".join(places))
@@ -34,13 +35,15 @@ class DisagreementError(Exception):
 
 
 def merge(active: model.Document, goal: model.Document, base: model.Document, new: model.Document) -> Merged:
-    """Apply the change that `new` represents to both documents. Raises `DisagreementError` if the change
-    conflicts with the migration, and `msgspec.ValidationError` if a result does not have the shape of a document.
+    """Apply the change in the document `new` to both the active document and the migration's goal.
+
+    Raises `DisagreementError` if the change conflicts with the migration, and `msgspec.ValidationError` if a merged
+    result does not have the shape of a document.
     """
-    made, places = merged(active, goal, base, new)
+    result, places = merged(active, goal, base, new)
     if places:
         raise DisagreementError(places)
-    return made
+    return result
 
 
 def merged(
@@ -56,8 +59,8 @@ def merged(
     now = _onto(plain[1], plain[3], plain[0], "", places)
     later = _onto(plain[0], plain[3], plain[1], "", places)
     before = _onto(plain[0], now, plain[2], "", [])
-    made = Merged(*(msgspec.convert(one, model.Document) for one in (now, later, before)))
-    return made, tuple(dict.fromkeys(places))
+    result = Merged(*(msgspec.convert(one, model.Document) for one in (now, later, before)))
+    return result, tuple(dict.fromkeys(places))
 
 
 def _plain(document: model.Document) -> Any:  # noqa: ANN401 JSON
@@ -65,8 +68,8 @@ def _plain(document: model.Document) -> Any:  # noqa: ANN401 JSON
 
 
 def _onto(old: Any, new: Any, other: Any, path: str, places: list[str]) -> Any:  # noqa: ANN401 JSON
-    """Take the change from `old` to `new` and apply it to `other`. If all three values differ, keep `other` and
-    add the path to `places`.
+    """Do a three-way merge: apply the change from `old` to `new` to the value `other`. If all three values differ,
+    keep `other` and record the path as a conflict in `places`.
     """
     if new in (old, other):
         return other
@@ -89,7 +92,7 @@ def _onto(old: Any, new: Any, other: Any, path: str, places: list[str]) -> Any: 
         return {key: value for key, value in result.items() if value is not _MISSING}
     if path.partition(".")[0] in SETS and all(isinstance(value, list) for value in (new, other)):
         before = old if isinstance(old, list) else []
-        kept = [item for item in other if item in new or item not in before]
-        return kept + [item for item in new if item not in other and item not in before]
+        remaining = [item for item in other if item in new or item not in before]
+        return remaining + [item for item in new if item not in other and item not in before]
     places.append(path)
     return other

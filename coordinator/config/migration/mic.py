@@ -1,9 +1,9 @@
-"""Migrates the coordinator (rules D1 and D2): the store is copied to the new servers before a document places
-`mic` there.
+"""Plans the migration that moves the coordinator to other servers (rules D1 and D2).
 
-Copying is an action outside the documents, and the document that places `mic` switches the store over. Until the
-new members are ready, the coordinator stays where it is, together with everything that only the master site may
-have.
+The store is first copied to the new servers by an action, which does not change the document. A later step places
+the `mic` roles on the new servers, and that step switches the store over. Until the new store members are ready,
+the coordinator stays on its old servers, and the old master site keeps the roles and domains that only a master
+site may have.
 """
 
 from collections.abc import Mapping
@@ -26,31 +26,33 @@ Places = Mapping[names.ServerName, str]
 
 
 def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
-    """Keep the coordinator where it is until the store's new members have all data."""
+    """Propose the next step of moving the coordinator. The coordinator stays on its old servers until the store's
+    new members have all data.
+    """
     old, new = places(turn.active), places(turn.goal)
-    if old and new and _has(turn.observed, new) and not new.keys() <= topology.places(draft).keys():
-        return kinds.Proposal(_kept(turn, draft))  # a server of mic changes its site first
-    if not old or not new or _has(turn.observed, new):
+    if old and new and _has_members(turn.observed, new) and not new.keys() <= topology.places(draft).keys():
+        return kinds.Proposal(_keep_coordinator(turn, draft))  # a server of mic changes its site first
+    if not old or not new or _has_members(turn.observed, new):
         moves = bool(old and new) and old.keys() != new.keys()
         return kinds.Proposal(
             draft, notes=(f"the coordinator runs on {', '.join(sorted(new))}",) if moves else ()
         )
     moved = {name for name in old.keys() & new.keys() if old[name] != new[name]}
     if moved:  # the new addresses come first, beside the old ones
-        return kinds.Proposal(draft if old.keys() == new.keys() else _kept(turn, draft))
+        return kinds.Proposal(draft if old.keys() == new.keys() else _keep_coordinator(turn, draft))
     listed = ", ".join(sorted(new))
     after = {**turn.observed.facts, FACT: told(new)}
     action = kinds.Action(
         ACTION, f"the store is copied to {listed}", {"members": dict(new)}, {"members": frozenset(new), "facts": after}
     )  # fmt: skip
-    kept = _kept(turn, draft)
+    interim_document = _keep_coordinator(turn, draft)
     gates = (
-        _linked(turn, new) if kept == turn.active.document else ()
+        _connection_gates(turn, new) if interim_document == turn.active.document else ()
     )  # a document before the copy waits for no member
-    return kinds.Proposal(kept, gates, actions=(action,))
+    return kinds.Proposal(interim_document, gates, actions=(action,))
 
 
-def _linked(turn: kinds.Turn, new: Places) -> tuple[kinds.Gate, ...]:
+def _connection_gates(turn: kinds.Turn, new: Places) -> tuple[kinds.Gate, ...]:
     """Return the precondition for copying the store: every new member is connected."""
     away = new.keys() & turn.observed.absent - (turn.observed.members or frozenset())
     return (kinds.Gate("each new member of the store is connected", tuple(sorted(away))),) if away else ()
@@ -58,18 +60,20 @@ def _linked(turn: kinds.Turn, new: Places) -> tuple[kinds.Gate, ...]:
 
 def places(expanded: expansion.Expanded) -> dict[names.ServerName, str]:
     """Return the address of each server that runs a coordinator."""
-    found = topology.instances(expanded, core_params.MIC)
-    return {placed.server: placed.address for placed in found if placed.server is not None}
+    coordinators = topology.instances(expanded, core_params.MIC)
+    return {placed.server: placed.address for placed in coordinators if placed.server is not None}
 
 
 def told(members: Places) -> str:
-    """Format the members as the value of the observation `FACT`."""
+    """Format the store's members as `server=address` pairs separated by commas, which is the format of the entry
+    `FACT` in `Observed.facts`.
+    """
     return ",".join(
         sorted(f"{server}={address}" if address else server for server, address in members.items())
     )
 
 
-def _has(observed: kinds.Observed, wanted: Places) -> bool:
+def _has_members(observed: kinds.Observed, wanted: Places) -> bool:
     """Return whether the store has the wanted members or is ready to switch to them. The address of a single
     member is ignored, because a single member does not listen for peers.
     """
@@ -79,9 +83,9 @@ def _has(observed: kinds.Observed, wanted: Places) -> bool:
     return fact == told(wanted)
 
 
-def _kept(turn: kinds.Turn, draft: model.Document) -> model.Document:
-    """Return the draft with the coordinator placed as in the active document. If the goal has another master
-    site, the current master site and its `dc` and `ws` roles are kept too.
+def _keep_coordinator(turn: kinds.Turn, draft: model.Document) -> model.Document:
+    """Return the draft of the next migration step with the coordinator on the same servers as in the active
+    document. If the goal has another master site, the current master site and its `dc` and `ws` roles are kept too.
     """
     active, goal = turn.active, turn.goal
     sites, before = topology.places(draft), topology.places(active.document)
@@ -89,7 +93,7 @@ def _kept(turn: kinds.Turn, draft: model.Document) -> model.Document:
     together = {core_params.MIC}
     pair = (_master(active.document), _master(goal.document))
     if renamed.get(pair[0], pair[0]) != pair[1]:
-        together |= {core_params.DC, core_params.WS}  # the master site must have a dc, and a way in
+        together |= {core_params.DC, core_params.WS}  # the master site needs a dc and an admin endpoint
         draft = _sites(draft, active.document, renamed)
     for name, role in goal.roles.items():
         if role.type == core_params.MIC and name not in active.roles:
@@ -105,12 +109,13 @@ def _kept(turn: kinds.Turn, draft: model.Document) -> model.Document:
             draft = edits.with_role(draft, name, active.document.roles[name])
             if name not in draft.structure.get(home, {}).get(placed.server, ()):
                 draft = edits.role_at(draft, name, (home, placed.server), active.document)
-    return _answering(_in_order(draft, active), active)
+    return _keep_old_addresses(_resolve_order_conflicts(draft, active), active)
 
 
 def _is_spare(placed: expansion.PlacedRole, active: expansion.Expanded, sites: Places) -> bool:
-    """Return whether the master site can do without this role while the role's server moves to another site. A
-    `ws` role is always dispensable here, because `ways_in` keeps an admin endpoint.
+    """Return whether the master site can do without this role while the role's server moves to another site. A `dc`
+    role is dispensable if the site has another one. A `ws` role is always dispensable, because the module `ways_in`
+    ensures that an admin endpoint remains.
     """
     if placed.type != core_params.DC:
         return placed.type == core_params.WS
@@ -118,16 +123,16 @@ def _is_spare(placed: expansion.PlacedRole, active: expansion.Expanded, sites: P
     return any(one.site == placed.site and one.server in sites for one in others)
 
 
-def _in_order(draft: model.Document, active: expansion.Expanded) -> model.Document:
+def _resolve_order_conflicts(draft: model.Document, active: expansion.Expanded) -> model.Document:
     """Give a new `dc` or `ws` role a higher `order` if an existing role on its site and in its group has the same
     `order`.
     """
     expanded = expansion.expand(draft)
     for kind in (core_params.DC, core_params.WS):
         placed = topology.instances(expanded, kind)
-        taken = {(one.site, one.group, one.order) for one in placed if one.name in active.roles}
+        used_orders = {(one.site, one.group, one.order) for one in placed if one.name in active.roles}
         for one in placed:
-            if one.name not in active.roles and (one.site, one.group, one.order) in taken:
+            if one.name not in active.roles and (one.site, one.group, one.order) in used_orders:
                 later = msgspec.structs.replace(draft.roles[one.name], order=edits.next_order(draft))
                 draft = edits.with_role(draft, one.name, later)
     return draft
@@ -157,7 +162,7 @@ def _sites(
     return msgspec.structs.replace(draft, sites=sites)
 
 
-def _answering(draft: model.Document, active: expansion.Expanded) -> model.Document:
+def _keep_old_addresses(draft: model.Document, active: expansion.Expanded) -> model.Document:
     """Keep the coordinator's servers listening on their old addresses until the store uses the new ones."""
     servers = dict(draft.servers)
     for name in places(active):

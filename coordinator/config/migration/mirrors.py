@@ -12,7 +12,9 @@ from coordinator.config.migration import edits, kinds
 
 
 def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
-    """Keep each moving instance where it is until a temporary instance runs at its destination."""
+    """Propose the next step for each site relay or domain centre that moves. The role stays on its old server until
+    a temporary instance runs on the new server.
+    """
     notes, ready = [], False
     for name in sorted(turn.active.roles.keys() & turn.goal.roles.keys()):
         old, new = turn.active.roles[name], turn.goal.roles[name]
@@ -22,7 +24,9 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
             or old.server == new.server
         ):
             continue
-        if any(placed.type == new.type and placed.running for placed in _there(turn.active, new)):
+        if any(
+            placed.type == new.type and placed.running for placed in _roles_at_destination(turn.active, new)
+        ):
             ready = True
             notes.append(f"{name} takes over on {new.server}")
         else:
@@ -33,17 +37,19 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
             if new.server not in draft.structure.get(new.site, {}):  # it changes its site first
                 draft = edits.role_at(draft, name, (home, old.server), turn.active.document)
                 continue
-            draft, second = _beside(turn, draft, (old.name, home, old.server), new)
+            draft, second = _add_temporary_instance(turn, draft, (old.name, home, old.server), new)
             notes.append(f"{second} runs on {new.server} in addition to {name} on {old.server}")
     gates = kinds.settled(turn.observed) if ready else ()
     return kinds.Proposal(draft, gates, notes=tuple(notes))
 
 
-def _there(expanded: expansion.Expanded, new: expansion.PlacedRole) -> tuple[expansion.PlacedRole, ...]:
+def _roles_at_destination(
+    expanded: expansion.Expanded, new: expansion.PlacedRole
+) -> tuple[expansion.PlacedRole, ...]:
     return () if new.server is None else expanded.by_server.get(new.server, ())
 
 
-def _beside(
+def _add_temporary_instance(
     turn: kinds.Turn,
     draft: model.Document,
     old: tuple[names.RoleName, names.SiteName, names.ServerName],
@@ -55,8 +61,8 @@ def _beside(
     assert new.server is not None
     assert new.site is not None
     name, site, server = old
-    kept = edits.role_at(draft, name, (site, server), turn.active.document)
+    with_old_role = edits.role_at(draft, name, (site, server), turn.active.document)
     second = edits.free_name(draft, name)
-    given = msgspec.structs.replace(draft.roles[name], id=None, order=edits.next_order(draft))
-    whole = edits.with_role(kept, second, given)
+    temporary_role = msgspec.structs.replace(draft.roles[name], id=None, order=edits.next_order(draft))
+    whole = edits.with_role(with_old_role, second, temporary_role)
     return edits.role_at(whole, second, (new.site, new.server), turn.goal.document), second

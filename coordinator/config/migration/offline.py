@@ -17,7 +17,9 @@ SUPPOSED = (
 
 
 def way(old: model.Document, new: model.Document, catalogue: role.Catalogue, today: dt.date) -> steps.Way:
-    """Return all steps from the old document to the new one."""
+    """Return all steps of the migration from the old document to the new one, assuming that every server is
+    connected and ready.
+    """
     members = mic.places(expansion.expand(old))
     observed = kinds.Observed(
         catalogue,
@@ -30,5 +32,7 @@ def way(old: model.Document, new: model.Document, catalogue: role.Catalogue, tod
 
 
 def refused(made: transition.Plan, found: steps.Way) -> transition.Plan:
-    """Return the plan with only those rejections that a migration cannot resolve."""
+    """Return the plan `made` with only the rule violations that remain even if the change is made as a migration.
+    `found` is the planned migration.
+    """
     return msgspec.structs.replace(made, refusals=steps.standing(found, made.refusals))

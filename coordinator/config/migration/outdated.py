@@ -17,22 +17,22 @@ _ASKED = frozenset({core_params.MIC, core_params.WS})
 def contexts(old: model.Document, new: model.Document) -> Iterator[str]:
     """For each admin API address that is removed, yield the command that points a CLI context to the new address."""
     before, after = admin_access.ways(_bare(old)), admin_access.ways(_bare(new))
-    known = {way.url for way in after}
-    for way in before:
-        if way.url in known or not after:
+    known = {endpoint.url for endpoint in after}
+    for endpoint in before:
+        if endpoint.url in known or not after:
             continue
-        heir = next((one for one in after if one.role == way.role), after[0])
+        replacement = next((one for one in after if one.role == endpoint.role), after[0])
         learns = (
             " (contexts that are used before the last step are updated automatically)"
-            if heir.server == way.server
+            if replacement.server == endpoint.server
             else ""
         )
-        yield f"contexts with {way.url}{learns}: tiercast context servers {heir.url}"
+        yield f"contexts with {endpoint.url}{learns}: tiercast context servers {replacement.url}"
 
 
 def join_address(old: model.Document, new: model.Document) -> str:
-    """Return the address to use with a join token that was created under `old`. Return an empty string if one of
-    the token's addresses still works.
+    """Return the coordinator address that users must specify after the change if their join token was created under
+    the document `old`. Return an empty string if one of the token's own addresses still works.
     """
     before = [_written(parent) for parent in topology.coordinator_parents(_bare(old))]
     after = [_written(parent) for parent in topology.coordinator_parents(_bare(new))]
@@ -44,8 +44,8 @@ def _written(parent: topology.Parent) -> str:
 
 
 def _bare(document: model.Document) -> expansion.Expanded:
-    """Expand only the few roles that outside clients connect to, which is much cheaper than expanding the whole
-    document.
+    """Expand only the coordinator and web roles, which are the roles that outside clients connect to. This is much
+    cheaper than expanding the whole document.
     """
     kinds = {name: template.type for name, template in document.templates.items()}
     roles = {

@@ -1,10 +1,12 @@
-"""Removes the unaffected parts of the documents, so that the cost of planning depends on the size of the change.
-The module is pure.
+"""Speeds up the planning of a migration by leaving out the roles and servers that the migration does not affect.
+The cost of planning then depends on the size of the change, not of the system. The module does no I/O.
 
-A server that is the same in all documents is reduced to its core roles or omitted. Programs that refer to other
-roles are kept, as are the roles and servers that they refer to and the role types listed in `requirements`.
+A server that is the same in all documents is reduced to its core roles or omitted. The following are always kept:
+programs that refer to other roles, the roles and servers that they refer to, and roles of the types listed in
+`requirements`.
 
-Invariant: `restored(step)` of a step between reduced documents equals the step between the full documents.
+Invariant: planning a step on the reduced documents and then restoring the omitted parts gives the same step as
+planning on the full documents.
 """
 
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
@@ -18,8 +20,10 @@ from coordinator.config import model, references, topology
 _REFERS = (b"{address:", b"{port:", b'"start_after"', b'"standby_on"', b'"standby"')
 
 
-class _Named(msgspec.Struct):
-    """The names that role parameters in the documents refer to."""
+class _References(msgspec.Struct):
+    """The roles and servers that the parameters of other roles refer to, and the roles that contain those
+    references.
+    """
 
     by: set[names.RoleName] = msgspec.field(default_factory=set)
     """The roles and templates whose parameters contain a reference."""
@@ -53,7 +57,7 @@ class Reduction(msgspec.Struct, frozen=True):
     """The sites of the removed servers."""
 
     def reduced(self, document: model.Document) -> model.Document:
-        """Return the document without the removed parts."""
+        """Return the document without the roles and servers that the migration does not affect."""
         if not self.lists:
             return document
         roles = {name: role for name, role in document.roles.items() if name not in self.roles}
@@ -62,7 +66,7 @@ class Reduction(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(document, roles=roles, servers=servers, structure=structure)
 
     def restored(self, document: model.Document) -> model.Document:
-        """Return the document with the removed parts put back."""
+        """Return the document with the unaffected roles and servers, which `reduced` removed, added again."""
         if not self.lists:
             return document
         structure = _lists(document, self._whole)
@@ -117,37 +121,44 @@ def of(documents: Sequence[model.Document], *, servers_too: bool = False) -> Red
     first, *others = documents
     if any((one.templates, one.aliases, one.requirements) != _shared(first) for one in others):
         return Reduction()
-    needed, named = frozenset(first.requirements.every_communication_site), _named(documents)
+    needed, referenced = (
+        frozenset(first.requirements.every_communication_site),
+        _collect_references(documents),
+    )
     places = [topology.places(one) for one in documents]
     roles: dict[names.RoleName, model.Role] = {}
-    lists, gone, at = {}, dict[names.ServerName, model.Server](), dict[names.ServerName, names.SiteName]()
+    lists, omitted_servers, at = (
+        {},
+        dict[names.ServerName, model.Server](),
+        dict[names.ServerName, names.SiteName](),
+    )
     for site, servers in first.structure.items():
         for server, placed in servers.items():
             same = all(where.get(server) == site for where in places) and all(
                 _is_same(first, one, site, server) for one in others
             )
-            spare = dict(_spare(first, placed, needed, named)) if same else {}
-            if same and servers_too and len(spare) == len(placed) and server not in named.servers:
-                gone[server], at[server] = first.servers[server], site
+            spare = dict(_omittable_roles(first, placed, needed, referenced)) if same else {}
+            if same and servers_too and len(spare) == len(placed) and server not in referenced.servers:
+                omitted_servers[server], at[server] = first.servers[server], site
             elif not spare:
                 continue
             roles |= spare
             lists[server] = tuple(placed)
-    return Reduction(roles, lists, gone, at)
+    return Reduction(roles, lists, omitted_servers, at)
 
 
-def _named(documents: Sequence[model.Document]) -> _Named:
+def _collect_references(documents: Sequence[model.Document]) -> _References:
     first, *others = documents
-    found = _Named()
+    referenced = _References()
     for name, template in first.templates.items():
-        found.take(names.RoleName(name), template.params)
+        referenced.take(names.RoleName(name), template.params)
     for name, role in first.roles.items():
-        found.take(name, role.params)
+        referenced.take(name, role.params)
     for other in others:
         for name, role in other.roles.items():
             if first.roles.get(name) != role:
-                found.take(name, role.params)
-    return found
+                referenced.take(name, role.params)
+    return referenced
 
 
 def _shared(document: model.Document) -> tuple[object, ...]:
@@ -166,8 +177,11 @@ def _is_same(
     )
 
 
-def _spare(
-    document: model.Document, placed: Sequence[names.RoleName], needed: frozenset[str], named: _Named
+def _omittable_roles(
+    document: model.Document,
+    placed: Sequence[names.RoleName],
+    needed: frozenset[str],
+    referenced: _References,
 ) -> Iterator[tuple[names.RoleName, model.Role]]:
     """Yield the roles in `placed` that can be left out during planning, because no rule about the whole document
     depends on them.
@@ -178,5 +192,5 @@ def _spare(
         kind = (role and role.type) or (template and template.type)
         if role is None or kind is None or kind in model.CORE_TYPES or kind in needed or role.id is not None:
             continue
-        if name not in named.roles and named.by.isdisjoint((name, role.like or name)):
+        if name not in referenced.roles and referenced.by.isdisjoint((name, role.like or name)):
             yield name, role

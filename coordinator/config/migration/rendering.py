@@ -36,12 +36,14 @@ def waits(step: steps.Step) -> tuple[str, ...]:
 
 
 def servers(names: tuple[str, ...]) -> str:
-    """List the first servers by name, and count the rest."""
+    """Format a list of server names. A long list is shortened to its first names and a count of the others."""
     return wording.listing(names)
 
 
 def difference(step: steps.Step, *, full: bool, room: int) -> rendering.Rendered:
-    """Describe what a step changes on each server. An action changes nothing."""
+    """Format the changes that a migration step makes on each server. The text is empty if the step is an action,
+    because an action does not change the document.
+    """
     if step.plan is None:
         return rendering.Rendered("", 0)
     return rendering.plan_page(step.plan, full=full, room=room)

@@ -15,8 +15,8 @@ from coordinator.config.migration import kinds
 
 
 def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
-    """Replace each reference that the draft cannot resolve with its value, and omit standbys whose server is
-    missing.
+    """Adjust the draft of the next migration step for servers that temporarily belong to no site. A reference that
+    the draft cannot resolve is replaced with its value, and `standby_on` is removed if its server is not placed.
     """
     goal = turn.goal.roles.values()
     if not any(placed.references or "standby_on" in placed.params for placed in goal):
@@ -38,12 +38,14 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
 
 def _value(turn: kinds.Turn, placed: expansion.PlacedRole, reference: str) -> str:
     """Return the reference's current value, or its value in the goal if the role is new."""
-    found = (expansion.value_of(known.roles, placed.name, reference) for known in (turn.active, turn.goal))
-    return next((value for value in found if value), "")
+    values = (expansion.value_of(known.roles, placed.name, reference) for known in (turn.active, turn.goal))
+    return next((value for value in values if value), "")
 
 
 def _written(role: model.Role, before: Mapping[str, Any], after: Mapping[str, Any]) -> model.Role:
-    """Return the role with the changed parameters set directly on it."""
+    """Return the role with every parameter that differs between `before` and `after` added to the role's own
+    `params`, where it overrides the template.
+    """
     params = dict(role.params)
     for key, value in after.items():
         if value == before[key]:

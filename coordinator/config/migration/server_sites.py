@@ -13,9 +13,11 @@ from coordinator.config.migration import edits, kinds
 
 
 def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
-    """Remove each moving server from its old site, and place it on the new site after it has left the old one."""
+    """Propose the next step for each server that changes its site. One step removes the server from its old site,
+    and a later step places the server on the new site.
+    """
     before, after = topology.places(turn.active.document), topology.places(turn.goal.document)
-    held = [(live.servers, topology.places(live.document)) for live in turn.observed.live[1:]]
+    older_placements = [(live.servers, topology.places(live.document)) for live in turn.observed.live[1:]]
     notes, waited, placed = list[str](), set[names.ServerName](), False
     leaves: dict[names.ServerName, str] = {}
     for server, site in sorted(after.items()):
@@ -27,20 +29,24 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
             placed = True
             notes.append(f"{server} is placed on {site}")
             waited |= {
-                server for holders, places in held if server in holders and places.get(server, site) != site
+                server
+                for holders, places in older_placements
+                if server in holders and places.get(server, site) != site
             }
     gate = kinds.Gate("every server that changes its site has stopped its roles", tuple(sorted(waited)))
-    draft = _without_sites_to_come(turn, _with_old_ics(turn, draft)) if leaves else draft
+    draft = _drop_sites_without_relay(turn, _with_old_ics(turn, draft)) if leaves else draft
     return kinds.Proposal(draft, (gate,) if placed else (), notes=tuple(notes), leaves=leaves)
 
 
-def _led(draft: model.Document) -> frozenset[names.SiteName]:
+def _sites_with_relay(draft: model.Document) -> frozenset[names.SiteName]:
     return document_pair.sites_with_ic(expansion.expand(draft))
 
 
 def _with_old_ics(turn: kinds.Turn, draft: model.Document) -> model.Document:
-    """Return the draft with the current relays put back on each site that would otherwise have no relay."""
-    led = _led(draft)
+    """If a site would have no site relay in the draft of the next migration step, put its current relays back, and
+    return the draft.
+    """
+    led = _sites_with_relay(draft)
     for placed in topology.instances(turn.active, core_params.IC):
         assert placed.server is not None
         assert placed.site is not None
@@ -50,13 +56,15 @@ def _with_old_ics(turn: kinds.Turn, draft: model.Document) -> model.Document:
     return draft
 
 
-def _without_sites_to_come(turn: kinds.Turn, draft: model.Document) -> model.Document:
-    """Omit the new sites that have no relay yet."""
-    there = turn.active.document.sites.keys() | set(turn.renamed.values())
-    for site in sorted(draft.sites.keys() - there - _led(draft)):
+def _drop_sites_without_relay(turn: kinds.Turn, draft: model.Document) -> model.Document:
+    """Remove each new site that has no site relay yet from the draft of the next migration step. A later step adds
+    the site.
+    """
+    existing_sites = turn.active.document.sites.keys() | set(turn.renamed.values())
+    for site in sorted(draft.sites.keys() - existing_sites - _sites_with_relay(draft)):
         for server in draft.structure.get(site, {}):
             draft = edits.emptied(draft, server, turn.active)
-        sites = {name: kept for name, kept in draft.sites.items() if name != site}
-        structure = {name: kept for name, kept in draft.structure.items() if name != site}
+        sites = {name: entry for name, entry in draft.sites.items() if name != site}
+        structure = {name: entry for name, entry in draft.structure.items() if name != site}
         draft = msgspec.structs.replace(draft, sites=sites, structure=structure)
     return draft

@@ -12,16 +12,16 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     known = {site for live in turn.observed.live for site in live.document.sites}
     sites, notes, between = dict(draft.sites), [], False
     for name, goal in draft.sites.items():
-        old = [gone for gone, now in sorted(turn.renamed.items()) if now == name]
+        old = [old_name for old_name, now in sorted(turn.renamed.items()) if now == name]
         before = active.sites[name].former if name in active.sites else ()
-        mine = [former for former in dict.fromkeys((*old, *before)) if former not in goal.former]
-        kept = tuple(former for former in mine if former in known)
-        between = between or any(former in before for former in mine)
-        if kept:
-            sites[name] = msgspec.structs.replace(goal, former=(*goal.former, *kept))
-            notes.append(f"site {', '.join(kept)} is renamed to {name}")
-        elif between and mine:
-            notes.append(f"the former name {', '.join(mine)} is removed")
+        old_names = [former for former in dict.fromkeys((*old, *before)) if former not in goal.former]
+        names_in_use = tuple(former for former in old_names if former in known)
+        between = between or any(former in before for former in old_names)
+        if names_in_use:
+            sites[name] = msgspec.structs.replace(goal, former=(*goal.former, *names_in_use))
+            notes.append(f"site {', '.join(names_in_use)} is renamed to {name}")
+        elif between and old_names:
+            notes.append(f"the former name {', '.join(old_names)} is removed")
     if notes:
         draft = msgspec.structs.replace(draft, sites=sites)
     return kinds.Proposal(draft, kinds.settled(turn.observed) if between else (), notes=tuple(notes))

@@ -17,7 +17,9 @@ ACTIVE, SYNCED = "active", "synced"
 
 
 def fact(role: names.RoleName, server: names.ServerName) -> str:
-    """Return the key in `Observed.facts` whose value is the state of an instance."""
+    """Return the key in `Observed.facts` that holds the state of a role's instance on a server, such as `active` or
+    `synced`.
+    """
     return f"stateful.{role}@{server}"
 
 
@@ -51,17 +53,17 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
                 gates.append(_has_taken_over(turn, old))
                 notes.append(f"{name} leaves {stands_by}")
         elif new.server not in topology.places(draft):  # the server changes its site or its address first
-            draft = _back(turn, draft, old)
+            draft = _restore_placement(turn, draft, old)
         elif stands_by != new.server and old.server in turn.observed.stranded & turn.observed.absent:
             continue  # no other server has its data: rule D4 rejects the move unless it is overridden
         elif stands_by != new.server and _waits_for_its_group(turn, draft, old):
-            draft = _back(turn, draft, old)
+            draft = _restore_placement(turn, draft, old)
         elif stands_by != new.server:
             draft = _at_old_place(turn, draft, old, new.server)
             followed = "the active instance" if _others(turn, old) else old.server
             notes.append(f"{name} runs on {new.server} as standby of {followed}")
         else:
-            draft = edits.with_role(draft, name, _standing_by(draft.roles[name], old.server))
+            draft = edits.with_role(draft, name, _with_standby_on(draft.roles[name], old.server))
             draft = _with_server(turn, draft, old)
             gates.append(_gate(turn, old, new.server, (SYNCED, ACTIVE), "is synced"))
             notes.append(_handover_note(turn, old, new.server))
@@ -82,8 +84,9 @@ def _other_active(turn: kinds.Turn, placed: expansion.PlacedRole) -> standby.Ins
 
 
 def _waits_for_its_group(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole) -> bool:
-    """Return whether this role must wait because all other roles of its group are moving. One role must stay, or
-    the group would split into pairs.
+    """Return whether this role's move must wait, because all other roles of its standby group are already moving.
+    At least one role must stay in place. Otherwise every role would have `standby_on`, and the group would split
+    into independent pairs.
     """
     others = [one.role for one in _others(turn, old) if one.role in draft.roles]
     return bool(others) and all(
@@ -103,7 +106,9 @@ def _handover_note(turn: kinds.Turn, old: expansion.PlacedRole, server: names.Se
 
 
 def _has_taken_over(turn: kinds.Turn, placed: expansion.PlacedRole) -> kinds.Gate:
-    """Return the precondition for removing a role's second instance: that instance must not be needed any more."""
+    """Return the precondition for removing a moved role from its old server. The instance on the new server must be
+    active, or must be synced while another role of its group is active.
+    """
     assert placed.server is not None
     if not _others(turn, placed):
         return _gate(turn, placed, placed.server, (ACTIVE,), "is active")
@@ -118,9 +123,12 @@ def _gate(
     placed: expansion.PlacedRole,
     server: names.ServerName,
     states: tuple[str, ...],
-    what: str,
+    condition: str,
 ) -> kinds.Gate:
-    text, state = f"{placed.name} on {server} {what}", turn.observed.facts.get(fact(placed.name, server), "")
+    text, state = (
+        f"{placed.name} on {server} {condition}",
+        turn.observed.facts.get(fact(placed.name, server), ""),
+    )
     if state in states:
         return kinds.Gate(text)
     problem = f"its state is {state}" if state else "not yet"
@@ -129,8 +137,8 @@ def _gate(
     contest = standby.name_of(placed) if placed.lease else placed.name
     if SYNCED not in states and (abandoned := turn.observed.facts.get(failure(contest), "")):
         return kinds.Gate(text, closed=abandoned, halts=True)
-    if why := turn.observed.facts.get(reason(contest), ""):
-        problem += f"; {why}"
+    if explanation := turn.observed.facts.get(reason(contest), ""):
+        problem += f"; {explanation}"
     others = {placed.server, placed.params.get("standby_on")} - {server}
     offline = tuple(sorted(one for one in turn.observed.absent if one in others))
     if offline:
@@ -144,37 +152,43 @@ def _gate(
 def _at_old_place(
     turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole, other: names.ServerName
 ) -> model.Document:
-    """Return the draft with the role on its old server, and on the new server as a standby."""
-    kept = _back(turn, draft, old)
-    return edits.with_role(kept, old.name, _standing_by(kept.roles[old.name], other))
+    """Return the draft of the next migration step with the role on its old server, and with a standby of the role
+    on the new server `other`.
+    """
+    document = _restore_placement(turn, draft, old)
+    return edits.with_role(document, old.name, _with_standby_on(document.roles[old.name], other))
 
 
-def _back(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole) -> model.Document:
-    """Return the draft with the role placed on its old server, and with that server's site included."""
+def _restore_placement(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole) -> model.Document:
+    """Return the draft of the next migration step with the role placed back on its old server. That server's site
+    is added if the draft lacks it.
+    """
     assert old.server is not None
-    home = _home(turn, draft, old)
+    home = _old_site(turn, draft, old)
     draft = edits.with_site(draft, home, turn.active)
     return edits.role_at(draft, old.name, (home, old.server), turn.active.document)
 
 
 def _with_server(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole) -> model.Document:
-    """Return the draft with the old server included, even if the goal removes that server."""
+    """Return the draft of the next migration step with the role's old server included, even if the goal document
+    removes that server.
+    """
     assert old.server is not None
     if any(old.server in servers for servers in draft.structure.values()):
         return draft
-    home = _home(turn, draft, old)
+    home = _old_site(turn, draft, old)
     draft = edits.with_site(draft, home, turn.active)
     return edits.placed(draft, (home, old.server), turn.active.document)
 
 
-def _home(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole) -> names.SiteName:
-    """Return the site of the old server in the draft."""
+def _old_site(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole) -> names.SiteName:
+    """Return the site to which a moving role's old server belongs in the draft of the next migration step."""
     assert old.server is not None
     assert old.site is not None
     placed = (site for site, servers in draft.structure.items() if old.server in servers)
     return next(placed, turn.renamed.get(old.site, old.site))
 
 
-def _standing_by(role: model.Role, server: names.ServerName) -> model.Role:
+def _with_standby_on(role: model.Role, server: names.ServerName) -> model.Role:
     params: dict[str, Any] = {**role.params, "standby_on": server}
     return msgspec.structs.replace(role, params=params)

@@ -87,7 +87,9 @@ Outcome = Step | Wait | Done | Refused
 
 
 class Way(msgspec.Struct, frozen=True):
-    """All foreseeable steps to the goal, assuming that every precondition is eventually met."""
+    """The complete plan of a migration: all steps that are expected until the goal document is active, assuming
+    that every precondition is eventually met.
+    """
 
     steps: tuple[Step, ...]
     refusals: tuple[transition.Refusal, ...] = ()
@@ -117,31 +119,31 @@ def way(
 ) -> Way:
     """Return all steps from the active document to the goal."""
     left_out, observed = _reduced(active, goal, observed)
-    found = _way(left_out.reduced(active), left_out.reduced(goal), observed, table)
-    steps = tuple(_restored(step, left_out, goal) for step in found.steps)
-    return Way(steps, found.refusals)
+    reduced_plan = _plan_steps(left_out.reduced(active), left_out.reduced(goal), observed, table)
+    steps = tuple(_restored(step, left_out, goal) for step in reduced_plan.steps)
+    return Way(steps, reduced_plan.refusals)
 
 
 def _reduced(
     active: model.Document, goal: model.Document, observed: kinds.Observed
 ) -> tuple[reduction.Reduction, kinds.Observed]:
-    """Return the roles and servers that are the same in all documents of the migration, and the observed state
-    with those roles and servers removed from its documents.
+    """Leave out the roles and servers that are the same in all documents of the migration, to speed up planning.
+    Return the omitted parts, and the observed state with those parts removed from its documents.
     """
-    held = (observed.live, observed.abandoned)
-    documents = (active, goal, *(live.document for some in held for live in some))
+    document_lists = (observed.live, observed.abandoned)
+    documents = (active, goal, *(live.document for some in document_lists for live in some))
     left_out = reduction.of(documents, servers_too=not observed.absent)
     live, abandoned = (
         tuple(msgspec.structs.replace(item, document=left_out.reduced(item.document)) for item in some)
-        for some in held
+        for some in document_lists
     )
     return left_out, msgspec.structs.replace(observed, live=live, abandoned=abandoned)
 
 
 def standing(way: Way, refusals: tuple[transition.Refusal, ...]) -> tuple[transition.Refusal, ...]:
-    """Return the reasons why a change is impossible even as a migration. They are the rule violations in
-    `refusals` that a migration cannot resolve, followed by the obstacles that were found while the migration was
-    planned.
+    """Return the reasons why a change is impossible even as a migration. `refusals` are the rule violations of the
+    change as a single step. Those that a migration cannot resolve come first, followed by the problems that were
+    found while planning the migration `way`.
     """
     rules, (solved,) = {refusal.rule for refusal in way.refusals}, change_rules.IN_STEPS
     unsolved = [one for one in refusals if one.rule in rules and solved not in one.steps]
@@ -155,12 +157,12 @@ def _restored(step: Step, left_out: reduction.Reduction, goal: model.Document) -
     if plan is not None:
         unchanged = plan.difference.unchanged + len(left_out.roles)
         difference = msgspec.structs.replace(plan.difference, unchanged=unchanged)
-        removals = removal_guard.Removals()  # only the whole change takes something away
+        removals = removal_guard.Removals()  # removals are counted only for the whole migration
         plan = msgspec.structs.replace(plan, difference=difference, removals=removals)
     return msgspec.structs.replace(step, document=goal if document == goal else document, plan=plan)
 
 
-def _way(
+def _plan_steps(
     active: model.Document, goal: model.Document, observed: kinds.Observed, table: Mapping[str, kinds.Kind]
 ) -> Way:
     steps: list[Step] = []
@@ -169,12 +171,12 @@ def _way(
         outcome = _next(pair, observed, table, ideal=False)
         if isinstance(outcome, Wait):
             observed = _settled(observed)
-            outcome = _opened(_next(pair, observed, table, ideal=True), outcome)
+            outcome = _add_wait_gates(_next(pair, observed, table, ideal=True), outcome)
         if isinstance(outcome, Refused):
             return Way(tuple(steps), outcome.refusals)
         assert isinstance(outcome, Step), outcome
         if len(steps) == STEPS:
-            return Way(tuple(steps), (_endless(),))
+            return Way(tuple(steps), (_too_many_steps(),))
         steps.append(outcome)
         observed = _after(outcome, observed)
         if outcome.action is None:
@@ -183,12 +185,16 @@ def _way(
 
 
 def _settled(observed: kinds.Observed) -> kinds.Observed:
-    """Return the state after every server has reconnected and applied the active document."""
+    """Return the system state that will hold once every server has reconnected and applied the active document. It
+    is used to plan the steps after a wait.
+    """
     return msgspec.structs.replace(observed, live=observed.live[:1], unready={}, absent=frozenset())
 
 
-def _opened(outcome: Outcome, wait: Wait) -> Outcome:
-    """Return the step that follows a wait. The wait's unmet preconditions are added to the step's preconditions."""
+def _add_wait_gates(outcome: Outcome, wait: Wait) -> Outcome:
+    """Add the unmet preconditions of `wait` to the step that becomes possible after the wait, so that the plan
+    shows what the step waits for. Any other outcome is returned unchanged.
+    """
     if not isinstance(outcome, Step):
         return outcome
     closed = {gate.text for gate in wait.gates}
@@ -202,7 +208,9 @@ class _Pair(msgspec.Struct, frozen=True):
 
 
 def _after(step: Step, observed: kinds.Observed) -> kinds.Observed:
-    """Return the state after every connected server has applied a step."""
+    """Return the system state that will hold once every connected server has applied `step`. It is used to plan the
+    following steps.
+    """
     if step.action is not None:
         return msgspec.structs.replace(observed, **step.action.effects)
     before = observed.live[0]
@@ -210,12 +218,14 @@ def _after(step: Step, observed: kinds.Observed) -> kinds.Observed:
     live = [transition.Live(None, step.document, attached=before.attached, inhabited=before.inhabited)]
     if away:
         live.append(transition.Live(None, before.document, away))
-    entry = document_pair.Entry(local=observed.entry.local)  # who follows it may ask elsewhere by then
+    entry = document_pair.Entry(local=observed.entry.local)  # by then, clients may use another endpoint
     return msgspec.structs.replace(observed, live=tuple(live), unready={}, entry=entry)
 
 
 def _next(pair: _Pair, observed: kinds.Observed, table: Mapping[str, kinds.Kind], *, ideal: bool) -> Outcome:
-    """Compute the next outcome. If `ideal` is set, unmet preconditions count as met."""
+    """Compute the next migration step, or the reason why the migration must wait or cannot continue. If `ideal` is
+    set, assume that all preconditions are met.
+    """
     places = (topology.places(pair.active.document), topology.places(pair.goal.document))
     renamed = document_pair.renamed_sites(pair.active, pair.goal, *places)
     turn = kinds.Turn(pair.active, pair.goal, observed, renamed)
@@ -240,18 +250,18 @@ def _next(pair: _Pair, observed: kinds.Observed, table: Mapping[str, kinds.Kind]
     invalid = _findings(draft, pair.goal.document, observed)
     if invalid:
         return Refused(invalid)
-    held = free_ports.gates(
+    port_gates = free_ports.gates(
         free_ports.needed(pair.active, expansion.expand(draft), observed.catalogue), observed
     )
-    if held and not ideal:
-        return Wait(held)
+    if port_gates and not ideal:
+        return Wait(port_gates)
     plan = _plan(draft, observed)
-    refused = tuple(_unsolved(refusal) for refusal in plan.refusals if not refusal.held_by)
+    refused = tuple(_replace_advice(refusal) for refusal in plan.refusals if not refusal.held_by)
     if refused:
         return Refused(refused)
     if plan.refusals and not ideal:
         return Wait(tuple(_still_held(refusal) for refusal in plan.refusals))
-    return Step(draft, notes, (*gates, *held), None, plan, final)
+    return Step(draft, notes, (*gates, *port_gates), None, plan, final)
 
 
 def _notes(proposals: Sequence[kinds.Proposal], draft: model.Document) -> Iterator[str]:
@@ -280,15 +290,17 @@ def _plan(draft: model.Document, observed: kinds.Observed) -> transition.Plan:
 def _findings(
     draft: model.Document, goal: model.Document, observed: kinds.Observed
 ) -> tuple[transition.Refusal, ...]:
-    """Return why an intermediate document is invalid. The goal itself was validated when it was read."""
+    """Validate an intermediate document of a migration, and return its errors as rejections. The goal document is
+    skipped, because it was validated when it was read.
+    """
     if draft == goal:
         return ()
-    found = [item for item in validation.validate(draft, observed.catalogue) if item.severity == "error"]
-    shared = tuple(_shared(draft, goal)) if any(item.rule == "S14" for item in found) else ()
-    return shared or tuple(_invalid(item) for item in found)
+    errors = [item for item in validation.validate(draft, observed.catalogue) if item.severity == "error"]
+    shared = tuple(_address_conflicts(draft, goal)) if any(item.rule == "S14" for item in errors) else ()
+    return shared or tuple(_invalid(item) for item in errors)
 
 
-def _shared(draft: model.Document, goal: model.Document) -> Iterator[transition.Refusal]:
+def _address_conflicts(draft: model.Document, goal: model.Document) -> Iterator[transition.Refusal]:
     """Yield a rejection if a server would take the address of a server that is being removed. The removed server
     needs its address until its roles have moved.
     """
@@ -323,29 +335,31 @@ def _invalid(finding: findings.Finding) -> transition.Refusal:
     )
 
 
-def _unsolved(refusal: transition.Refusal) -> transition.Refusal:
-    """Return the rejection with advice that does not suggest a migration, because the migration cannot continue."""
-    ways = tuple(way for way in refusal.steps if way not in change_rules.IN_STEPS)
-    if not ways and refusal.rule == "D4":
-        ways = (
+def _replace_advice(refusal: transition.Refusal) -> transition.Refusal:
+    """Replace the advice of a rule violation that occurs within a migration step. The usual advice, to make the
+    change as a migration, does not help in this case.
+    """
+    advice = tuple(step for step in refusal.steps if step not in change_rules.IN_STEPS)
+    if not advice and refusal.rule == "D4":
+        advice = (
             "bring the old server back, and apply without --strand",
             "or override D4 and D10 with a reason, if the server and its data are permanently lost",
         )
-    elif not ways:
+    elif not advice:
         first = (
             "place a role of type ws on a connected server"
             if refusal.rule == "D12"
             else "make a smaller change"
         )
-        ways = (f"{first}, and apply", "then apply this document")
-    return msgspec.structs.replace(refusal, steps=ways)
+        advice = (f"{first}, and apply", "then apply this document")
+    return msgspec.structs.replace(refusal, steps=advice)
 
 
 def _still_held(refusal: transition.Refusal) -> kinds.Gate:
     return kinds.Gate(refusal.message, tuple(names.ServerName(server) for server in refusal.held_by))
 
 
-def _endless() -> transition.Refusal:
+def _too_many_steps() -> transition.Refusal:
     return transition.Refusal(
         "steps",
         f"the change needs more than {STEPS} steps, which is the limit for a migration",

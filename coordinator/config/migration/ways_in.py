@@ -33,20 +33,21 @@ def fact(place: tuple[str, int]) -> str:
 
 
 def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
-    """Keep a working admin endpoint in the draft until an administrator has used another endpoint. Also keep
-    listening on a former address for as long as clients may still be using that address.
+    """Propose the next step of moving the admin API. A working admin endpoint is kept until an administrator has
+    used another endpoint. A web server also keeps listening on its former address for as long as clients may still
+    be using that address.
     """
-    made = _kept_open(turn, draft)
+    proposal = _keep_endpoint(turn, draft)
     url = turn.observed.facts.get(FOLLOWED)
-    if url is None or not _leaves_former(turn, made.document):
-        return made
+    if url is None or not _leaves_former(turn, proposal.document):
+        return proposal
     gate = kinds.Gate(f"{_KNOWN} {url}", closed=f"for at most {LEARN_S:g} s")
-    return msgspec.structs.replace(made, gates=(*made.gates, gate))
+    return msgspec.structs.replace(proposal, gates=(*proposal.gates, gate))
 
 
 def is_waited_for(gates: Iterable[kinds.Gate]) -> bool:
-    """Return whether one of the preconditions is that the clients watching the migration have learned the new API
-    address. The next response to such a client satisfies that precondition.
+    """Return whether the migration is waiting for the clients that watch it to learn the new API address. The
+    coordinator's next response to such a client satisfies this precondition.
     """
     return any(gate.text.startswith(_KNOWN) for gate in gates)
 
@@ -58,59 +59,63 @@ def _leaves_former(turn: kinds.Turn, draft: model.Document) -> bool:
     return not before <= after
 
 
-def _kept_open(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
+def _keep_endpoint(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     old = admin_access.ways(turn.active)
     if not old or old == admin_access.ways(turn.goal):
         return kinds.Proposal(draft)
     after = expansion.expand(draft)
     new = admin_access.ways(after)
-    there = admin_access.places(new)
-    staying = tuple(way for way in old if way.place in there)
+    new_addresses = admin_access.places(new)
+    staying = tuple(endpoint for endpoint in old if endpoint.place in new_addresses)
     if not new or len(staying) == len(old):
         return kinds.Proposal(draft)
     if staying:
-        return _leaving(turn, draft, staying, tuple(way for way in old if way not in staying))
-    return _beside(turn, after, admin_access.linked(old, turn.observed.absent), new)
+        return _remove_endpoints(
+            turn, draft, staying, tuple(endpoint for endpoint in old if endpoint not in staying)
+        )
+    return _add_endpoint(turn, after, admin_access.linked(old, turn.observed.absent), new)
 
 
-def _leaving(turn: kinds.Turn, draft: model.Document, staying: Ways, going: Ways) -> kinds.Proposal:
+def _remove_endpoints(turn: kinds.Turn, draft: model.Document, staying: Ways, going: Ways) -> kinds.Proposal:
     """Propose the step that removes the admin endpoints in `going`. The step waits until an administrator has
     used one of the endpoints in `staying`.
     """
-    notes = tuple(f"{way.role} stops listening on {way.url}" for way in going)
-    there = (way for way in staying if way.server not in turn.observed.absent)
-    if any(turn.observed.facts.get(fact(way.place)) == ANSWERED for way in there):
+    notes = tuple(f"{endpoint.role} stops listening on {endpoint.url}" for endpoint in going)
+    reachable = (endpoint for endpoint in staying if endpoint.server not in turn.observed.absent)
+    if any(turn.observed.facts.get(fact(endpoint.place)) == ANSWERED for endpoint in reachable):
         return kinds.Proposal(draft, notes=notes)
-    urls = tuple(way.url for way in staying)
+    urls = tuple(endpoint.url for endpoint in staying)
     gate = kinds.Gate(
         f"an administrator has connected to {' or '.join(urls)}",
-        tuple(sorted({way.server for way in staying} & turn.observed.absent)),
+        tuple(sorted({endpoint.server for endpoint in staying} & turn.observed.absent)),
         f"tiercast status --server {urls[0]}",
         urls,
     )
     return kinds.Proposal(draft, (gate,), notes=notes)
 
 
-def _beside(turn: kinds.Turn, after: expansion.Expanded, old: Ways, new: Ways) -> kinds.Proposal:
-    """Propose a draft that keeps the old endpoints and adds one at a new address."""
+def _add_endpoint(turn: kinds.Turn, after: expansion.Expanded, old: Ways, new: Ways) -> kinds.Proposal:
+    """Propose a migration step that keeps the old admin endpoints and adds a new endpoint at one of the new
+    addresses.
+    """
     draft = after.document
     target = admin_access.linked(new, turn.observed.absent)[0]
     sites, wanted = topology.places(draft), draft.roles[target.role]
     whole = draft
-    for way in old:
-        whole = _kept(turn, whole, after, turn.active.roles[way.role])
+    for endpoint in old:
+        whole = _restore_web_role(turn, whole, after, turn.active.roles[endpoint.role])
     second = target.role
-    if any(way.role == target.role for way in old):
+    if any(endpoint.role == target.role for endpoint in old):
         second = edits.free_name(whole, target.role)
         alone = msgspec.structs.replace(wanted, node=None, separate=True)  # it restarts no other role
-        given = msgspec.structs.replace(alone, id=None, order=edits.next_order(whole))
-        whole = edits.with_role(whole, second, given)
+        temporary_role = msgspec.structs.replace(alone, id=None, order=edits.next_order(whole))
+        whole = edits.with_role(whole, second, temporary_role)
         whole = edits.role_at(whole, second, (sites[target.server], target.server), draft)
     note = f"{second} listens on {target.url} in addition to {_urls(old)}"
     return kinds.Proposal(whole, notes=(note,))
 
 
-def _kept(
+def _restore_web_role(
     turn: kinds.Turn, draft: model.Document, after: expansion.Expanded, old: expansion.PlacedRole
 ) -> model.Document:
     """Put the web role `old` back into the draft as it currently runs, and make sure that it serves the admin
@@ -134,8 +139,8 @@ def _kept(
     return edits.role_at(draft, old.name, (home, old.server), active)
 
 
-def _urls(some: Ways) -> str:
-    return ", ".join(way.url for way in some)
+def _urls(endpoints: Ways) -> str:
+    return ", ".join(endpoint.url for endpoint in endpoints)
 
 
 def place(expanded: expansion.Expanded, through: document_pair.Through) -> tuple[str, int] | None:

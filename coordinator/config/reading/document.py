@@ -1,7 +1,8 @@
-"""Turns texts into a flat document: checks size, encoding, syntax and shape, compiles, and applies the static rules.
+"""Converts the files of a document to a flat document. It checks their size, encoding, syntax and shape, compiles
+them, and applies the static rules.
 
-These are plain functions of bytes, so that the coordinator can run them in a child process. For any input the result
-is a document or at least one error, never an exception.
+The functions take only bytes as input, so that the coordinator can run them in a child process. They never raise an
+exception for invalid input; the result is either a document or at least one error.
 """
 
 import contextlib
@@ -33,7 +34,9 @@ class Source(msgspec.Struct, frozen=True):
 
 
 class Reading(msgspec.Struct, frozen=True):
-    """The result of reading a document. Even if `document` is set, it may violate static rules; see `valid`."""
+    """The result of reading a document. Even if `document` is set, the document may violate static rules, so check
+    `valid` before using it.
+    """
 
     document: model.Document | None
     findings: tuple[_Finding, ...]
@@ -47,7 +50,9 @@ class Reading(msgspec.Struct, frozen=True):
 
     @property
     def text(self) -> str:
-        """Return the whole text. Several files are concatenated, each below its name."""
+        """Return the source text of the whole document. If there are several files, they are concatenated, and each
+        file is preceded by its name.
+        """
         return notation.stream(tuple(self.texts.items()))
 
 
@@ -69,17 +74,21 @@ class Traced(msgspec.Struct, frozen=True):
 
 
 def read(sources: Sequence[Source]) -> Reading:
-    """Read and compile the document in these texts, without the static rules."""
+    """Parse and compile the document in these files, without checking the static rules."""
     return traced(sources).reading
 
 
 def check(sources: Sequence[Source], catalogue: role.Catalogue) -> Reading:
-    """Read and compile the document in these texts and apply all static rules. Every finding has its position."""
+    """Parse and compile the document in these files, and check all static rules. Every error and warning has a
+    file, line and column.
+    """
     return traced(sources, catalogue).reading
 
 
 def traced(sources: Sequence[Source], catalogue: role.Catalogue | None = None) -> Traced:
-    """Read like `check`, or like `read` if there is no catalogue, and keep the positions."""
+    """Parse and compile a document, and keep the mapping from its values to their source positions. The static
+    rules are checked only if `catalogue` is given.
+    """
     collector, lost = findings.Findings(), document_stream.Lost([], [])
     with _without_collections():
         texts = _texts(sources, collector)
@@ -144,8 +153,8 @@ def _checked(
     collector: findings.Findings,
     lost: document_stream.Lost,
 ) -> tuple[model.Document | None, flatten.Compiled | None, model.Document | None]:
-    """Report all errors, and return the document as written, its compilation and the flat document. Any of the
-    three is None if it could not be built.
+    """Merge, compile and validate the parsed files, and report all errors to `collector`. Return the document as
+    written, the compiler's result and the flat document. Each of the three is None if it could not be built.
     """
     value = merge.joined(parts, collector, lost)
     is_source = value.get("schema") == model.SOURCE_SCHEMA
@@ -174,9 +183,9 @@ def _checked(
         if finding.path in lost.stand_ins:
             collector.without_hint(finding.path)
         if not faulty or (
-            finding.severity == "error" and not any(_touch(finding.path, path) for path in faulty)
+            finding.severity == "error" and not any(_paths_overlap(finding.path, path) for path in faulty)
         ):
-            collector.add(_placed(parts, finding))
+            collector.add(_add_position(parts, finding))
     return mended.document, compiled, None if broken else document
 
 
@@ -202,7 +211,7 @@ def _report_shape(
             finding = findings.Finding(
                 _RULE_OF_MISSING.get(fault.missing, "S00"), "error", fault.path, message, hint
             )
-            collector.add(_placed(parts, finding, key=fault.at_key))
+            collector.add(_add_position(parts, finding, key=fault.at_key))
 
 
 def _compiled(
@@ -216,13 +225,13 @@ def _compiled(
     compiled = flatten.compiled(document, of_compiler, catalogue or {})
     reported = of_compiler.result()
     for finding in reported:
-        collector.add(_placed(parts, finding))
+        collector.add(_add_position(parts, finding))
     return compiled, [finding.path for finding in reported if finding.severity == "error"]
 
 
 def _part_with(parts: Sequence[merge.Part], path: findings.Path) -> merge.Part:
-    """Return the parsed text that contains a path. If none contains the whole path, return the first text that
-    contains the longest prefix of it.
+    """Return the parsed file that defines the value at a path. If no file contains the whole path, return the first
+    file that contains the longest prefix of the path.
     """
     return max(parts, key=lambda part: part.depth(path))
 
@@ -231,8 +240,12 @@ def _within(path: findings.Path, others: Iterable[findings.Path]) -> bool:
     return any(path[: len(other)] == other for other in others)
 
 
-def _placed(known: Sequence[merge.Part], finding: findings.Finding, *, key: bool = False) -> findings.Finding:
-    """Return the finding with its position added, and with its numbers spelled as in the source."""
+def _add_position(
+    known: Sequence[merge.Part], finding: findings.Finding, *, key: bool = False
+) -> findings.Finding:
+    """Return a validation error or warning with its file, line and column added. Numbers in the message are changed
+    to their spelling in the source, such as `0644` instead of `644`.
+    """
     part = _part_with(known, finding.path)
     place = (
         part.word(finding.path, finding.word)
@@ -252,7 +265,7 @@ def _placed(known: Sequence[merge.Part], finding: findings.Finding, *, key: bool
     )
 
 
-def _touch(item: findings.Path, other: findings.Path) -> bool:
+def _paths_overlap(item: findings.Path, other: findings.Path) -> bool:
     shared = min(len(item), len(other))
     return item[:shared] == other[:shared]
 

@@ -16,7 +16,7 @@ _CONTENT = re.compile(r"^(?!%|(?:---|\.\.\.)?[ \t]*(?:#|$))", re.MULTILINE)
 
 
 class Lost(msgspec.Struct):
-    """The paths at which the parsed value lacks something that the text contains."""
+    """The paths at which the parser rejected part of the source text, so that the parsed data is incomplete there."""
 
     stand_ins: list[findings.Path]
     """The paths of rejected values that were replaced with dummy values."""
@@ -25,7 +25,9 @@ class Lost(msgspec.Struct):
 
     @property
     def places(self) -> tuple[findings.Path, ...]:
-        """Return the paths in `stand_ins` and in `parts`."""
+        """Return all paths at which the parsed data is incomplete: those of replaced values and those of maps with
+        a rejected entry.
+        """
         return (*self.stand_ins, *self.parts)
 
 
@@ -51,7 +53,9 @@ class Text:
         return Text(self.file, self.text, lines_before=self.lines_before)
 
     def take(self, other: "Text") -> None:
-        """Add the errors and warnings that another attempt to parse the text has recorded."""
+        """Copy the errors and warnings of `other`, which is a separate attempt to parse the same text, into this
+        text's collector.
+        """
         for finding in other.findings.result():
             self.findings.add(finding)
         self.lost.stand_ins += other.lost.stand_ins
@@ -60,7 +64,7 @@ class Text:
     def wrong(
         self, position: tuple[int, int], message: str, hint: str = "", *, path: findings.Path = ()
     ) -> None:
-        """Add an S00 error at a line and column of the text. Both numbers start at 1."""
+        """Report a syntax or shape error (rule S00) at a line and column of the text. Both numbers start at 1."""
         line, column = position
         place = (self.file, line + self.lines_before, column)
         self.findings.add(findings.Finding("S00", "error", path, message, hint, *place))

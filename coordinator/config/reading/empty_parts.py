@@ -18,7 +18,9 @@ NEEDED = frozenset(("sites", "servers", "roles", "structure"))
 
 
 def filled(document: Mapping[str, Any], kind: type[model.Document] = model.Document) -> dict[str, Any]:
-    """Return the document with empty maps and lists in place of the missing values."""
+    """Return the document with an empty map or list for each key that has no value, wherever the format expects a
+    map or list.
+    """
     needed = {name: document[name] for name in NEEDED & document.keys() if document[name] is None}
     return {**_filled(document, kind), **needed}
 

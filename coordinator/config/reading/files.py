@@ -21,11 +21,11 @@ ENDINGS = frozenset((".yaml", ".yml", ".json"))
 def files(
     paths: Iterable[str], stdin: Callable[[], bytes], left_out: Callable[[str], None] = lambda _path: None
 ) -> list[document.Source]:
-    """Return each file once, with the files of a folder sorted. Reading stops one byte after the size limit of a
-    document.
+    """Read the files at `paths`, and return the name and content of each file once. The files of a folder are
+    sorted by path. Reading stops as soon as the total size exceeds the limit for a document by one byte.
 
-    `left_out` is called for every skipped file of a folder. Raises `errors.UsageError` if there is nothing to
-    read or a file cannot be read.
+    `left_out` is called for every file of a folder that is skipped. Raises `errors.UsageError` if a folder contains
+    no document or a file cannot be read.
     """
     reader = _Reader(left_out)
     for path in paths:
@@ -40,7 +40,7 @@ _Identity = tuple[int, int]
 
 
 class _Reader:
-    """Reads one path after the other and skips files that it has read already."""
+    """Reads the files and folders of a document in order, and skips any file that it has already read."""
 
     def __init__(self, left_out: Callable[[str], None]) -> None:
         self.sources: list[document.Source] = []
@@ -70,7 +70,7 @@ class _Reader:
         waiting, seen = [folder], set[_Identity]()
         while waiting:
             folder = waiting.pop()
-            with _named(folder):
+            with _translate_errors(folder):
                 identity, entries = _identity(folder), list(folder.iterdir())
             if identity in seen:
                 continue
@@ -83,17 +83,17 @@ class _Reader:
                 elif entry.suffix.lower() in ENDINGS and (entry.is_symlink() or _mode(entry, stat.S_ISREG)):
                     yield entry
                 else:
-                    self._left_out(_shown(entry))
+                    self._left_out(_display_path(entry))
 
     def _file(self, place: Path) -> None:
-        with _named(place), place.open("rb") as opened:
+        with _translate_errors(place), place.open("rb") as opened:
             identity = _identity(place)
             if identity in self._read and _mode(place, stat.S_ISREG):
                 return
             self._read.add(identity)
             data = opened.read(self._room)
         self._room -= len(data)
-        self.sources.append(document.Source(_shown(place), data))
+        self.sources.append(document.Source(_display_path(place), data))
 
 
 def _identity(place: Path) -> _Identity:
@@ -102,25 +102,26 @@ def _identity(place: Path) -> _Identity:
 
 
 def _mode(place: Path, is_kind: Callable[[int], bool]) -> bool:
-    """Return whether a path exists and is of this kind."""
+    """Return whether a path exists and its file mode passes the test `is_kind`, such as `stat.S_ISDIR`."""
     try:
         return is_kind(place.stat().st_mode)
     except OSError:
         return False
 
 
-def _shown(place: Path) -> str:
+def _display_path(place: Path) -> str:
     """Return the path as text, with undecodable bytes as escapes."""
     return str(place).encode(errors="backslashreplace").decode()
 
 
 @contextlib.contextmanager
-def _named(place: Path) -> Iterator[None]:
-    """Convert errors that occur for this path into messages for the user."""
+def _translate_errors(place: Path) -> Iterator[None]:
+    """Convert an `OSError` in the `with` block to a `UsageError` that names this path."""
     try:
         yield
     except OSError as error:
         reason = (error.strerror or str(error)).lower()
         raise errors.UsageError(
-            f"cannot read {_shown(place)}: {reason}", hint="specify a file, a folder, or - for standard input"
+            f"cannot read {_display_path(place)}: {reason}",
+            hint="specify a file, a folder, or - for standard input",
         ) from error

@@ -1,8 +1,9 @@
-"""A strict JSON reader. It is seventy times faster than the YAML reader, and finds positions only when they are
-needed.
+"""A strict JSON reader. It is seventy times faster than the YAML reader, and computes source positions only when
+they are needed.
 
-Keys must be unique, numbers must be in the range of `scalars`, and lone surrogates are rejected. `parse` returns
-a value exactly if `marked` reports no error, and both return the same value.
+Keys must be unique, numbers must be within the range that the module `scalars` accepts, and lone surrogates are
+rejected. There are two parsers: `parse` is fast, and `marked` also records positions and errors. `parse` succeeds
+if and only if `marked` reports no error, and both then return the same value.
 """
 
 import bisect
@@ -38,7 +39,9 @@ _HINTS = {
 
 
 class NotStrictError(ValueError):
-    """The text is JSON that the strict reader refuses; `marked` reports why and where."""
+    """The text is valid JSON but breaks a rule of the strict reader, for example by repeating a key. The function
+    `marked` reports the reason and the position.
+    """
 
 
 def start(text: str) -> int:
@@ -55,7 +58,7 @@ def has_quoted_keys(text: str, begin: int) -> bool:
 
 
 def problem(error: json.JSONDecodeError) -> str:
-    """Describe an error of Python's JSON parser."""
+    """Convert an error of Python's JSON parser to a message for users."""
     return next(
         (text for start, text in _PROBLEMS.items() if error.msg.startswith(start)),
         "the text is not valid JSON",
@@ -63,7 +66,7 @@ def problem(error: json.JSONDecodeError) -> str:
 
 
 def hint(error: json.JSONDecodeError) -> str:
-    """Return how to correct a text that is not valid JSON."""
+    """Return a hint on how to correct a JSON syntax error, or an empty string if there is no hint for this error."""
     if error.doc[error.pos : error.pos + 2] in {"//", "/*"}:
         return (
             "JSON does not allow comments; remove the comment, or use YAML, in which a comment starts with #"
@@ -78,12 +81,12 @@ def parse(text: str) -> dict[str, Any]:
     try:
         value: dict[str, Any] = json.loads(
             text,
-            object_pairs_hook=_once,
+            object_pairs_hook=_unique_keys,
             parse_int=scalars.integer,
             parse_float=scalars.floating,
             parse_constant=_refuse,
         )
-        _shallow(value, 0)
+        _check_depth(value, 0)
         if "\\u" in text:
             json.dumps(value, ensure_ascii=False).encode()  # fails on half a surrogate pair
     except json.JSONDecodeError:
@@ -93,7 +96,7 @@ def parse(text: str) -> dict[str, Any]:
     return value
 
 
-def _once(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     value = dict(pairs)
     if len(value) != len(pairs):
         raise NotStrictError("a key appears twice in the same JSON object")
@@ -104,12 +107,12 @@ def _refuse(constant: str) -> NoReturn:
     raise NotStrictError(f"{constant} is not a finite number")
 
 
-def _shallow(value: object, depth: int) -> None:
+def _check_depth(value: object, depth: int) -> None:
     if isinstance(value, dict | list):
         if depth >= limits.NESTING:
             raise NotStrictError(f"the document is nested too deeply (limit {limits.NESTING} levels)")
         for item in value.values() if isinstance(value, dict) else value:
-            _shallow(item, depth + 1)
+            _check_depth(item, depth + 1)
 
 
 def _number(written: str) -> scalars.Scalar:
@@ -146,7 +149,7 @@ class _Marker:
         if first not in {"{", "["}:
             value, end = self._scalar(self._text, position)
             written = "" if first == '"' else self._text[position:end]
-            return self._judged(value, written, place), positions.Mark(*place, *key, None, written), end
+            return self._check_scalar(value, written, place), positions.Mark(*place, *key, None, written), end
         if len(self._path) >= limits.NESTING:
             message = f"the document is nested too deeply (limit {limits.NESTING} levels)"
             self._source.wrong(place, message, path=tuple(self._path[:4]))
@@ -174,12 +177,12 @@ class _Marker:
             name, end = self._scalar(self._text, position)
             self._path.append(name)
             place = self._place(position)
-            self._judged(name, "", place)
+            self._check_scalar(name, "", place)
             value, mark, end = self.value(self._after(end, ":"), place)
             if name in values:
                 first = self._source.line(below[name].key_line)
                 message = f"the key {name!r} appears a second time (first in {first})"
-                self._wrong(place, message, "remove or rename one of the two keys")
+                self._report(place, message, "remove or rename one of the two keys")
                 self._source.lost.parts.append(tuple(self._path))
             else:
                 values[name], below[name] = value, mark
@@ -217,7 +220,7 @@ class _Marker:
         position = self._after(position)
         return position if self._text[position : position + 1] == closing else self._after(position, ",")
 
-    def _judged(self, value: Any, written: str, place: tuple[int, int]) -> scalars.Scalar:  # noqa: ANN401 a scalar
+    def _check_scalar(self, value: Any, written: str, place: tuple[int, int]) -> scalars.Scalar:  # noqa: ANN401 a scalar
         """Check and convert a scalar. A number is passed in as its source text."""
         try:
             if not written:
@@ -225,14 +228,14 @@ class _Marker:
             elif isinstance(value, str):
                 return _number(written)
         except UnicodeEncodeError:
-            self._wrong(
+            self._report(
                 place,
                 "the text contains an incomplete Unicode character (a lone surrogate)",
                 "write the character itself instead of the escape sequence",
             )
             value = ""
         except scalars.ScalarError as error:
-            self._wrong(place, str(error), f'write it in quotes: "{written[:60]}"')
+            self._report(place, str(error), f'write it in quotes: "{written[:60]}"')
             value = written
         else:
             result: scalars.Scalar = value
@@ -240,7 +243,7 @@ class _Marker:
         self._source.lost.stand_ins.append(tuple(self._path))
         return str(value)
 
-    def _wrong(self, place: tuple[int, int], message: str, hint: str) -> None:
+    def _report(self, place: tuple[int, int], message: str, hint: str) -> None:
         self._source.wrong(place, message, hint, path=tuple(self._path))
 
     def _place(self, position: int) -> tuple[int, int]:

@@ -19,7 +19,9 @@ _WHOLE = frozenset(("schema", "general", "roles", "structure"))
 
 
 class Part:
-    """The parsed value of one text. Source positions are computed when the first error or warning needs them."""
+    """The parsed content of one YAML or JSON text. Source positions are computed only when the first error or
+    warning needs them.
+    """
 
     def __init__(
         self, text: document_stream.Text, value: dict[str, Any], mark: Callable[[], positions.Mark]
@@ -39,7 +41,9 @@ class Part:
         return positions.nearest(self._made, path)[0].written
 
     def place(self, path: findings.Path, *, key: bool = False) -> positions.Place:
-        """Return the position of a path in the file."""
+        """Return the file, line and column of the value at a path. If `key` is set, return the position of the
+        value's key.
+        """
         if not path:
             return positions.Place(self._text.file, 1 + self._text.lines_before)
         self._made = self._made or self._make()
@@ -80,7 +84,7 @@ class Part:
 
 
 def read(text: document_stream.Text) -> Part | None:
-    """Parse a text, or return None if it has a syntax error."""
+    """Parse one YAML or JSON text. If the text has a syntax error, report the error and return None."""
     begin = json_text.start(text.text)
     if begin < 0:
         return _yaml(text)
@@ -139,13 +143,15 @@ def _json_or_yaml(text: document_stream.Text, begin: int) -> Part | None:
 
 
 def joined(parts: Sequence[Part], collector: findings.Findings, lost: document_stream.Lost) -> dict[str, Any]:
-    """Join the sections of all parts into one value."""
+    """Merge the top-level sections of all parsed files into one map. A name that several files define is reported
+    as an error.
+    """
     if len(parts) == 1:
         return parts[0].value
     value: dict[str, Any] = {}
     whole = [part for part in parts if part.value.keys() >= _WHOLE]
     for part in whole[1:]:
-        _tell_of_two(whole[0], part, collector)
+        _report_second_document(whole[0], part, collector)
         lost.parts.append(())
     for part in parts:
         if part in whole[1:]:
@@ -157,39 +163,41 @@ def joined(parts: Sequence[Part], collector: findings.Findings, lost: document_s
             elif isinstance(item, dict) and isinstance(existing, dict):
                 twice = [(key, name) for name in item if name in existing]
                 value[key].update((name, entry) for name, entry in item.items() if name not in existing)
-                _tell_of(twice, parts, part, collector, lost)
+                _report_duplicates(twice, parts, part, collector, lost)
             elif key != "schema" or item != existing:
-                _tell_of([(key,)], parts, part, collector, lost)
+                _report_duplicates([(key,)], parts, part, collector, lost)
     return value
 
 
-def _tell_of_two(first: Part, part: Part, collector: findings.Findings) -> None:
-    """Report two complete documents, such as a file and its copy, as one error instead of one error per duplicate
-    name.
+def _report_second_document(first: Part, part: Part, collector: findings.Findings) -> None:
+    """Report that two files each contain a complete document, as a file and its copy do. This gives one error
+    instead of one error per duplicate name.
     """
-    here, there = part.place(()), first.place(())
-    message = f"this file is a second complete document in addition to {there.file}"
+    position, first_position = part.place(()), first.place(())
+    message = f"this file is a second complete document in addition to {first_position.file}"
     hint = "pass only one of the two files, or move the other out of the folder"
     collector.add(
-        findings.Finding("S00", "error", ("schema",), message, hint, here.file, here.line, here.column)
+        findings.Finding(
+            "S00", "error", ("schema",), message, hint, position.file, position.line, position.column
+        )
     )
 
 
-def _tell_of(
+def _report_duplicates(
     twice: Sequence[findings.Path],
     parts: Sequence[Part],
     part: Part,
     collector: findings.Findings,
     lost: document_stream.Lost,
 ) -> None:
-    """Report each name in `part` that an earlier file already defines. Reporting stops at the
-    maximum number of errors.
+    """Report an error for each path in `twice`, which `part` defines although an earlier file already does.
+    Reporting stops at the maximum number of errors.
     """
     for path in twice[: max(0, limits.FINDINGS - len(lost.parts))]:
         first = next(item for item in parts if item.depth(path) == len(path)).place(path, key=True)
-        here = part.place(path, key=True)
+        position = part.place(path, key=True)
         message = f"{findings.dotted(path)} is defined both here and in {first}"
-        place = (here.file, here.line, here.column)
+        place = (position.file, position.line, position.column)
         collector.add(
             findings.Finding("S00", "error", path, message, "remove one of the definitions", *place)
         )

@@ -9,7 +9,9 @@ from coordinator.config import findings
 
 
 class Mark(msgspec.Struct, frozen=True, gc=False):
-    """The position of one value, of its key if it has one, and of the values below it. Lines and columns start at 1."""
+    """The source position of one value and of its key, together with the positions of the values nested in it.
+    Lines and columns start at 1.
+    """
 
     line: int
     column: int
@@ -32,7 +34,7 @@ class Place(msgspec.Struct, frozen=True, order=True):
 
 
 def at_key(file: str, mark: Mark) -> Place:
-    """Return the position of the key, or of the value if it has no key."""
+    """Return the position of a value's key, or the position of the value itself if it has no key."""
     if mark.key_line:
         return Place(file, mark.key_line, mark.key_column)
     return Place(file, mark.line, mark.column)
@@ -62,7 +64,9 @@ def locate(file: str, root: Mark, path: findings.Path, *, key: bool = False) -> 
 
 
 def following(root: Mark, path: findings.Path) -> tuple[int, int] | None:
-    """Return the line and column of the first value after the one at a path, or None if it is the last."""
+    """Return the line and column at which the next value starts after the value at `path`, or None if no value
+    follows in the text.
+    """
     result, mark = None, root
     for part in path:
         below = _below(mark, part)

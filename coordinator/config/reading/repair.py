@@ -34,7 +34,9 @@ _ROUNDS = 4  # a replaced value may have faults below it
 
 
 class Mended(msgspec.Struct, frozen=True):
-    """The repaired document, and the errors for which the original text is rejected."""
+    """A document in which invalid values have been replaced so that validation can continue, together with the
+    errors in the original values.
+    """
 
     document: model.Document | None
     faults: Sequence[shape.Fault]
@@ -43,26 +45,28 @@ class Mended(msgspec.Struct, frozen=True):
 
 
 def fitted(value: dict[str, Any], kind: type[model.Document] = model.Document) -> Mended:
-    """Convert plain data to a document, and repair it if necessary."""
-    lines: list[shape.Fault] = []
+    """Convert parsed data to a document. Values that do not match their type are recorded as errors and replaced,
+    so that the rest of the document can still be validated.
+    """
+    faults: list[shape.Fault] = []
     lost: list[findings.Path] = []
     try:
-        return Mended(msgspec.convert(value, kind), lines, lost)
+        return Mended(msgspec.convert(value, kind), faults, lost)
     except msgspec.ValidationError:
         value = empty_parts.filled(value, kind)
     for _ in range(_ROUNDS):
         try:
-            return Mended(msgspec.convert(value, kind), lines, lost)
+            return Mended(msgspec.convert(value, kind), faults, lost)
         except msgspec.ValidationError:
             result = list(itertools.islice(shape.faults(value, kind), limits.FINDINGS))
-        lines += [fault for fault in result if not (fault.missing and _follows(fault, lost))]
-        if len(lines) >= limits.FINDINGS:
+        faults += [fault for fault in result if not (fault.missing and _follows(fault, lost))]
+        if len(faults) >= limits.FINDINGS:
             break
-        rest = _Copy(value)
+        repaired = _Copy(value)
         for fault in sorted(result, key=_from_the_end, reverse=True):
-            _mend(rest, fault, lost)
-        value = rest.value
-    return Mended(None, lines, lost)
+            _repair(repaired, fault, lost)
+        value = repaired.value
+    return Mended(None, faults, lost)
 
 
 def _follows(fault: shape.Fault, lost: Sequence[findings.Path]) -> bool:
@@ -78,7 +82,7 @@ def _from_the_end(fault: shape.Fault) -> tuple[int, int]:
     return len(fault.path), last if isinstance(last, int) else 0
 
 
-def _mend(rest: "_Copy", fault: shape.Fault, lost: list[findings.Path]) -> None:
+def _repair(rest: "_Copy", fault: shape.Fault, lost: list[findings.Path]) -> None:
     if fault.missing:
         lost.append((*fault.path, fault.missing))
         rest.holder(fault.path)[fault.missing] = _STAND_INS.get(fault.missing)
@@ -107,7 +111,9 @@ class _Copy:
         self._own = {id(self.value)}
 
     def holder(self, path: Sequence[str | int]) -> Any:  # noqa: ANN401 a map or a list
-        """Return the container at a path, copied for writing."""
+        """Return the map or list at a path, so that the caller can modify it. The container and its ancestors are
+        copied first, unless they have already been copied.
+        """
         position: Any = self.value
         for part in path:
             below = position[part]

@@ -64,7 +64,9 @@ _OTHER_LANGUAGE = re.compile(r"\s*(?:(?P<fence>```|~~~)|(?P<comment>//|/\*))")
 
 
 def explained(error: yaml.YAMLError, text: str, lines_before: int) -> Told:
-    """Return the most useful message for an error. `lines_before` counts the lines of the file before the text."""
+    """Convert a YAML parser error to a message with a position and a hint. `lines_before` is the number of lines in
+    the file that precede `text`.
+    """
     forbidden = _FORBIDDEN.search(text)
     if isinstance(error, yaml.reader.ReaderError) and forbidden:
         line, column = (
@@ -120,13 +122,13 @@ def _without_colon(lines: Sequence[str], line: int) -> Told | None:
     such a line and the next key into one string.
     """
     above = next((number for number in range(line - 1, -1, -1) if lines[number].strip()), None)
-    found = None if above is None else _NO_COLON.fullmatch(lines[above].rstrip())
+    match = None if above is None else _NO_COLON.fullmatch(lines[above].rstrip())
     below = lines[line]
-    if above is None or found is None or len(below) - len(below.lstrip(" ")) != len(found["indent"]):
+    if above is None or match is None or len(below) - len(below.lstrip(" ")) != len(match["indent"]):
         return None
-    hint = f"write {found['key']}: {found['value'][:_SHOWN]}"
+    hint = f"write {match['key']}: {match['value'][:_SHOWN]}"
     return Told(
-        (above + 1, len(found["indent"]) + 1), "syntax: a key must be followed by a colon and a space", hint
+        (above + 1, len(match["indent"]) + 1), "syntax: a key must be followed by a colon and a space", hint
     )
 
 
@@ -149,8 +151,9 @@ def _place(mark: Any) -> tuple[int, int]:  # noqa: ANN401 PyYAML's, which counts
 
 
 def _opened_before(text: str, line: int) -> Any:  # noqa: ANN401 a mark of PyYAML's
-    """Return the position of a quote that was probably left unclosed, or None. It is the start of the last quoted
-    string before the error, provided that the string spans several lines and ends on `line`.
+    """Return the position of a quote that was probably left unclosed, or None if there is no such quote. A quote is
+    suspected if it opens the last quoted string before the error, and that string spans several lines and ends on
+    `line`.
     """
     last: Any = None
     try:

@@ -28,7 +28,7 @@ _TAB_FIRST = re.compile(r"([|>][-+0-9]*[ ]*(?:#[^\n]*)?\n(?:[ ]*\n)*[ ]+)\t")
 libyaml rejects it.
 """
 _TAB_PROBLEM = "a tab character where an indentation space is expected"
-_BLANK_TABS = 20  # lines of a text that are mended; each costs another look at the whole
+_BLANK_TABS = 20  # the most lines to repair in one text; each repair parses the whole text again
 _FOLDED_AWAY = re.compile(f"{_TAB}[ \t]*")
 
 
@@ -36,7 +36,9 @@ Text = document_stream.Text
 
 
 def parse(source: Text) -> tuple[Any, positions.Mark] | None:
-    """Return the document of a text with its positions, or None if the text cannot be parsed."""
+    """Parse a YAML text, and return its value together with the source positions. Return None if the text cannot be
+    parsed.
+    """
     text = source.text
     may_hide = text.isascii() or not any(chr(char) in text for char in _SHOWN)
     if may_hide and any(char in text for char in _BREAKS):
@@ -63,17 +65,17 @@ def _without_blank_tabs(text: str, error: yaml.YAMLError) -> tuple[str, yaml.YAM
     """Remove tabs on empty lines and before comments, which YAML allows and libyaml rejects. Return the new text
     and the remaining error.
     """
-    found: yaml.YAMLError | None = error
+    remaining_error: yaml.YAMLError | None = error
     for _ in range(_BLANK_TABS):
-        mark: Any = getattr(found, "problem_mark", None)
+        mark: Any = getattr(remaining_error, "problem_mark", None)
         lines = text.split("\n") if mark is not None and "\t" in text else []
         line = lines[mark.line] if lines and mark.line < len(lines) else ""
         if "\t" not in line[: len(line) - len(line.lstrip())] or line.strip()[:1] not in {"", "#"}:
             break
         lines[mark.line] = ""
         text = "\n".join(lines)
-        found = _fault(text)
-    return text, found
+        remaining_error = _fault(text)
+    return text, remaining_error
 
 
 def _fault(text: str) -> yaml.YAMLError | None:
@@ -98,8 +100,9 @@ def _refuse(error: yaml.YAMLError, text: str, source: Text) -> None:
 
 
 def _as_written(text: str, style: str) -> str:
-    """Restore the characters of a scalar that were replaced before parsing to hide them from libyaml. A hidden
-    tab is dropped instead if libyaml would have dropped it while folding lines.
+    """Restore the original characters of a scalar. Some tabs and Unicode line breaks are replaced with private-use
+    characters before parsing, because libyaml mishandles them. A replaced tab is dropped instead of restored if
+    libyaml would have dropped it while folding lines.
     """
     return (text if style in {"|", ">"} else _FOLDED_AWAY.sub("", text)).translate(_SHOWN)
 
@@ -126,7 +129,7 @@ class _Composer:
                 continue
             if result is not None:
                 hint = "put a line with --- before the second document, or remove the line with ... above it"
-                self._wrong(event, "a second document starts here", hint)
+                self._report(event, "a second document starts here", hint)
                 break
             result = self._value(self._next(), 0, 0)
         if result is None:
@@ -141,13 +144,13 @@ class _Composer:
         start, kind = event.start_mark, type(event)
         line, column = start.line + 1, start.column + 1
         if event.anchor is not None:
-            what = "aliases" if kind is yaml.AliasEvent else "anchors"
-            self._wrong(event, f"YAML {what} are not supported", _TEMPLATES)
+            feature = "aliases" if kind is yaml.AliasEvent else "anchors"
+            self._report(event, f"YAML {feature} are not supported", _TEMPLATES)
             if kind is yaml.AliasEvent:
                 self._source.lost.stand_ins.append(tuple(self._path))
                 return None, positions.Mark(line, column, key_line, key_column)
         if event.tag is not None:
-            self._wrong(event, f"YAML tags ({event.tag}) are not supported", "remove the tag")
+            self._report(event, f"YAML tags ({event.tag}) are not supported", "remove the tag")
         if kind is yaml.ScalarEvent:
             return self._scalar(event, key_line, key_column)
         if len(self._path) >= limits.NESTING:
@@ -172,7 +175,7 @@ class _Composer:
         try:
             return scalars.resolve(text)
         except scalars.ScalarError as error:
-            self._wrong(event, str(error), f'write it in quotes: "{text[:60]}"')
+            self._report(event, str(error), f'write it in quotes: "{text[:60]}"')
             self._source.lost.stand_ins.append(tuple(self._path))
             return text
 
@@ -195,11 +198,11 @@ class _Composer:
             if key is not None and key not in values:
                 values[key], below[key] = value, mark
             elif key is not None:
-                self._twice(key, start, below[key])
+                self._report_duplicate_key(key, start, below[key])
         path.pop()
         return values, below
 
-    def _twice(self, key: str, start: Any, first: positions.Mark) -> None:  # noqa: ANN401 a mark of PyYAML's
+    def _report_duplicate_key(self, key: str, start: Any, first: positions.Mark) -> None:  # noqa: ANN401 a mark of PyYAML's
         where = self._source.line(first.key_line)
         message = f"the key {key!r} appears a second time (first in {where})"
         place, path = (start.line + 1, start.column + 1), tuple(self._path)
@@ -215,10 +218,10 @@ class _Composer:
         self._path.pop()
         scalar = type(event) is yaml.ScalarEvent
         if scalar and not event.style and event.value == "<<":
-            self._wrong(event, "YAML merge keys are not supported", _TEMPLATES)
+            self._report(event, "YAML merge keys are not supported", _TEMPLATES)
         elif not isinstance(value, str):
             hint = f'write it in quotes: "{event.value[:60]}"' if scalar else ""
-            self._wrong(event, "a key must be text, but YAML reads this key as another type", hint)
+            self._report(event, "a key must be text, but YAML reads this key as another type", hint)
         else:
             self._path.append(value)
             return value if event.style else self._names.setdefault(value, value)
@@ -241,7 +244,7 @@ class _Composer:
         path.pop()
         return values, below
 
-    def _wrong(self, event: _Event, message: str, hint: str) -> None:
-        """Record a finding at an event, for the current path."""
+    def _report(self, event: _Event, message: str, hint: str) -> None:
+        """Report an error at the source position of a parser event, for the path that is currently being parsed."""
         start = event.start_mark
         self._source.wrong((start.line + 1, start.column + 1), message, hint, path=tuple(self._path))

@@ -16,17 +16,19 @@ _Event = Any  # one of PyYAML's, whose stubs have no common base with anchor, ta
 _BREAKS = ("\x85", "\u2028", "\u2029")  # libyaml treats them as line ends
 
 
-class _OddError(Exception):
+class _UnsupportedError(Exception):
     """The fast path cannot handle the text, so `yaml_text` must parse it."""
 
 
 def parse(text: str) -> dict[str, Any] | None:
-    """Return the map in a text, or None if `yaml_text` must parse it."""
+    """Parse a YAML map quickly, without recording positions. Return None if the text has an error or anything
+    unusual, in which case `yaml_text` must parse it.
+    """
     if not text.isascii() and any(char in text for char in _BREAKS):
         return None
     try:
         return _Values(text).document()
-    except (_OddError, scalars.ScalarError, yaml.YAMLError):
+    except (_UnsupportedError, scalars.ScalarError, yaml.YAMLError):
         return None
 
 
@@ -43,16 +45,16 @@ class _Values:
         self._next()  # the document does, if there is one
         event: _Event = self._next()
         if type(event) is not yaml.MappingStartEvent:
-            raise _OddError
+            raise _UnsupportedError
         value: dict[str, Any] = self._below(event, 0)
         self._next()  # the document ends
         if type(self._next()) is not yaml.StreamEndEvent:
-            raise _OddError
+            raise _UnsupportedError
         return value
 
     def _below(self, event: _Event, depth: int) -> Any:  # noqa: ANN401 a map or a list
         if event.anchor is not None or event.tag is not None or depth >= limits.NESTING:
-            raise _OddError
+            raise _UnsupportedError
         return self._map(depth + 1) if type(event) is yaml.MappingStartEvent else self._list(depth + 1)
 
     def _map(self, depth: int) -> dict[str, Any]:
@@ -61,10 +63,10 @@ class _Values:
         event: _Event
         while type(event := following()) is not yaml.MappingEndEvent:
             if type(event) is not yaml.ScalarEvent or event.anchor is not None or event.tag is not None:
-                raise _OddError
+                raise _UnsupportedError
             key = known.get(event.value) or self._name(event)
             if key in values:
-                raise _OddError
+                raise _UnsupportedError
             event = following()
             if type(event) is yaml.ScalarEvent and event.anchor is None and event.tag is None:
                 values[key] = event.value if event.style else scalars.resolve(event.value)
@@ -73,14 +75,14 @@ class _Values:
         return values
 
     def _name(self, event: _Event) -> str:
-        """Return the text of a key that has not been seen before. Raises `_OddError` if the key is not a string
+        """Return the text of a key that has not been seen before. Raises `_UnsupportedError` if the key is not a string
         or is the merge key `<<`.
         """
         if event.style:
             return str(event.value)
         name = scalars.resolve(event.value)
         if not isinstance(name, str) or name == "<<":
-            raise _OddError
+            raise _UnsupportedError
         return self._names.setdefault(name, name)
 
     def _list(self, depth: int) -> list[Any]:

@@ -1,7 +1,8 @@
-"""The change rules D1 to D13, which find the obstacles between a live document and the next one.
+"""Implements the change rules D1 to D13, which find the reasons why it would be unsafe to replace a running
+document with a new one in a single step. Each reason is an `Obstacle`.
 
-Each rule is a function of a `document_pair.Pair`; `transition` applies overrides and decides the verdict. An
-obstacle depends only on the two documents and the given state of the system.
+Each rule is a function of a `document_pair.Pair`, so its result depends only on the two documents and the given
+state of the system. The module `transition` applies overrides and decides whether the change is allowed.
 """
 
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -50,13 +51,13 @@ class Obstacle(msgspec.Struct, frozen=True):
     forbids: bool = True
     """False if the obstacle is only a warning."""
     held_by: tuple[names.ServerName, ...] = ()
-    """The servers that hold the live document, if that document is not the active one."""
+    """If the obstacle concerns an older document than the active one, the servers that still have that document."""
     lifted: bool = True
     """Whether an override of the rule allows the change."""
 
 
 def obstacles(between: document_pair.Pair) -> Iterator[Obstacle]:
-    """Yield the obstacles of every rule, in the order of the rules."""
+    """Check a change against the change rules, and yield every violation and warning in the order of the rules."""
     for rule in _CHECKS:
         yield from rule(between)
 
@@ -96,7 +97,7 @@ def _mic_site(between: document_pair.Pair) -> Iterator[Obstacle]:
     if not document_pair.master_moved(between):
         return
     if between.stepping and between.members == frozenset(document_pair.servers_of_mic(between.new)):
-        return  # the store goes along, and who is away finds mic through the other servers that it knows (D9)
+        return  # the store moves too, and an offline server finds the coordinator through other servers (D9)
     old, new = document_pair.master_site(between.old), document_pair.master_site(between.new)
     yield Obstacle(
         "D2",
@@ -178,8 +179,8 @@ def _stateful_moves(between: document_pair.Pair) -> Iterator[Obstacle]:
             f"then remove {old.name}, and apply",
         )
         if old.type == references.PROCESS:
-            way = f"give {old.name} the commands `standby`, `synced` and `promote`, so that `tiercast apply` can move it with its data"
-            steps = (way, f"or {steps[0]}", *steps[1:])
+            advice = f"give {old.name} the commands `standby`, `synced` and `promote`, so that `tiercast apply` can move it with its data"
+            steps = (advice, f"or {steps[0]}", *steps[1:])
         yield Obstacle("D4", old.name, message, steps)
 
 
@@ -326,10 +327,11 @@ def _way_in(between: document_pair.Pair) -> Iterator[Obstacle]:
 def unreadable(
     target: expansion.Expanded, catalogue: role.Catalogue, older: Mapping[names.ServerName, int]
 ) -> Iterator[Obstacle]:
-    """Yield the parts of the document that an older version cannot read (rule D13).
+    """Yield an obstacle for each part of the document that a connected server with an older version of Tiercast
+    cannot read (rule D13).
 
-    `older` maps each connected server with an older agent or site relay to the older protocol version. Such a
-    server reads all keys of the document and the parameters of its own roles.
+    `older` maps each server whose agent or site relay is older to its protocol version. Such a server must be able
+    to read all keys of the document, and the parameters of its own roles.
     """
     for protocol in sorted(set(older.values())):
         holders = [name for name, speaks in older.items() if speaks == protocol]
@@ -350,15 +352,15 @@ def unreadable(
                 for reference in placed.references:
                     part = f"{{{reference}}}", f"the reference {{{reference}}}"
                     holders_of.setdefault(part, []).append(server)
-    for (key, named), servers in sorted(holders_of.items()):
-        yield _too_new(key, named, sorted(set(servers)))
+    for (key, description), servers in sorted(holders_of.items()):
+        yield _too_new(key, description, sorted(set(servers)))
 
 
 def _relays_too_old_for_secrets(
     target: expansion.Expanded, older: Mapping[names.ServerName, int]
 ) -> list[names.ServerName]:
-    """Return the servers whose site relay is too old to forward requests for secrets, although a role on its site
-    uses a secret.
+    """Return the servers that run a site relay which is too old to forward requests for secrets. Only sites on
+    which a role uses a secret are considered.
     """
     relays = [
         (placed.site, placed.server)
@@ -369,11 +371,11 @@ def _relays_too_old_for_secrets(
     return [server for site, server in relays if site in sites]
 
 
-def _too_new(key: str, named: str, holders: Collection[names.ServerName]) -> Obstacle:
+def _too_new(key: str, description: str, holders: Collection[names.ServerName]) -> Obstacle:
     return Obstacle(
         "D13",
         key,
-        f"{named} cannot be read by the older version of Tiercast on {_listed(holders)}",
+        f"{description} cannot be read by the older version of Tiercast on {_listed(holders)}",
         (
             "upgrade these servers, then apply; `tiercast servers -o wide` shows their versions",
             f"or remove {key} from the document",

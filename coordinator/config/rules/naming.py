@@ -124,7 +124,10 @@ def _placed(
 
 
 def unused(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """Warn about unused items, unless a misspelt name elsewhere may have been meant for one of them (rule S06)."""
+    """Warn about roles, servers, sites and templates that are defined but not used (rule S06). The warning is
+    suppressed if the document refers to an undefined name of the same kind, which may be a misspelling of the
+    unused name.
+    """
     document, misnamed = judged.document, judged.doubt.misnamed
     for name, placed in judged.expanded.roles.items():
         if placed.server is None and placed.enabled and "roles" not in misnamed:
@@ -199,7 +202,9 @@ def bounds(judged: rule_input.Scope, collector: findings.Findings) -> None:
 
 
 def _measure(thing: object, path: findings.Path, collector: findings.Findings) -> None:
-    """Check the limits of S19 for one named item. Most items are small and need no closer inspection."""
+    """Check the string lengths and the nesting depth of one item, such as a role or a server (rule S19). The item
+    is searched only if its encoding is large or complex enough to exceed a limit.
+    """
     body = msgspec.json.encode(thing)
     if len(body) > limits.STRING_BYTES or body.count(b"[") + body.count(b"{") > _FLAT:
         _measure_parts(msgspec.to_builtins(thing), path, len(path) + 1, collector)

@@ -38,18 +38,18 @@ def types(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that every referenced template exists and that every role has exactly one type (rule S08)."""
     templates = judged.document.templates
     for placed in rule_input.enabled(judged):
-        given = judged.document.roles[placed.name]
-        if given.like is None:
-            if not given.type:
+        definition = judged.document.roles[placed.name]
+        if definition.like is None:
+            if not definition.type:
                 hint = "set `type`, or set `like` to the name of a template"
                 collector.error("S08", ("roles", placed.name), f"the role {placed.name} has no type", hint)
-        elif given.like not in templates and not judged.doubt.names_of("templates"):
-            hint = collector.near(given.like, templates, "define the template under `templates`")
+        elif definition.like not in templates and not judged.doubt.names_of("templates"):
+            hint = collector.near(definition.like, templates, "define the template under `templates`")
             collector.error(
-                "S08", ("roles", placed.name, "like"), f"there is no template named {given.like!r}", hint
+                "S08", ("roles", placed.name, "like"), f"there is no template named {definition.like!r}", hint
             )
-        elif given.like in templates and given.type not in {None, templates[given.like].type}:
-            message = f"the role has the type {given.type}, but its template has the type {templates[given.like].type}"
+        elif definition.like in templates and definition.type not in {None, templates[definition.like].type}:
+            message = f"the role has the type {definition.type}, but its template has the type {templates[definition.like].type}"
             collector.error("S08", ("roles", placed.name, "type"), message, "remove `type` from the role")
 
 
@@ -58,7 +58,7 @@ def aliases(judged: rule_input.Scope, collector: findings.Findings) -> None:
     if expansion.ALIAS_MARK.encode() not in judged.body:
         return
     for placed in rule_input.enabled(judged):
-        for below, text in _left(placed.params, ()):
+        for below, text in _unresolved_aliases(placed.params, ()):
             match = expansion.ALIAS.search(text)
             known = _paths(judged.document, placed)
             hint = (
@@ -66,11 +66,11 @@ def aliases(judged: rule_input.Scope, collector: findings.Findings) -> None:
                 if match
                 else "write an alias as alias://paths/NAME"
             )
-            shown = match[0] if match else text[:80]
+            alias = match[0] if match else text[:80]
             collector.error(
                 "S08",
                 rule_input.written_at(judged, placed, "params", below),
-                f"the alias {shown!r} is not defined",
+                f"the alias {alias!r} is not defined",
                 hint,
             )
 
@@ -95,36 +95,38 @@ def _paths(document: model.Document, placed: expansion.PlacedRole) -> Mapping[st
     return {**document.aliases.paths, **(server.paths if server else {})}
 
 
-def _left(value: object, path: findings.Path) -> Iterator[tuple[findings.Path, str]]:
+def _unresolved_aliases(value: object, path: findings.Path) -> Iterator[tuple[findings.Path, str]]:
     if isinstance(value, str):
         if expansion.ALIAS_MARK in value:
             yield path, value
     elif isinstance(value, Mapping | list | tuple):
         items = value.items() if isinstance(value, Mapping) else enumerate(value)
         for key, item in items:
-            yield from _left(item, (*path, key))
+            yield from _unresolved_aliases(item, (*path, key))
 
 
 def nothing(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """Warn about a parameter without a value, unless it removes a value of the template (rule S18)."""
+    """Warn about a parameter that has no value (`null`), unless its purpose is to remove a value that the role
+    inherits from its template (rule S18).
+    """
     if b"null" not in judged.body:
         return
     templates = judged.document.templates
     for name, shared in templates.items():
-        _warn_of_nothing(("templates", name, "params"), shared.params, {}, collector)
-    for name, given in judged.document.roles.items():
-        template = templates.get(given.like or "")
+        _warn_of_null_values(("templates", name, "params"), shared.params, {}, collector)
+    for name, definition in judged.document.roles.items():
+        template = templates.get(definition.like or "")
         base = {} if template is None else template.params
-        _warn_of_nothing(("roles", name, "params"), given.params, base, collector)
+        _warn_of_null_values(("roles", name, "params"), definition.params, base, collector)
 
 
-def _warn_of_nothing(
-    path: findings.Path, given: Mapping[str, object], base: object, collector: findings.Findings
+def _warn_of_null_values(
+    path: findings.Path, values: Mapping[str, object], base: object, collector: findings.Findings
 ) -> None:
     known = base if isinstance(base, Mapping) else {}
-    for key, value in given.items():
+    for key, value in values.items():
         if isinstance(value, Mapping):
-            _warn_of_nothing((*path, key), value, known.get(key), collector)
+            _warn_of_null_values((*path, key), value, known.get(key), collector)
         elif value is None and known.get(key) is None:
             collector.warn(
                 "S18",
@@ -138,7 +140,7 @@ def params(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that each role's parameters match its type (rule S18), and that no two roles of a server use the same
     port (rule S15).
     """
-    taken: dict[tuple[str, int], str] = {
+    port_owners: dict[tuple[str, int], str] = {
         (server, limits.PORT_SHELL): "the server agent" for server in judged.document.servers
     }
     checks: dict[tuple[str, int], _Check] = {}  # the roles of a template share their parameters
@@ -163,7 +165,7 @@ def params(judged: rule_input.Scope, collector: findings.Findings) -> None:
             path = rule_input.written_at(judged, placed, "params", doubt.path)
             collector.warn("S18", path, f"{placed.type} {placed.name}: {doubt.message}", doubt.hint)
         if placed.server is not None:
-            _ports(placed, check.ports, taken, collector)
+            _ports(placed, check.ports, port_owners, collector)
 
 
 class _Check(msgspec.Struct, frozen=True, gc=False):
@@ -187,9 +189,9 @@ def _unknown(judged: rule_input.Scope, placed: expansion.PlacedRole, collector: 
     )
 
 
-def _checked(given: expansion.Params, known: role.RoleType) -> _Check:
+def _checked(values: expansion.Params, known: role.RoleType) -> _Check:
     try:
-        fitting = known.read(given)
+        fitting = known.read(values)
     except msgspec.ValidationError as error:
         if isinstance(error, pydantic_params.ParamsError):
             return _Check([shape.Fault(item.path, item.message) for item in error.faults[: limits.FINDINGS]])
@@ -197,48 +199,52 @@ def _checked(given: expansion.Params, known: role.RoleType) -> _Check:
             [
                 fault
                 if fault.path or fault.missing
-                else msgspec.structs.replace(fault, path=_cause(given, known, str(error)))
-                for fault in itertools.islice(shape.faults(given, known.params), limits.FINDINGS)
+                else msgspec.structs.replace(fault, path=_cause(values, known, str(error)))
+                for fault in itertools.islice(shape.faults(values, known.params), limits.FINDINGS)
             ]
         )
     return _Check((), known.doubts(fitting), known.ports(fitting))
 
 
-def _cause(given: expansion.Params, known: role.RoleType, message: str) -> findings.Path:
-    """Find the parameter that causes an error which the role type reports for its parameters as a whole.
+def _cause(values: expansion.Params, known: role.RoleType, message: str) -> findings.Path:
+    """Work out which parameter is responsible for an error that the role type reports without naming a parameter.
 
-    Look for a parameter whose removal makes the error disappear, and prefer one that the message mentions. If
-    there is none, choose a required parameter that the message mentions.
+    Look for a parameter whose removal makes the error disappear, and prefer one that the message mentions. If there
+    is none, choose a required parameter that the message mentions.
     """
-    named = sorted(given, key=lambda key: (key not in message, message.find(key)))
-    for key in named:
+    candidates = sorted(values, key=lambda key: (key not in message, message.find(key)))
+    for key in candidates:
         try:
-            known.read({name: value for name, value in given.items() if name != key})
+            known.read({name: value for name, value in values.items() if name != key})
         except msgspec.ValidationError as error:
             if str(error) == message or "missing required field" in str(error):
                 continue
         return (key,)
-    return tuple(key for key in named[:1] if key in message)
+    return tuple(key for key in candidates[:1] if key in message)
 
 
 def _ports(
     placed: expansion.PlacedRole,
     ports: tuple[int, ...],
-    taken: dict[tuple[str, int], str],
+    port_owners: dict[tuple[str, int], str],
     collector: findings.Findings,
 ) -> None:
     assert placed.server is not None
     for port in ports:
-        if taken.setdefault((placed.server, port), placed.name) != placed.name:
-            path = ("roles", placed.name, "params", *_where(placed, port))
-            message = f"the port {port} on {placed.server} is already used by {taken[placed.server, port]}"
+        if port_owners.setdefault((placed.server, port), placed.name) != placed.name:
+            path = ("roles", placed.name, "params", *_port_path(placed, port))
+            message = (
+                f"the port {port} on {placed.server} is already used by {port_owners[placed.server, port]}"
+            )
             collector.error(
                 "S15", path, message, "choose another port, or move one of the roles to another server"
             )
 
 
-def _where(placed: expansion.PlacedRole, port: int) -> findings.Path:
-    """Return the path of a port within a role's parameters, or an empty path if the port is a default."""
+def _port_path(placed: expansion.PlacedRole, port: int) -> findings.Path:
+    """Return the path of the parameter that sets a role's port. Return an empty path if no parameter sets it,
+    because the port is a default.
+    """
     ready = placed.params.get("ready")
     if placed.params.get("port") == port:
         return ("port",)

@@ -21,20 +21,20 @@ def masters(document: model.Document) -> list[names.SiteName]:
 
 def one_master(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that the document has exactly one master site (rule S04)."""
-    have = masters(judged.document)
-    if not have and not judged.doubt.fields("sites", "type"):
+    master_sites = masters(judged.document)
+    if not master_sites and not judged.doubt.fields("sites", "type"):
         collector.error(
             "S04",
             ("sites",),
             "the document has no master site",
             "set `type: master_communication` on one site",
         )
-    for name in have[1:]:
+    for name in master_sites[1:]:
         path = ("sites", name, "type")
         collector.error(
             "S04",
             path,
-            f"the site {name} cannot be a master site, because {have[0]} is already the master site",
+            f"the site {name} cannot be a master site, because {master_sites[0]} is already the master site",
             "a system has exactly one master site; set `type: communication` on all other sites",
         )
 
@@ -42,7 +42,7 @@ def one_master(judged: rule_input.Scope, collector: findings.Findings) -> None:
 def interfaces(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that each interface that the document refers to exists on its server (rule S07)."""
     for name, server in judged.document.servers.items():
-        have = ", ".join(sorted(server.interfaces))
+        interface_names = ", ".join(sorted(server.interfaces))
         if not server.interfaces:
             collector.error("S07", ("servers", name, "interfaces"), f"the server {name} has no interface")
         elif server.control is None and len(server.interfaces) > 1:
@@ -50,11 +50,13 @@ def interfaces(judged: rule_input.Scope, collector: findings.Findings) -> None:
             collector.error(
                 "S07",
                 ("servers", name),
-                f"the server {name} has several interfaces ({have}), so `control` must name the interface on which the server agent listens",
+                f"the server {name} has several interfaces ({interface_names}), so `control` must name the interface on which the server agent listens",
                 hint,
             )
         elif server.control is not None and server.control not in server.interfaces:
-            hint = collector.near(server.control, server.interfaces, f"the server's interfaces are {have}")
+            hint = collector.near(
+                server.control, server.interfaces, f"the server's interfaces are {interface_names}"
+            )
             collector.error(
                 "S07",
                 ("servers", name, "control"),
@@ -93,8 +95,8 @@ def mics(judged: rule_input.Scope, collector: findings.Findings) -> None:
     (rule S09).
     """
     allowed = masters(judged.document)[:1]
-    have = judged.expanded.by_type.get(core_params.MIC, ())
-    for placed in have:
+    coordinators = judged.expanded.by_type.get(core_params.MIC, ())
+    for placed in coordinators:
         if allowed and placed.site in judged.document.sites and placed.site not in allowed:
             hint = f"place the coordinator on a server of the site {allowed[0]}"
             collector.error(
@@ -103,18 +105,20 @@ def mics(judged: rule_input.Scope, collector: findings.Findings) -> None:
                 f"the coordinator {placed.name} must run on the master site",
                 hint,
             )
-    if len(have) not in _MIC_COUNTS and not judged.doubt.sites.intersection(allowed or judged.document.sites):
+    if len(coordinators) not in _MIC_COUNTS and not judged.doubt.sites.intersection(
+        allowed or judged.document.sites
+    ):
         hint = (
             "add or remove a coordinator; an even number of coordinators tolerates no more failures than the next lower odd number"
-            if have
+            if coordinators
             else "add a role of type mic"
         )
-        path = ("roles", max(placed.name for placed in have)) if have else ("roles",)
+        path = ("roles", max(placed.name for placed in coordinators)) if coordinators else ("roles",)
         missing = findings.Finding(
             "S09",
             "error",
             path,
-            f"the document has {wording.count(len(have), 'coordinator')} (role type mic), but must have 1, 3 or 5",
+            f"the document has {wording.count(len(coordinators), 'coordinator')} (role type mic), but must have 1, 3 or 5",
             hint,
         )
         collector.add(_or_misspelt(judged, core_params.MIC, missing))
@@ -274,7 +278,9 @@ def _served(known: Mapping[str, model.Domain], served: Collection[str], collecto
 
 
 def _upwards(fqdn: str) -> Iterator[str]:
-    """Yield the name and its parent domains. A site that serves a domain also serves its subdomains."""
+    """Yield a domain name followed by each of its parent domains. A site that serves any of these domains also
+    serves the given domain.
+    """
     labels = fqdn.lower().split(".")
     return (".".join(labels[start:]) for start in range(len(labels) + 1))
 

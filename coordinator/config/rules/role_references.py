@@ -31,8 +31,8 @@ def _unresolved(
     collector: findings.Findings,
 ) -> None:
     name = references.role_of(reference)
-    meant = judged.expanded.roles.get(name)
-    if meant is None:
+    target = judged.expanded.roles.get(name)
+    if target is None:
         if references.is_text(reference):
             return
         cause = f"there is no role {name!r}"
@@ -40,14 +40,14 @@ def _unresolved(
     elif name == placed.name:
         cause = "it refers to the role itself"
         hint = "write {address}" if reference.startswith("address:") else "write the port number"
-    elif meant.server is None and not judged.doubt.misnamed:
+    elif target.server is None and not judged.doubt.misnamed:
         cause, hint = (
             f"the role {name} is not placed on a server",
             "place the role on a server in `structure`",
         )
-    elif meant.address:
+    elif target.address:
         cause, hint = f"the document defines no port for {name}", f"set `port` in the params of {name}"
-        if meant.type == references.PROCESS:
+        if target.type == references.PROCESS:
             hint = f"give {name} a probe with its port: `ready: {{tcp: 6379}}`"
     else:
         return  # S07 or S05 reports the cause

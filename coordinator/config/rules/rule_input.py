@@ -1,4 +1,6 @@
-"""The input of every static rule: the document, its expansion and the known role types, each computed once."""
+"""Prepares the input that all static rules share: the document, its expanded roles and the known role types. Each
+is computed only once.
+"""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
@@ -25,8 +27,8 @@ class Scope(msgspec.Struct, frozen=True):
 
 
 def of(document: model.Document, catalogue: role.Catalogue, lost: Sequence[findings.Path] = ()) -> Scope:
-    """Build the input for the rules. Keys are sorted, so that their order in the text does not affect the
-    findings.
+    """Build the input for the static rules. The document's keys are sorted first, so that their order in the source
+    does not affect the errors and warnings.
     """
     body = model.canonical(document)
     ordered = model.decode(body)
@@ -59,11 +61,11 @@ def written_at(
     """Return the path at which a role's value is written: in the role if the role sets the value, and otherwise
     in the role's template.
     """
-    given = scope.document.roles[placed.name]
-    template = scope.document.templates.get(given.like or "")
-    own = _has(getattr(given, field), below)
+    definition = scope.document.roles[placed.name]
+    template = scope.document.templates.get(definition.like or "")
+    own = _has(getattr(definition, field), below)
     if not own and template is not None and _has(getattr(template, field, None), below):
-        path = findings.SharedPath(("templates", given.like or "", field, *below))
+        path = findings.SharedPath(("templates", definition.like or "", field, *below))
         path.role = placed.name
         return path
     return ("roles", placed.name, field, *below)
@@ -72,7 +74,10 @@ def written_at(
 def located(
     scope: Scope, origin: Callable[[findings.Path], findings.Path] | None, path: findings.Path
 ) -> tuple[findings.Path, findings.Subject | None]:
-    """Implement `findings.Locator`. For a compiled document, `origin` maps a path back to the source."""
+    """Return the path at which a value is written in the source, and the site, server or role that the value
+    belongs to. This function is the `findings.Locator` for the static rules. For a compiled document, `origin` maps
+    a path back to the source.
+    """
     own = ("roles", path.role, *path[2:]) if isinstance(path, findings.SharedPath) else path
     return (tuple(path) if origin is None else origin(own)), _subject(scope, own)
 

@@ -1,11 +1,13 @@
-"""Rules S05 and S15 for `standby_on`: the second server must exist, differ from the first, and have the port free."""
+"""Checks the `standby_on` parameter (rules S05 and S15). The standby's server must exist and must differ from the
+role's own server, and the role's port must be free on the standby's server.
+"""
 
 from coordinator.config import expansion, findings, references
 from coordinator.config.rules import rule_input
 
 
 def second_servers(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """Check that each role with `standby_on` can run on its second server."""
+    """Check that each role with `standby_on` can also run on the server that `standby_on` names."""
     if b'"standby_on"' not in judged.body:
         return
     for placed in rule_input.enabled(judged):
@@ -34,12 +36,12 @@ def second_servers(judged: rule_input.Scope, collector: findings.Findings) -> No
 
 
 def _ports(judged: rule_input.Scope, placed: expansion.PlacedRole, collector: findings.Findings) -> None:
-    """Check rule S15 on the second server."""
+    """Check that no other role uses a standby's port on the server that `standby_on` names (rule S15)."""
     port = references.port(placed.type, placed.params)
     assert placed.server is not None
     for other in judged.expanded.by_server.get(placed.server, ()):
-        taken = references.port(other.type, other.params)
-        if other.name != placed.name and other.running and port is not None and taken == port:
+        other_port = references.port(other.type, other.params)
+        if other.name != placed.name and other.running and port is not None and other_port == port:
             path = rule_input.written_at(judged, placed, "params", ("standby_on",))
             message = f"port {port} on {placed.server} is already used by {other.name}"
             collector.error("S15", path, message, "give each role on a server its own ports")

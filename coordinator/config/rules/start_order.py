@@ -25,19 +25,21 @@ def possible(judged: rule_input.Scope, collector: findings.Findings) -> None:
         placed = judged.expanded.roles[name]
         for index, other in enumerate(before):
             if other is not None:
-                _named(judged, placed, index, other, collector)
-    if circle := _circle(waiting):
+                _check_dependency(judged, placed, index, other, collector)
+    if circle := _find_cycle(waiting):
         path = rule_input.written_at(judged, judged.expanded.roles[circle[0]], "params", ("start_after",))
         order = " after ".join((*circle, circle[0]))
         collector.error("S08", path, f"these roles wait for each other, so none of them would start: {order}")
 
 
 def _names(value: object) -> tuple[str | None, ...]:
-    """Return the names in the list, with None for an item that is not text. Rule S18 reports such items."""
+    """Return the role names in a `start_after` list, with None in place of each item that is not a string. Rule S18
+    reports such items.
+    """
     return tuple(one if isinstance(one, str) else None for one in value) if isinstance(value, list) else ()
 
 
-def _named(
+def _check_dependency(
     judged: rule_input.Scope,
     placed: expansion.PlacedRole,
     index: int,
@@ -45,20 +47,20 @@ def _named(
     collector: findings.Findings,
 ) -> None:
     path = rule_input.written_at(judged, placed, "params", ("start_after", index))
-    meant = judged.expanded.roles.get(names.RoleName(other))
-    if meant is None:
+    dependency = judged.expanded.roles.get(names.RoleName(other))
+    if dependency is None:
         if not judged.doubt.names_of("roles"):
             hint = collector.near(other, judged.expanded.roles)
             collector.error("S08", path, f"start_after lists the role {other!r}, which does not exist", hint)
     elif other == placed.name:
         collector.error("S08", path, "start_after lists the role itself, so the role would never start")
-    elif not meant.enabled:
+    elif not dependency.enabled:
         collector.warn("S08", path, f"{placed.name} does not start while {other} is disabled")
-    elif meant.server != placed.server and not judged.doubt.misnamed:
-        where = f"on {meant.server}" if meant.server else "not placed on a server"
+    elif dependency.server != placed.server and not judged.doubt.misnamed:
+        where = f"on {dependency.server}" if dependency.server else "not placed on a server"
         message = f"{placed.name} does not start on {placed.server} while {other} is {where}"
         collector.warn("S08", path, message, "list only roles on the same server in `start_after`")
-    elif meant.type == references.PROCESS and _is_ready_while_running(meant.params):
+    elif dependency.type == references.PROCESS and _is_ready_while_running(dependency.params):
         message = f"{placed.name} may start before {other} has finished, because {other} counts as ready while it runs"
         hint = f"if {other} is a one-off program, set `ready: {{done: true}}` on it"
         collector.warn("S08", path, message, hint)
@@ -71,13 +73,15 @@ def _is_ready_while_running(params: Mapping[str, object]) -> bool:
     return timed and params.get("restart") in ("on-failure", "never")
 
 
-def _circle(waiting: Mapping[names.RoleName, Sequence[str | None]]) -> Sequence[names.RoleName]:
-    """Return the roles of a cycle in which each waits for the next, or nothing if there is no cycle."""
+def _find_cycle(waiting: Mapping[names.RoleName, Sequence[str | None]]) -> Sequence[names.RoleName]:
+    """Find a cycle in the `start_after` dependencies. Return its roles in an order in which each waits for the
+    next, or an empty sequence if there is no cycle.
+    """
     known = {
         name: [one for one in before if one in waiting and one != name] for name, before in waiting.items()
     }
     try:
         graphlib.TopologicalSorter(known).prepare()
-    except graphlib.CycleError as found:
-        return [names.RoleName(name) for name in reversed(found.args[1][1:])]
+    except graphlib.CycleError as error:
+        return [names.RoleName(name) for name in reversed(error.args[1][1:])]
     return ()
