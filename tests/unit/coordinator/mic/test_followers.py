@@ -34,7 +34,7 @@ async def test_a_server_is_told_of_a_holder_once_it_has_started_and_until_the_se
         clock=types.SimpleNamespace(monotonic=lambda: now[0]),
         office=types.SimpleNamespace(left_s=1.0),
         signer=types.SimpleNamespace(sign=lambda _kind, payload: payload),
-        ask=ask,
+        servers=types.SimpleNamespace(ask=ask),
     )
     deciding: Any = types.SimpleNamespace(recalled=True, number=lambda _office: orders.Number())
     telling: Any = followers.Followers(ctx, deciding)

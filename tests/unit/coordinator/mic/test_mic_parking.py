@@ -97,7 +97,7 @@ async def test_one_behind_an_ic_is_shown_with_its_link_can_be_asked_and_ends_no_
             == "certificate expired; not listed in the document; connected through icc1 at central"
         )
         tree.answers["status"] = ("", b'{"accepted": "0.0"}')
-        assert await at.ask(server, "status") == ("", b'{"accepted": "0.0"}')
+        assert await at.servers.ask(server, "status") == ("", b'{"accepted": "0.0"}')
         await rotate_keys.rotate_ca(at, PUBLICS, CALLER)
         tree.say(mic_world.FIRST, holding(served, mic_world.FIRST, 1))
         (waited,) = rotate_keys.progress(at).waits_for
