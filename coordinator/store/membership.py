@@ -40,7 +40,9 @@ def seats(members: Iterable[str]) -> tuple[Seat, ...]:
     result = {member: seat(member) for member in members}
     dumb = [member for member, seat in result.items() if seat is None]
     if dumb:
-        raise errors.DamagedError(f"the id of the store member {dumb[0]} does not include a server")
+        raise errors.DamagedError(
+            f"the id of the store member {dumb[0]} does not include a server id and an address"
+        )
     return tuple(seat for seat in result.values() if seat is not None)
 
 
@@ -53,7 +55,8 @@ def wanted(text: str) -> dict[names.ServerName, str]:
         name, equals, address = word.strip().partition("=")
         if not name or not equals or names.ServerName(name) in result:
             raise errors.UsageError(
-                f"each member must be listed once, as NAME=ADDRESS: {word.strip()[:100]!r}"
+                f"the list of members has a malformed or repeated entry {word.strip()[:100]!r}; each "
+                "member must be listed once, as NAME=ADDRESS"
             )
         try:
             result[names.ServerName(name)] = str(ipaddress.ip_address(address))

@@ -88,7 +88,10 @@ def apply(state: State, command: commands.Command | None) -> tuple[State, Result
     if command is None:
         return state, MALFORMED
     if state.sealed:
-        return state, Rejected("sealed", "the store was handed over, and this group accepts no more writes")
+        return state, Rejected(
+            "sealed",
+            "the store was handed over to new members, and the old Raft group accepts no more writes",
+        )
     return _STEPS[type(command)](state, command)
 
 
@@ -196,7 +199,10 @@ def _known(state: State, request: commands.RequestId | None) -> Result | None:
         return None
     session = state.sessions.get(id_key(request.session))
     if session is None:
-        return Rejected("session_unknown", "the store no longer remembers this session")
+        return Rejected(
+            "session_unknown",
+            "the outcome of the request is unknown, because the store no longer remembers this session",
+        )
     position = _place(session.outcomes, request.number)
     if position < len(session.outcomes) and session.outcomes[position].number == request.number:
         outcome = session.outcomes[position]
@@ -220,7 +226,7 @@ def _remember(state: State, request: commands.RequestId | None, result: port.Txn
         return state
     key = id_key(request.session)
     session = state.sessions.get(key)
-    assert session is not None, "checked before the command was performed"
+    assert session is not None, "the session must have been checked before the command was applied"
     settled = max(session.settled, request.settled)
     outcomes = session.outcomes[_place(session.outcomes, settled) :]
     position = _place(outcomes, request.number)
@@ -291,7 +297,9 @@ def _refusal(state: State, operations: Iterable[commands.Operation]) -> Rejected
     return None
 
 
-OVERRULED: Final = Rejected("overruled", "the conditions of this command no longer hold")
+OVERRULED: Final = Rejected(
+    "overruled", "the lease was not changed, because the conditions of this command no longer hold"
+)
 
 
 def _overruled(state: State, guard: Iterable[commands.Compare]) -> bool:
@@ -305,7 +313,7 @@ def _grant(state: State, command: commands.LeaseGrant) -> tuple[State, Result]:
     if _overruled(state, command.guard):
         return state, OVERRULED
     if not 0 < command.ttl_s < float("inf"):
-        return state, Rejected("malformed", "a lease needs a positive, finite time to live")
+        return state, Rejected("malformed", "the time to live of a lease must be positive and finite")
     number = state.counter + 1
     leases = state.leases.put(id_key(number), Lease(command.ttl_s))
     return msgspec.structs.replace(state, counter=number, leases=leases), Applied(number)
@@ -334,11 +342,11 @@ def _end_lease(state: State, command: commands.LeaseExpire | commands.LeaseRevok
     if lease is None:
         return state, Rejected("lease_gone", "the lease does not exist or has expired")
     if isinstance(command, commands.LeaseExpire) and command.keepalives != lease.keepalives:
-        return state, Rejected("lease_alive", "the lease was renewed before it could expire")
+        return state, Rejected("lease_alive", "the lease was not expired, because it had just been renewed")
     draft = _Draft(state)
     for _place, name in state.attached.pairs(key, commands.prefix_end(key)):
         item = state.keys.get(name)
-        assert item is not None, "a key leaves its lease when it is deleted"
+        assert item is not None, "a deleted key must not remain attached to its lease"
         draft.delete(item)
     after = msgspec.structs.replace(draft.finish(), leases=state.leases.remove(key))
     return after, Applied(events=tuple(draft.events))
@@ -365,13 +373,13 @@ def _open_session(state: State, _command: commands.SessionOpen) -> tuple[State, 
 
 def _raise_level(state: State, command: commands.RaiseLevel) -> tuple[State, Result]:
     if command.level <= state.level:
-        return state, Rejected("level", f"the feature level is already {state.level}")
+        return state, Rejected("level", f"the store's feature level is already {state.level}")
     return msgspec.structs.replace(state, level=command.level), Applied()
 
 
 def _seal(state: State, command: commands.Seal) -> tuple[State, Result]:
     if not command.members:
-        return state, Rejected("malformed", "the new group must have at least one member")
+        return state, Rejected("malformed", "cannot hand the store over to an empty list of members")
     return msgspec.structs.replace(state, sealed=command.members), Applied(state.revision)
 
 

@@ -93,7 +93,7 @@ def build(pairs: Iterable[tuple[bytes, V]]) -> Tree[V]:
     while chunk := tuple(itertools.islice(source, FAN_OUT)):
         keys = tuple(key for key, _value in chunk)
         if any(a >= b for a, b in itertools.pairwise(keys)) or (level and keys[0] <= last):
-            raise ValueError("keys are not in order")
+            raise ValueError("cannot build the tree: the keys are not in strictly ascending order")
         last, size = keys[-1], size + len(keys)
         level.append(_Leaf(keys, tuple(value for _key, value in chunk)))
     while len(level) > 1:

@@ -73,7 +73,7 @@ async def test_a_member_that_comes_back_says_what_the_others_have_lost_and_keeps
         try:
             await group.stores["m1"].get(b"/acknowledged")
         except errors.NeedsRecoveryError as problem:
-            return "this member has acknowledged changes" in problem.message
+            return "this store member has acknowledged changes" in problem.message
         except errors.NoQuorumError:  # it may stand for election first, in vain
             return False
         raise AssertionError("a read without a majority")
@@ -113,7 +113,7 @@ async def test_a_member_with_an_older_disk_follows_without_a_vote_until_it_has_c
     async def told() -> bool:
         status = await group.stores[await group.leader()].status()
         return [one.note for one in status.members if one.member == name] == [
-            "returned with an outdated disk"
+            "reconnected with an outdated disk"
         ]
 
     await store_group.until(told)

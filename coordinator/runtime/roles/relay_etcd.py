@@ -51,7 +51,10 @@ class RelayEtcd:
         try:
             from coordinator.api.etcd import replica_port, replica_reads, service  # noqa: PLC0415 gRPC is an extra
         except ImportError:
-            self._report("etcd_unavailable", "the etcd port needs the package extra tiercast[etcd-api]")
+            self._report(
+                "etcd_unavailable",
+                "cannot serve the etcd port, because the package extra tiercast[etcd-api] is not installed",
+            )
             return
         certificate = ws_certificate.Certificate(self._context, self._home, upward)
         self._pair = certificate.kept()
@@ -132,4 +135,6 @@ class RelayEtcd:
                     f"token {client.token} is not listed in the relay's `etcd_tokens`"
                 )
         elif side_streams.admitted(content, client, b"").site != self._context.site:
-            raise errors.NotAllowedError("the server belongs to another site")
+            raise errors.NotAllowedError(
+                "the client is a server of another site, so it may not use this relay's etcd port"
+            )

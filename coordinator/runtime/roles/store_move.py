@@ -78,7 +78,9 @@ class StoreMove:
         """
         used, box = engine.load(self._home.root), await store.get(keys.sealed(server))
         if used is None or box is None:
-            raise errors.NotFoundError("the store has no authority keys for that server")
+            raise errors.NotFoundError(
+                "the store has no encrypted authority keys for the server that is copying it"
+            )
         return copies.External(used, box.value)
 
     @property
@@ -219,11 +221,11 @@ class StoreMove:
         """Return the health report of a coordinator whose Raft group was closed by a move, and that has no member
         in the new group.
         """
-        detail = "the store was handed over to other members, and this member's group has been shut down"
+        detail = "the store was handed over to other members, and the old Raft group has been shut down"
         missing = self.waits_for()
         if missing:
             found = ", ".join(self._name(server) for server in missing)
-            detail = f"the store is moving; the copy is not complete yet on {found}"
+            detail = f"the store is moving; the copy of the store is not complete yet on {found}"
         return role.Report(role.Health.DEGRADED, "handed_over", detail)
 
     def _name(self, server: names.ServerId) -> str:

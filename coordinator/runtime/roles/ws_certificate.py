@@ -132,10 +132,12 @@ class Certificate:
             issued = msgspec.json.decode(data, type=ws_certificate.Issued)
             made = issued.certificate_pem.encode()
             if _public(made) != certificates.public_pem(key):
-                raise errors.ProtocolError("the issued certificate does not match the requested key")
+                raise errors.ProtocolError(
+                    "the HTTPS certificate that the coordinator issued does not match this server's key"
+                )
         except (msgspec.DecodeError, ValueError) as wrong:
             raise errors.ProtocolError(
-                f"the certificate cannot be read: {redaction.reason(wrong)}"
+                f"the HTTPS certificate that the coordinator issued cannot be read: {redaction.reason(wrong)}"
             ) from wrong
         return self._keep(Pair(made, key))
 

@@ -109,7 +109,7 @@ def check_address(address: str) -> None:
 
 def _explained(problem: OSError, address: str, port: int) -> errors.TiercastError:
     if problem.errno == errno.EADDRINUSE:
-        hint = f"run `ss -lptn 'sport = :{port}'` to see which process is using it"
+        hint = f"run `ss -lptn 'sport = :{port}'` to see which process is using the port"
         return errors.InUseError(f"port {port} is already in use on {address}", hint=hint)
     hint = "run `ip address` to list this machine's addresses"
     return errors.UsageError(f"{address} is not an address of this machine", hint=hint)

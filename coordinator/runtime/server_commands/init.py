@@ -39,7 +39,11 @@ def _check_writable(path: pathlib.Path) -> None:
 @click.option(
     "--fqdn", default=None, help="Fully qualified name of the master domain [default: DOMAIN.example]."
 )
-@click.option("--context", default=None, help="Name of the new context [default: the server's name].")
+@click.option(
+    "--context",
+    default=None,
+    help="Name of the new CLI context (saved connection settings) [default: the server's name].",
+)
 @click.option(
     "--store",
     default="raft",

@@ -42,7 +42,7 @@ def _passphrases(file: str | None, *, new: bool) -> tuple[str, ...]:
         if not sys.stdin.isatty():
             raise errors.UsageError(
                 "cannot prompt for the passphrase without a terminal",
-                hint="pass it in a file with --passphrase-file",
+                hint="pass the passphrase in a file with --passphrase-file",
             )
         request: str = click.prompt("passphrase", hide_input=True, confirmation_prompt=new, err=True)
         given: tuple[str, ...] = (decoding.composed(request), request)
@@ -82,8 +82,10 @@ def export_keys(output: pathlib.Path, passphrase_file: str | None, directory: st
     click.echo(
         f"exported  {output}  cluster {made.cluster}  server {made.server_id}  {len(made.files)} files"
     )
-    click.echo("store the file and the passphrase separately, and not on this machine", err=True)
-    click.echo("to learn how to restore it, run: tiercast server import-keys --help", err=True)
+    click.echo(
+        "keep the backup file and the passphrase in separate places, and not on this machine", err=True
+    )
+    click.echo("to learn how to restore the backup, run: tiercast server import-keys --help", err=True)
 
 
 @click.command(name="import-keys")

@@ -57,7 +57,7 @@ def _password(name: str, *, from_stdin: bool) -> str:
     if not sys.stdin.isatty():
         raise errors.UsageError(
             "cannot prompt for the password without a terminal",
-            hint="pass it on standard input with --password-stdin",
+            hint="pass the password on standard input with --password-stdin",
         )
     request: str = click.prompt(
         f"new password for {name}", hide_input=True, confirmation_prompt="again", err=True

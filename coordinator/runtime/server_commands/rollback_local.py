@@ -43,7 +43,7 @@ class Level(enum.StrEnum):
     "--to",
     type=revision_number.Revision(),
     default=None,
-    help="Revision to restore [default: the last one that is known to have run].",
+    help="Revision to restore [default: the last revision that is known to have run].",
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.option("--dry-run", is_flag=True, help="Show the plan without changing anything.")
@@ -139,7 +139,7 @@ class _Way:
         or is not running on this machine.
         """
         answer = self._request(control_socket.Ask("rollback", back=request))
-        assert answer.undone is not None, "a successful response contains the result"
+        assert answer.undone is not None, "a successful response must contain the result"
         return answer.undone
 
     def rollout(self, request: apitypes_base.WaitRollout) -> apitypes_base.RolloutView:
@@ -147,7 +147,7 @@ class _Way:
         or is not running on this machine.
         """
         answer = self._request(control_socket.Ask("rollout", awaited=request))
-        assert answer.rollout is not None, "a successful response contains the result"
+        assert answer.rollout is not None, "a successful response must contain the result"
         return answer.rollout
 
     def _request(self, ask: control_socket.Ask) -> control_socket.Answer:

@@ -140,7 +140,8 @@ def restore(file: pathlib.Path, directory: str | None) -> None:
     "-o",
     "--output",
     type=click.Path(path_type=pathlib.Path, dir_okay=False),
-    help="Write the file that the other members need. It contains private keys.",
+    help="Write the handover file, which the other members need for `tiercast store join`. The file "
+    "contains private keys.",
 )
 @_DIR
 def members(wanted: str, output: pathlib.Path | None, directory: str | None) -> None:
@@ -251,13 +252,13 @@ def _ground(directory: str | None) -> "handover.StoreEnv":
     "addresses",
     multiple=True,
     metavar="ADDRESS",
-    help="Also query the server at this address, in addition to those in the configuration. Can be repeated.",
+    help="Query the server at this address in addition to the servers in the configuration. Can be repeated.",
 )
 @click.option(
     "--into",
     metavar="ENGINE",
     help="Recover into this backend: `raft` or etcd://host:port[,host:port]/prefix [default: "
-    "the current one].",
+    "the current backend].",
 )
 @_CA
 @_USER

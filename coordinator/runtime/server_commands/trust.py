@@ -91,22 +91,25 @@ def _show(progress: "servers_rotate_keys.Progress") -> None:
     click.echo(f"waiting for   {named}")
     for waited in progress.waits_for:
         click.echo(f"  {waited.name}: {_why(waited)}")
-    click.echo("the old CA or key stays trusted until then, and all servers keep working", err=True)
+    click.echo(
+        "the old CA or key stays trusted until every server has updated, and all servers keep working",
+        err=True,
+    )
 
 
 def _why(waited: "servers_rotate_keys.Waited") -> str:
     """Return why the rotation is waiting for a server, and what the operator can do."""
     if waited.link:
         return (
-            f"{'unassigned, ' if waited.parked else ''}{waited.link}; it has been notified and will "
+            f"{'unassigned, ' if waited.parked else ''}{waited.link}; the server has been notified and will "
             "update automatically"
         )
     if waited.parked:
         return (
-            "unassigned and offline; start it, or remove it by running `tiercast server leave` on "
-            f"it or `tiercast server expel {waited.server_id}`"
+            "unassigned and offline; start the server, or remove it with `tiercast server leave` on "
+            f"its machine or with `tiercast server expel {waited.server_id}`"
         )
     return (
-        "offline; it will update when it reconnects. If it is gone permanently, run `tiercast "
+        "offline; the server will update when it reconnects. If it is gone permanently, run `tiercast "
         f"server expel {waited.name}`"
     )

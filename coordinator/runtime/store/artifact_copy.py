@@ -33,7 +33,7 @@ class ArtifactCopy:
     def trouble(self) -> str:
         """Return a description of what is still missing, or an empty string."""
         return (
-            f"it is copying the artifacts ({len(self._missing)} left{self._progress})"
+            f"the server is still copying the artifacts ({len(self._missing)} left{self._progress})"
             if self._missing
             else ""
         )

@@ -111,7 +111,7 @@ def _client_certificate(cert_file: pathlib.Path | None, key_file: pathlib.Path |
         if key_file is not None:
             raise errors.UsageError(
                 "--store-key was given without a certificate",
-                hint="specify the certificate with --store-cert",
+                hint="specify the client certificate with --store-cert",
             )
         return "", ""
     cert_pem, key_pem = _read(cert_file, pem.certificates), _read(key_file or cert_file, private_key.read)

@@ -65,7 +65,7 @@ class EtcdAt(inspect.StoreAt, frozen=True):
             if await administration.find(store.gateway, self.used.address.prefix, self.cluster) is not None:
                 raise errors.InUseError(
                     f"etcd already has a store under {self.used.address.prefix}",
-                    hint="to replace it, run `tiercast store recover --snapshot FILE`",
+                    hint="to replace the existing store, run `tiercast store recover --snapshot FILE`",
                 )
             await store.take_place(items, loaded.state.level)
 
@@ -150,8 +150,8 @@ def share(
     here = server_state.load(ground.layout, ground.clock)
     if len(wanted) > 1 and output is None:
         raise errors.UsageError(
-            "an output file is required, because the other servers need it to join",
-            hint="specify one with -o FILE",
+            "an output file is required, because the other servers need that file for `tiercast store join`",
+            hint="specify the output file with -o FILE",
         )
     if output is not None and output.exists():
         raise errors.InUseError(f"{output} already exists", hint="choose a different file name")

@@ -78,10 +78,12 @@ def decode(data: bytes) -> HandOver:
         file = msgspec.msgpack.decode(data, type=_File)
     except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
         raise errors.DamagedError(
-            f"the file is damaged or was not written by `tiercast store members`: {redaction.reason(wrong)}"
+            f"the handover file is damaged or was not written by `tiercast store members`: {redaction.reason(wrong)}"
         ) from wrong
     if file.format != _FORMAT:
-        raise errors.DamagedError(f"the file has an unsupported format: {file.format} (expected {_FORMAT})")
+        raise errors.DamagedError(
+            f"the handover file has an unsupported format: {file.format} (expected {_FORMAT})"
+        )
     return file.content
 
 
@@ -104,8 +106,8 @@ def hand_over(
         image = files.read(held, here.identity.cluster)
     if len(wanted) > 1 and output is None:
         raise errors.UsageError(
-            "an output file is required, because the other members need it to join",
-            hint="specify one with -o FILE",
+            "an output file is required, because the other members need that file for `tiercast store join`",
+            hint="specify the output file with -o FILE",
         )
     if set(wanted.items()) == _named(image):
         yield "done      the store already has these members"
@@ -166,7 +168,7 @@ async def _sealed(
         if items != {(servers[name], address) for name, address in wanted.items()}:
             raise errors.RefusedError(
                 f"a handover of the store to other members has already started ({', '.join(members)})",
-                hint="finish that handover by passing the same members to --set; you can change them again "
+                hint="finish the started handover by passing the same members to --set; you can change them again "
                 "afterwards",
             )
         await store.snapshot(part)
@@ -225,7 +227,7 @@ async def servers_of(
     if missing:
         raise errors.NotFoundError(
             f"these servers are not enrolled: {', '.join(missing)}",
-            hint="enroll each one first with `tiercast server enroll NAME -o FILE`",
+            hint="enroll each server first with `tiercast server enroll NAME -o FILE`",
         )
     return {name: result[name] for name in wanted}
 
@@ -278,7 +280,7 @@ def join(ground: StoreEnv, content: HandOver) -> Iterator[str]:
     seats = membership.seats(content.members)
     own = next((seat for seat in seats if seat.server == here.identity.server_id), None)
     if content.cluster != cluster or own is None:
-        raise errors.IdentityError("the file does not list this server as a member of the store")
+        raise errors.IdentityError("the handover file does not list this server as a member of the store")
     _take_authority(here, content)
     if content.etcd is not None:
         engine.save(here.root, content.etcd)
@@ -307,8 +309,9 @@ def _make_way(ground: StoreEnv, cluster: names.ClusterId, member: str) -> bool:
         return False
     if not sealed:
         raise errors.InUseError(
-            f"this server has a store from another group that was not handed over (member {identity.member})",
-            hint=f"if that group is no longer in use, move {ground.layout.store} aside manually",
+            "this server already has a store from another Raft group, and that store was not handed "
+            f"over (member {identity.member})",
+            hint=f"if the other Raft group is no longer in use, move {ground.layout.store} aside manually",
         )
     member_setup.rename(ground.layout.store, ground.layout.root / f"store.before-{_short(identity.member)}")
     return True

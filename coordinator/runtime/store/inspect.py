@@ -74,7 +74,8 @@ class StoreAt(msgspec.Struct, frozen=True):
         answer = self._request(control_socket.Ask("raise-level"))
         if answer is None:
             raise errors.NotFoundError(
-                "no coordinator is running on this machine", hint="start it first with `tiercast server run`"
+                "no coordinator is running on this machine",
+                hint="start the coordinator first with `tiercast server run`",
             )
         yield f"level     {answer.revision}: older versions can no longer open this store"
         yield (
@@ -108,7 +109,7 @@ class StoreAt(msgspec.Struct, frozen=True):
                 here, aside = shlex.quote(str(self.directory)), shlex.quote(f"{self.directory}.old")
                 raise errors.InUseError(
                     f"{self.directory} already contains a store or part of one",
-                    hint=f"move it aside and try again: mv {here} {aside}",
+                    hint=f"move the directory aside and try again: mv {here} {aside}",
                 )
             made = journal.Identity(self.cluster, member, (member,))
             recovery.begin_from(held, made, clock.SystemRandom(), loaded)

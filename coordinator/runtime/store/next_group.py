@@ -126,7 +126,7 @@ def make(
     """
     own = seat_of(ended.sealed, server)
     if own is None:
-        raise errors.IdentityError("the store's new group has no member on this server")
+        raise errors.IdentityError("the store's new Raft group has no member on this server")
     following = member_setup.next_to(layout.store)
     shutil.rmtree(following, ignore_errors=True)
     following.mkdir(mode=0o700, parents=True)
@@ -228,9 +228,9 @@ def _check_ended(layout: settings.Layout, cluster: names.ClusterId) -> None:
         image = files.read(held, cluster)
     if not image.state.sealed:
         raise errors.RefusedError(
-            "this server has a store that belongs to another Raft group, which has not handed it over (member "
+            "this server already has a store from another Raft group, and that store has not been handed over (member "
             f"{image.identity.member})",
-            hint=f"if that group no longer exists, move {layout.store} aside manually",
+            hint=f"if the other Raft group no longer exists, move {layout.store} aside manually",
         )
 
 

@@ -223,7 +223,7 @@ class Receiving:
         own = self._here.identity
         seat = next_group.seat_of(given.members, own.server_id)
         if seat is None:
-            raise errors.IdentityError("the store's new group has no member on this server")
+            raise errors.IdentityError("the store's new Raft group has no member on this server")
         if given.authority:
             self._take_authority(given.authority)
         identity = journal.Identity(own.cluster, seat.member, given.members)

@@ -199,7 +199,9 @@ def _stored(
     if file is not None:
         loaded = files.load_snapshot(file)
         if loaded.header.cluster != here.identity.cluster:
-            raise errors.IdentityError("the snapshot belongs to another cluster")
+            raise errors.IdentityError(
+                f"the snapshot belongs to another cluster: {loaded.header.cluster} (expected {here.identity.cluster})"
+            )
         return loaded.state, loaded.header.end, ""
     used = engine.load(here.root)
     if used is not None:
@@ -397,7 +399,7 @@ def _signer(root: effects.Disk, identity: authority.Identity, result: Found) -> 
             "the cluster no longer trusts this server's signing key, because the key was rotated; "
             "nothing was changed",
             hint="import a backup that `tiercast server export-keys` made after the rotation, or pass a "
-            "--snapshot taken after it",
+            "--snapshot that was taken after the rotation",
         )
     return signer
 
@@ -438,7 +440,7 @@ def summary(result: Found) -> Iterator[str]:
     if result.missing:
         yield (
             f"lost      the membership records for {', '.join(result.missing)}: running servers "
-            "restore theirs; enroll the others again"
+            "restore their own records; enroll the other servers again"
         )
 
 

@@ -19,7 +19,7 @@ from coordinator.store import membership
 from coordinator.store.backends.raft import catching_up
 from coordinator.store.backends.raft.disk import journal
 
-_WHICH = "the file written by `tiercast store members -o`, which lists the members"
+_PASS_FILE = "pass as FILE the handover file that `tiercast store members -o` wrote, which lists the members"
 
 
 def rejoin(at: handover.StoreEnv, file: pathlib.Path | None) -> Iterator[str]:
@@ -34,7 +34,7 @@ def rejoin(at: handover.StoreEnv, file: pathlib.Path | None) -> Iterator[str]:
     if len(found.members) == 1:
         raise errors.RefusedError(
             "the store has only one member, so there is no other member to copy from",
-            hint="run `tiercast store recover` to rebuild it from the running servers",
+            hint="run `tiercast store recover` to rebuild the store from the running servers",
         )
     shutil.rmtree(at.next, ignore_errors=True)
     at.next.mkdir(mode=0o700, parents=True)
@@ -55,11 +55,9 @@ def _identity(at: handover.StoreEnv) -> journal.Identity:
         with files.held(at.layout.store) as held:
             found = journal.identity(held)
     except errors.DamagedError as problem:
-        raise errors.DamagedError(problem.message, hint=f"pass as FILE {_WHICH}") from problem
+        raise errors.DamagedError(problem.message, hint=_PASS_FILE) from problem
     if found is None:
-        raise errors.NotFoundError(
-            "the list of store members is missing on this server", hint=f"pass as FILE {_WHICH}"
-        )
+        raise errors.NotFoundError("the list of store members is missing on this server", hint=_PASS_FILE)
     return found
 
 
@@ -69,5 +67,5 @@ def _named(here: server_state.Home, file: pathlib.Path) -> journal.Identity:
     seats = () if content.etcd is not None else membership.seats(content.members)
     own = next((one for one in seats if one.server == here.identity.server_id), None)
     if content.cluster != here.identity.cluster or own is None:
-        raise errors.IdentityError("the file does not list this server as a member of the store")
+        raise errors.IdentityError("the handover file does not list this server as a member of the store")
     return journal.Identity(names.ClusterId(content.cluster), own.member, content.members)

@@ -55,7 +55,7 @@ class Access(msgspec.Struct, frozen=True):
 
 def parse_address(text: str) -> Address:
     """Parse an `etcd://` address. Raises `UsageError` if the address is invalid."""
-    hint = "an address looks like etcd://10.1.0.1:2379,10.1.0.2:2379/tiercast"
+    hint = "write the address in the form etcd://10.1.0.1:2379,10.1.0.2:2379/tiercast"
     scheme, hosts, path = endpoints.split_url(text)
     if scheme != SCHEME or any(item in text for item in "@?# "):
         raise errors.UsageError(f"{endpoints.shown(text, 200)} is not a valid etcd address", hint=hint)
@@ -78,7 +78,7 @@ def parse_user(text: str) -> tuple[str, str]:
     """
     user, colon, password = text.split("\n", 1)[0].rstrip("\r").partition(":")
     if not user or not colon or not password:
-        raise errors.UsageError("the first line of the user file must have the form `user:password`")
+        raise errors.UsageError("the first line of the etcd user file does not have the form `user:password`")
     return user, password
 
 
@@ -94,7 +94,8 @@ def check(access: Access) -> Access:
         )
     if access.cert_pem and not access.ca_pem:
         raise errors.UsageError(
-            "a client certificate can only be used with TLS", hint="specify etcd's CA with --store-ca"
+            "a client certificate for etcd can only be used with TLS, but no CA was given to enable TLS",
+            hint="specify etcd's CA with --store-ca",
         )
     return access
 
@@ -108,14 +109,14 @@ def check_version(version: str, endpoint: str) -> None:
         raise errors.RefusedError(
             f"etcd at {endpoint} runs an unsupported version: {version or 'unknown'} (supported: "
             "3.4.22 or later in 3.4, and 3.5.6 or later)",
-            hint="3.5.0 to 3.5.5 can corrupt data after a crash; upgrade etcd first",
+            hint="upgrade etcd first; versions 3.5.0 to 3.5.5 can corrupt data after a crash",
         )
 
 
 def _endpoint(word: str, hint: str) -> str:
     endpoint = endpoints.parse(word, PORT)
     if endpoint is None:
-        raise errors.UsageError(f"{word[:100]!r} is not a valid host and port", hint=hint)
+        raise errors.UsageError(f"the etcd endpoint {word[:100]!r} is not a valid host and port", hint=hint)
     return str(endpoint)
 
 

@@ -123,7 +123,7 @@ async def find(through: gateway.Gateway, prefix: str, cluster: names.ClusterId) 
         ) from None
     if result.cluster != cluster:
         raise errors.IdentityError(
-            f"the keys under {prefix} belong to another cluster: {result.cluster} (expected {cluster})",
+            f"the etcd keys under {prefix} belong to another cluster: {result.cluster} (expected {cluster})",
             hint="choose a prefix that nothing else uses",
         )
     commands.check_level(result.level)
@@ -160,7 +160,7 @@ async def put_in_force(
     request = {"compare": [same], "success": [transactions.put(guard, made)]}
     answer = await through.call(messages.TXN, request, messages.Txn, gateway.Sending.ONCE)
     if not answer.succeeded:
-        raise errors.ConflictError("another process changed the store under this prefix at the same time")
+        raise errors.ConflictError("another process changed the store in etcd at the same time")
 
 
 async def copied(store: Whole, items: Iterable[port.KeyValue]) -> None:

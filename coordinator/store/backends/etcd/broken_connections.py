@@ -68,12 +68,12 @@ async def cause(
                 return told_by_tls(wrong, endpoint, certified=certified)
             if head[3:4] == bytes((_SETTINGS,)):
                 return errors.RefusedError(
-                    f"etcd at {endpoint} serves only gRPC on that port",
+                    f"etcd at {endpoint} serves only gRPC on that port, but Tiercast needs etcd's JSON API",
                     hint="use the address from `etcd --listen-client-http-urls`",
                 )
             if tls is None and await _serves_tls(endpoint):
                 return errors.RefusedError(
-                    f"etcd at {endpoint} requires TLS", hint="specify its CA with --store-ca"
+                    f"etcd at {endpoint} requires TLS", hint="specify etcd's CA with --store-ca"
                 )
     except (OSError, TimeoutError):
         return None

@@ -140,7 +140,8 @@ class Gateway:
             got, have = (f"{item.revision} in term {item.raft_term}" for item in (header, before))
             self.over = errors.NeedsRecoveryError(
                 f"etcd at {member.endpoint} has older data than before: revision {got} (previously {have})",
-                hint="etcd was restored from a backup or lost its disk; see `tiercast store recover`",
+                hint="etcd was restored from a backup or lost its disk; run `tiercast store recover` to "
+                "rebuild the store",
             )
             raise self.over
         if header.revision > self._newest.revision:

@@ -21,7 +21,9 @@ from coordinator.store.backends.raft import log
 
 WRITER_BYTES: Final = 6
 WRITERS: Final = 64  # the last ones are kept
-LOST: Final = "servers have seen a newer store than the one in this etcd"
+LOST: Final = (
+    "servers have seen a newer store than the one in this etcd, so etcd has lost acknowledged writes"
+)
 
 
 class Mark(msgspec.Struct, frozen=True):

@@ -61,7 +61,7 @@ def opened(value: bytes) -> bytes | Reference:
     if value.startswith(_PLAIN):
         return value[len(_PLAIN) :]
     if not value.startswith(_REFERENCE) or len(value) != _REFERENCE_BYTES:
-        raise errors.DamagedError("a value in etcd was not written by Tiercast")
+        raise errors.DamagedError("a value under the store's prefix in etcd was not written by Tiercast")
     position = len(_REFERENCE) + GROUP_BYTES
     numbers = (value[position : position + 2], value[position + 2 : position + 6], value[position + 6 :])
     return Reference(value[len(_REFERENCE) : position], *(int.from_bytes(data, "big") for data in numbers))
@@ -80,7 +80,7 @@ def part(txn: commands.Txn, group: bytes) -> Parted:
     if _size(txn, operations, SMALL_BYTES) > INLINE_BYTES:
         raise errors.TooLargeError(
             f"the transaction is too large for etcd even without its values (limit {INLINE_BYTES} bytes)",
-            hint="split it into several transactions",
+            hint="split the transaction into several smaller ones",
         )
     shelf = _Shelf(group)
     places = {name: shelf.add(put.value) for name, put in large.items()}

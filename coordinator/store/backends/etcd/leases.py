@@ -27,7 +27,9 @@ class Store(Protocol):
 async def check(store: Store, guard: commands.Guard) -> None:
     """Evaluate the conditions in `guard`, and raise `ConflictError` if one of them is false."""
     if guard and not (await store.commit(commands.Txn(guard, (commands.read(guard[0].key),)))).succeeded:
-        raise errors.ConflictError("the conditions of this command no longer hold")
+        raise errors.ConflictError(
+            "the lease was not changed, because the conditions of this command no longer hold"
+        )
 
 
 async def empty(
@@ -49,7 +51,7 @@ async def empty(
                 break  # the conditions failed, or a key has left the lease: read again
         else:
             return
-    raise errors.ConflictError("the keys of this lease keep changing", hint="try again")
+    raise errors.ConflictError("cannot revoke the lease, because its keys keep changing", hint="try again")
 
 
 async def _under(through: gateway.Gateway, root: keys.Root, lease: int) -> list[bytes]:

@@ -206,7 +206,7 @@ class Members:
         self.cluster = self.cluster or cluster
         if cluster != self.cluster:
             raise errors.IdentityError(
-                f"etcd at {member.endpoint} belongs to another cluster: {cluster:x} (expected "
+                f"etcd at {member.endpoint} belongs to another cluster: its cluster id is {cluster:x} (expected "
                 f"{self.cluster:x})",
                 hint="all endpoints must be members of one etcd cluster; check whether this member was "
                 "recreated",

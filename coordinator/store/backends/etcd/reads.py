@@ -114,8 +114,8 @@ class Reader:
             got = await self._range({"key": name, "revision": revision})
             if not got.kvs:
                 raise errors.DamagedError(
-                    "a large value is missing in etcd",
-                    hint="keys may have been deleted from etcd manually; see `tiercast store recover`",
+                    "a key refers to a large value whose chunk is missing from etcd",
+                    hint="if keys were deleted from etcd manually, run `tiercast store recover` to rebuild the store",
                 )
             piece = got.kvs[0].value
             self._keep(name, piece)

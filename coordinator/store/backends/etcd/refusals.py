@@ -51,21 +51,25 @@ _TEXTS: Final[Mapping[str, Refused]] = {
         "etcd requires a user; pass a file with the credentials to --store-user-file",
     ),
     "etcdserver: user name not found": Refused(
-        _F.REFUSED, errors.UnauthenticatedError, "see `etcdctl user list`"
+        _F.REFUSED, errors.UnauthenticatedError, "run `etcdctl user list` to see the existing etcd users"
     ),
     "etcdserver: authentication failed, invalid user ID or password": Refused(
-        _F.REFUSED, errors.UnauthenticatedError, "correct the user file, or `etcdctl user passwd`"
+        _F.REFUSED,
+        errors.UnauthenticatedError,
+        "correct the file given to --store-user-file, or change the password with `etcdctl user passwd`",
     ),
     "etcdserver: authentication is not enabled": Refused(
         _F.REFUSED,
         errors.NotAllowedError,
-        "this etcd does not use passwords; run `etcdctl auth enable`, or omit the user file",
+        "this etcd does not use passwords; run `etcdctl auth enable`, or omit --store-user-file",
     ),
     "etcdserver: permission denied": Refused(
-        _F.REFUSED, errors.NotAllowedError, "the user needs readwrite on the whole prefix"
+        _F.REFUSED,
+        errors.NotAllowedError,
+        "grant the etcd user the readwrite permission on the whole key prefix",
     ),
     "etcdserver: mvcc: database space exceeded": Refused(
-        _F.REFUSED, errors.NoSpaceError, "compact and defragment etcd, then `etcdctl alarm disarm`"
+        _F.REFUSED, errors.NoSpaceError, "compact and defragment etcd, then run `etcdctl alarm disarm`"
     ),
     "etcdserver: corrupt cluster": Refused(
         _F.REFUSED, errors.DamagedError, "etcd found that its members have different data; see etcd's log"
@@ -93,7 +97,7 @@ _OTHER: Final = Refused(_F.UNKNOWN, errors.NoQuorumError)
 _OWN_CERTIFICATE: Final = Refused(
     _F.NOT_NOW,
     errors.NoQuorumError,
-    "etcd rejects the certificate of its own gateway; give it a client certificate with "
+    "etcd rejects the certificate of its own gRPC gateway; give the gateway a client certificate with "
     "`etcd --client-cert-file`",
 )
 

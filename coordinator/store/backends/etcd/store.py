@@ -156,7 +156,8 @@ class EtcdStore:
             return await self._committed(opened, txn, request, repeatable=repeatable)
         except errors.ConflictError as wrong:
             raise errors.NoQuorumError(
-                "a large value expired in etcd before its transaction was committed; nothing was changed"
+                "the temporary chunks of a large value expired in etcd before the transaction was "
+                "committed; nothing was changed"
             ) from wrong
         finally:
             await self._dropped(lease)  # the committed pieces are detached from it
@@ -243,7 +244,7 @@ class EtcdStore:
     async def grant(self, ttl_s: float, guard: commands.Guard = ()) -> int:
         if not 0 < ttl_s < 2**31:
             raise errors.UsageError(
-                f"a lease needs a time to live above 0 and below {2**31} s, not {ttl_s:g} s"
+                f"the time to live of a lease must be above 0 and below {2**31} s, not {ttl_s:g} s"
             )
         await self._sure()
         await leases.check(self, guard)
@@ -365,7 +366,7 @@ class EtcdStore:
         raise errors.RefusedError(
             f"a store in etcd cannot be handed over to {len(members)} members, because etcd manages "
             "its own members",
-            hint="see `etcdctl member add`",
+            hint="use `etcdctl member add` to add a member to etcd",
         )
 
     async def take_place(self, items: Iterable[port.KeyValue], level: int = commands.RELEASED) -> str:

@@ -73,7 +73,7 @@ def encoded(parted: large_values.Parted, ours: Ours) -> messages.Message:
     if len(txn.compare) > COMPARES:
         raise errors.TooLargeError(
             f"the transaction has too many compares for etcd: {len(txn.compare)} (limit {COMPARES})",
-            hint="split it into several transactions",
+            hint="split the transaction into several smaller ones",
         )
     guard = keys.guard(ours.prefix)
     mine = [compared(guard, commands.Target.MOD, commands.Relation.EQUAL, ours.guard_revision)]
@@ -125,7 +125,8 @@ def nested(operations: list[messages.Message], room: int) -> list[messages.Messa
 def _grouped(operations: list[messages.Message], groups: int, room: int) -> list[messages.Message]:
     if groups < 2:
         raise errors.TooLargeError(
-            "the transaction has too many operations for etcd", hint="split it into several transactions"
+            "the transaction has too many operations for etcd",
+            hint="split the transaction into several smaller ones",
         )
     size = -(-len(operations) // groups)
     return [
@@ -225,7 +226,7 @@ def outcome(
     if answer.succeeded:
         return True, _operations(answer, txn, len(txn.success))
     inner = answer.responses[-1].response_txn
-    assert inner is not None, "the caller's failure branch comes last"
+    assert inner is not None, "the last response must belong to the caller's failure branch"
     if inner.succeeded:
         return False, _operations(inner, txn, len(txn.failure))
     return known(answer, ours)
@@ -241,7 +242,9 @@ def known(answer: messages.Txn, ours: Ours) -> port.TxnResult:
     if record:
         return port.TxnResult(record[0].value == DONE, record[0].mod_revision, repeated=True)
     if not session:
-        raise errors.UnknownOutcomeError("the store no longer remembers this session")
+        raise errors.UnknownOutcomeError(
+            "the outcome of the request is unknown, because the store no longer remembers this session"
+        )
     raise errors.UnknownOutcomeError("the store no longer remembers the outcome of this request")
 
 
@@ -251,7 +254,7 @@ def check_guard(guard: Sequence[messages.Item], ours: Ours) -> None:
     """
     if not guard or guard[0].mod_revision != ours.guard_revision:
         raise OtherGuardError(
-            f"the store under {ours.prefix} has been replaced since this coordinator opened it",
+            f"the store under the etcd prefix {ours.prefix} has been replaced since this coordinator opened it",
             hint="the store was recovered or recreated from another server; restart this coordinator to "
             "use the new store",
         )

@@ -46,7 +46,7 @@ class AloneCalls:
             return await proposal.result
         except pending.OvertakenError as error:
             raise errors.NoQuorumError(
-                "the command was replaced by another log entry and was not applied"
+                "the command was not applied, because another entry replaced it in the store's log"
             ) from error
         except pending.InDoubtError as error:
             raise errors.UnknownOutcomeError(
@@ -161,7 +161,8 @@ def _made_good(command: commands.Command, result: mvcc.Result) -> mvcc.Result:
     """
     if result == mvcc.OVERRULED:
         raise errors.UnknownOutcomeError(
-            "the conditions of this command no longer hold, but an earlier attempt may have been applied"
+            "the conditions of this lease command no longer hold, but an earlier attempt of the "
+            "command may have been applied"
         )
     done = {
         commands.LeaseRevoke: "lease_gone",

@@ -101,7 +101,7 @@ class Giver:
 
     def _begin(self, source: Source) -> Begin:
         term = source.held.term_at(source.applied)
-        assert term is not None, "the log contains the last applied entry"
+        assert term is not None, "the log must contain the last applied entry"
         end = log.Position(source.applied, term)
         self._have, self._parts = Have(source.members, end), image.encode(source.state)
         return Begin(source.members, end)
@@ -142,7 +142,9 @@ class Taker:
                 self._apply(self.state, entries)
                 self.behind = max(last - self.have.end.index, 0)
             case _:
-                raise errors.ProtocolError("received part of a store copy without its beginning")
+                raise errors.ProtocolError(
+                    "received data for a copy of the store before the frame that starts the copy"
+                )
 
     def _apply(self, state: mvcc.State, entries: tuple[log.Entry, ...]) -> None:
         for entry in entries:

@@ -48,7 +48,7 @@ class Core:
         jitter: Callable[[], float],
     ) -> None:
         """Create the member. `office` is its durable (term, vote), and `jitter` returns random numbers in [0, 1)."""
-        assert member in members, "a member is one of its group"
+        assert member in members, "the member must be listed in its own group"
         self.member = member
         self._others = tuple(other for other in members if other != member)
         self._majority = len(members) // 2 + 1
@@ -242,7 +242,7 @@ class Core:
         """Accept the sender as the leader of `term`. Return None instead if this member knows a newer term."""
         if term < self.term:
             return None
-        assert not (term == self.term and self.lead), "two leaders in one term"
+        assert not (term == self.term and self.lead), "a term must not have two leaders"
         self._heard = now
         if term == self.term and self.leader == sender and self.standing is Standing.FOLLOWER:
             self._wait_for_election(now)
@@ -367,7 +367,7 @@ class Core:
         return term is not None and self._contradicts(sender, log.Position(place, term), ())
 
     def _replaced(self, given: messages.Replaced, _now: float) -> list[messages.Output]:
-        assert given.end.index > self.commit, "an installed snapshot is ahead of the commit index"
+        assert given.end.index > self.commit, "an installed snapshot must be ahead of the commit index"
         self.log.replace(given.end, given.terms)
         self.commit = given.end.index
         if self.leader != given.leader:

@@ -90,7 +90,7 @@ class Forwarding:
         """
         if self._member.core.lead is not None:
             if not await self._member.barrier():
-                raise errors.NoQuorumError("the store's leader lost its majority")
+                raise errors.NoQuorumError("the store's leader lost contact with a majority of the members")
             return
         leader, links = self._leader()
         future: asyncio.Future[messages.Answer] = asyncio.get_running_loop().create_future()

@@ -65,7 +65,7 @@ class Progress(msgspec.Struct):
         """Return the problems with the member's disk, for the store's status."""
         said = [FULL] if self.full else []
         if self.relapsed:
-            said.append("returned with an outdated disk")
+            said.append("reconnected with an outdated disk")
         if self.match < self.relapsed:
             said.append("has no vote until it has caught up")
         return ", ".join(said)

@@ -66,7 +66,7 @@ class Raising:
             raise commands.risen(present.level)
         if common <= present.level:
             raise errors.RefusedError(
-                f"cannot upgrade the store now: it is at level {present.level} and this version "
+                f"cannot upgrade the store now: it is at feature level {present.level} and this version "
                 f"supports {commands.LEVEL}, but the level that all members support is "
                 f"{common or 'unknown'}",
                 hint="make sure that all members are online and run the new version, then try again",

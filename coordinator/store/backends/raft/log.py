@@ -98,7 +98,7 @@ class Log:
 
     def between(self, first: int, last: int) -> tuple[Entry, ...]:
         """Return the entries with first <= index <= last. All of them must be in memory."""
-        assert first > self.prev.index, "compacted entries are not asked for"
+        assert first > self.prev.index, "compacted entries must not be requested"
         return tuple(self._entries[first - self.prev.index - 1 : last - self.prev.index])
 
     def batch(self, first: int, size_bytes: int, count: int) -> tuple[Entry, ...]:
@@ -129,7 +129,7 @@ class Log:
 
     def append(self, entries: Iterable[Entry]) -> None:
         for entry in entries:
-            assert entry.index == self.last.index + 1, "a log has no gaps"
+            assert entry.index == self.last.index + 1, "the log must have no gaps"
             self._entries.append(entry)
 
     def cut(self, index: int) -> None:

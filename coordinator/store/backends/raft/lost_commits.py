@@ -24,7 +24,8 @@ def refusal() -> errors.NeedsRecoveryError:
     members lost.
     """
     return errors.NeedsRecoveryError(
-        "this member has acknowledged changes that the other members have lost, and will not discard them",
+        "this store member has acknowledged changes that the other members have lost, and it will "
+        "not discard those changes",
         hint="on this server, run `tiercast store recover` to restore the changes, or `tiercast "
         "store rejoin` to discard them",
     )
@@ -39,12 +40,14 @@ def missing(
     servers have seen a log position that is missing.
     """
     found = [
-        f"{other} has acknowledged changes that the other members have lost"
+        f"store member {other} has acknowledged changes that the other members have lost"
         for other, said in claims.items()
         if held.lacks(said.committed)
     ]
     if any(held.lacks(log.Position(one.index, one.term)) for one in seen):
-        found.append("servers have seen a newer store than this one")
+        found.append(
+            "servers have seen a newer store than this one, so the store has lost acknowledged writes"
+        )
     return tuple(found)
 
 

@@ -41,7 +41,7 @@ class Machine:
         """Apply committed entries. Raises `AboveLevelError` if an entry needs a newer version of Tiercast."""
         now = self._clock.monotonic()
         for entry in entries:
-            assert entry.index == self.applied + 1, "the log is applied in order"
+            assert entry.index == self.applied + 1, "log entries must be applied in order"
             result: mvcc.Result = mvcc.Applied()
             if entry.kind not in log.KINDS:
                 commands.committed(entry.index, b"")

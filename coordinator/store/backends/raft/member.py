@@ -444,7 +444,7 @@ class Member:
 
     def _header_at(self, index: int) -> snapshot.Header:
         term = self.core.log.term_at(index)
-        assert term is not None, "the log contains the last applied entry"
+        assert term is not None, "the log must contain the last applied entry"
         identity = self.opened.identity
         end = log.Position(index, term)
         terms = self.core.log.terms(index)

@@ -133,7 +133,9 @@ class Incoming(asyncio.BufferedProtocol):
             size, flags = HEAD.unpack_from(self._stage, position)
             limit = limits.FRAME_BYTES_UNAUTHENTICATED if self._sender is None else FRAGMENT_BYTES
             if size > limit:
-                raise errors.ProtocolError(f"the frame is too large: {size} bytes (limit {limit})")
+                raise errors.ProtocolError(
+                    f"a frame from the peer is too large: {size} bytes (limit {limit})"
+                )
             begin, end = position + HEAD.size, position + HEAD.size + size
             if end <= self._staged:
                 self._fragment(flags, bytes(self._stage[begin:end]))
@@ -158,14 +160,14 @@ class Incoming(asyncio.BufferedProtocol):
         self._parts[lane].append(data)
         self._sizes[lane] += len(data)
         if self._sizes[lane] > MESSAGE_BYTES:
-            raise errors.ProtocolError(f"the message is too large (limit {MESSAGE_BYTES} bytes)")
+            raise errors.ProtocolError(f"a message from the peer is too large (limit {MESSAGE_BYTES} bytes)")
         if flags & LAST:
             parts = self._parts[lane]
             self._parts[lane], self._sizes[lane] = [], 0
             self._message(parts[0] if len(parts) == 1 else b"".join(parts))
 
     def _message(self, data: bytes | memoryview) -> None:
-        assert self._sender is not None, "a greeting comes first"
+        assert self._sender is not None, "the peer must send its greeting first"
         self._host.received(self._sender, _FRAME.decode(data))
 
     def _greeting(self, data: bytes) -> None:

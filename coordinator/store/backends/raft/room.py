@@ -50,7 +50,7 @@ class Room:
         """Return the error to raise when a read barrier times out."""
         if self.full:
             return errors.NoQuorumError(
-                f"this store member cannot replicate from the others: {self._cause.message}"
+                f"this store member cannot replicate from the other members: {self._cause.message}"
             )
         return errors.NoQuorumError("a majority of the store's members is not responding")
 

@@ -350,7 +350,7 @@ def _check_group(identity: journal.Identity, group: transport.Group | None) -> N
         raise errors.IdentityError(
             f"the configured members {sorted(given)} differ from those in the store's journal, "
             f"{sorted(identity.members)}",
-            hint="the members can only be changed by a handover; see `tiercast store members`",
+            hint="use `tiercast store members` to change the members of the store",
         )
 
 

@@ -211,7 +211,9 @@ class Transport:
             tls: ssl.SSLObject = writer.get_extra_info("ssl_object")
             outgoing.certificate = tls.getpeercert(binary_form=True)
             if self.identify(outgoing.certificate) != other:
-                raise errors.IdentityError(f"a different member responds at the address of {other}")
+                raise errors.IdentityError(
+                    f"a different member responds at the address of store member {other}"
+                )
             writer.transport.set_write_buffer_limits(peer_connection.FRAGMENT_BYTES)
             hello = msgspec.structs.replace(self._hello, claim=self._events.claim())
             _write(writer, peer_connection.LAST, _ENCODER.encode(hello))
@@ -239,13 +241,15 @@ class Transport:
             raise errors.IdentityError("the peer did not present a certificate")
         member = self._group.identify(certificate)
         if member not in self._outgoing:
-            raise errors.IdentityError(f"{member} is not a member of this group")
+            raise errors.IdentityError(f"{member} is not a member of the store's Raft group")
         return member
 
     def greeted(self, sender: str, greeting: bytes) -> None:
         hello = _HELLO.decode(greeting)
         if (hello.protocol, hello.cluster, hello.member) != (PROTOCOL, self._hello.cluster, sender):
-            raise errors.IdentityError(f"the peer's greeting does not match this group: {hello}")
+            raise errors.IdentityError(
+                f"the peer's greeting has the wrong protocol version, cluster or member id: {hello}"
+            )
         self._greetings[sender] += 1
         self._events.understands(sender, hello.level)
         if hello.claim is not None:

@@ -371,7 +371,7 @@ def test_a_cut_into_a_snapshot_is_damage() -> None:
     writer.replace(log.Position(7, 1), log.Position(9, 1))
     writer.append(2, "m1", log.Position(6, 1), [entry(7, term=2)])
     writer.sync()
-    with pytest.raises(errors.DamagedError, match="out of place"):
+    with pytest.raises(errors.DamagedError, match="does not follow from the records before it"):
         found(disk)
 
 

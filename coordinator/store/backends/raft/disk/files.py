@@ -206,7 +206,7 @@ class DiskFiles:
             os.close(self._lock)
             raise errors.InUseError(
                 f"another process is using the store in {directory}",
-                hint="stop it with `tiercast server stop`, or specify another directory with --dir",
+                hint="stop the server with `tiercast server stop`, or specify another directory with --dir",
             ) from error
 
     def names(self) -> Sequence[str]:

@@ -92,7 +92,7 @@ def identity(directory: files.Files) -> Identity | None:
     finally:
         opened.close()
     if data is None or data.record.kind != records.HEADER:
-        raise _damaged(segments[0], 0, "its header is invalid")
+        raise _damaged(segments[0], 0, "the file header is invalid")
     reader = _Reader()
     reader._take_header(segments[0], data.record.payload)  # noqa: SLF001 the only reader of headers
     assert reader.header is not None
@@ -233,7 +233,7 @@ class Journal:
 
     @property
     def _appender(self) -> files.Appender:
-        assert self._file is not None, "a journal is used while it is open"
+        assert self._file is not None, "the journal must be open"
         return self._file
 
     def _encode(self, kind: int, index: int, term: int, payload: bytes) -> bytes:
@@ -315,7 +315,7 @@ def open_journal(directory: files.Files, random: effects.Random) -> tuple[Journa
     """Read the whole journal and open it for appending. Raises `DamagedError` if acknowledged data is corrupt."""
     reader = _read_all(directory)
     header = reader.header
-    assert header is not None, "the caller saw that there is a journal"
+    assert header is not None, "the caller must check that a journal exists"
     for name in directory.names():
         if name.startswith(PREFIX) and name.endswith(UNFINISHED):
             directory.remove(name)
@@ -352,7 +352,7 @@ class _Reader:
     def read(self, name: str, data: bytes, *, newest: bool) -> None:
         text = records.read(data, 0, 0)
         if text is None or text.record.kind != records.HEADER:
-            raise _damaged(name, 0, "its header is invalid")
+            raise _damaged(name, 0, "the file header is invalid")
         self._take_header(name, text.record.payload)
         assert self.header is not None
         salt, offset = self.header.salt, text.end
@@ -362,11 +362,11 @@ class _Reader:
             self.records += 1
         damage = records.damage(data, offset, salt)
         if damage and (damage.promised or not newest):
-            raise _damaged(name, offset, "acknowledged records fail their checksum")
+            raise _damaged(name, offset, "records that were already acknowledged have an invalid checksum")
         self.end, self.torn = offset, damage is not None
 
     def recovered(self) -> Recovered:
-        assert self.header is not None, "there is at least one file"
+        assert self.header is not None, "the journal must have at least one file"
         return Recovered(self.header.identity, self.term, self.vote, self.held, self.records, self.committed)
 
     def _take_header(self, name: str, payload: bytes) -> None:
@@ -374,15 +374,19 @@ class _Reader:
         try:
             header = _DECODER.decode(payload)
         except msgspec.MsgspecError as error:
-            raise _damaged(name, 0, f"its header cannot be decoded: {redaction.reason(error)}") from error
+            raise _damaged(
+                name, 0, f"the file header cannot be decoded: {redaction.reason(error)}"
+            ) from error
         if header.format != FORMAT:
-            raise _damaged(name, 0, f"unknown format {header.format} (expected {FORMAT})")
+            raise _damaged(name, 0, f"the file has the unknown format {header.format} (expected {FORMAT})")
         before = self.header
         if before is None:
             self.held = log.Log(header.prev)
             self.floor = header.prev.index if header.seq == 1 else 0
         elif (header.seq, header.identity, header.prev) != (before.seq + 1, before.identity, self.held.last):
-            raise _damaged(name, 0, "it does not follow the previous journal file, so a file may be missing")
+            raise _damaged(
+                name, 0, "the file does not continue the previous journal file, so a file may be missing"
+            )
         self.header = header
         self.term, self.vote = header.term, header.vote
         self.starts.append((name, header.prev))
@@ -406,7 +410,9 @@ class _Reader:
                 self._replace(log.Position(record.number, record.term), _POSITIONS.decode(record.payload))
             case _:
                 raise _damaged(
-                    name, offset, f"a record is out of place (kind {record.kind}, index {record.number})"
+                    name,
+                    offset,
+                    f"a record does not follow from the records before it (kind {record.kind}, index {record.number})",
                 )
 
     def _replace(self, prev: log.Position, last: log.Position) -> None:

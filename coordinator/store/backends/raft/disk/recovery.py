@@ -34,7 +34,7 @@ def begin(directory: files.Files, identity: journal.Identity, random: effects.Ra
     `DamagedError` if existing files are corrupt.
     """
     if journal.exists(directory):
-        raise errors.InUseError("this directory already contains a store")
+        raise errors.InUseError("the store directory already contains a store")
     _refuse_strays(directory)
     journal.create(directory, identity, random).close()
 
@@ -50,7 +50,8 @@ def begin_from(
     """
     if directory.names():
         raise errors.InUseError(
-            "this directory already contains a store or part of one", hint="move the directory aside first"
+            "the store directory already contains a store or part of one",
+            hint="move the directory aside first",
         )
     end = loaded.header.end
     header = snapshot.Header(snapshot.FORMAT, identity.cluster, end, identity.members)
@@ -69,7 +70,7 @@ def resume(directory: files.Files, cluster: names.ClusterId, random: effects.Ran
         _refuse_strays(directory)
         raise errors.NotFoundError(
             "there is no store in this directory",
-            hint="check that this is the right directory; an empty disk cannot act as a member",
+            hint="check that this is the right directory; a store member cannot start from an empty disk",
         )
     written, recovered = journal.open_journal(directory, random)
     if recovered.identity.cluster != cluster:
@@ -115,7 +116,7 @@ def join(recovered: journal.Recovered, end: log.Position) -> log.Log:
     held = recovered.held
     if held.term_at(end.index) != end.term:
         raise errors.DamagedError(
-            "the journal and the snapshot do not line up: the journal has entries "
+            "the store's journal and its snapshot do not line up: the journal has entries "
             f"{held.prev.index + 1} to {held.last.index}, and the snapshot ends at {end.index}",
             hint="a file of the store is missing; restore it, or run `tiercast store recover`",
         )

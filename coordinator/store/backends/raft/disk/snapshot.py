@@ -130,14 +130,14 @@ def _header(name: str, data: bytes) -> tuple[Header, int]:
     """Return the header and the offset at which it ends."""
     text = records.read(data, 0, 0)
     if text is None or text.record.kind != records.HEADER:
-        raise _damaged(name, "its header is invalid")
+        raise _damaged(name, "the file header is invalid")
     format_number.check(name, format_number.of(text.record.payload), FORMAT)
     try:
         header = _DECODER.decode(text.record.payload)
     except msgspec.MsgspecError as error:
-        raise _damaged(name, f"its header cannot be decoded: {redaction.reason(error)}") from error
+        raise _damaged(name, f"the file header cannot be decoded: {redaction.reason(error)}") from error
     if header.format != FORMAT:
-        raise _damaged(name, f"unknown format {header.format} (expected {FORMAT})")
+        raise _damaged(name, f"the file has the unknown format {header.format} (expected {FORMAT})")
     return header, text.end
 
 
@@ -148,14 +148,14 @@ def _chunks(name: str, data: bytes, offset: int) -> Iterator[bytes]:
         record, offset = text
         if record.kind == records.END:
             if (record.number, record.payload) != (count, digest.digest()) or offset != len(data):
-                raise _damaged(name, "its digest does not match")
+                raise _damaged(name, "the content of the snapshot does not match the digest at its end")
             return
         count += 1
         if record.kind != records.CHUNK or record.number != count:
-            raise _damaged(name, "a chunk is out of place")
+            raise _damaged(name, "a chunk of the snapshot is missing or out of order")
         digest.update(record.payload)
         yield record.payload
-    raise _damaged(name, f"it is truncated or unreadable from byte {offset}")
+    raise _damaged(name, f"the file is truncated or unreadable from byte {offset}")
 
 
 def _names(directory: files.Files) -> list[str]:

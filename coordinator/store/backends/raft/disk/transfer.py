@@ -102,7 +102,7 @@ class Incoming:
                 return messages.Installed(term, piece.end, 0)
             self._begin(piece.end)
         file = self._file
-        assert file is not None, "begun above"
+        assert file is not None, "the file for the incoming snapshot must be open"
         if piece.offset == file.offset:
             file.write([piece.data])
             if piece.last:
