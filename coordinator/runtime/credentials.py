@@ -1,10 +1,11 @@
 """Keeps the certificate, trusted CAs and authority keys of the core roles up to date without a restart.
 
-The server agent, which is another process, writes the identity and the local configuration cache. This module
-polls those files and rereads them when they change.
+The server agent, which is another process, writes the identity and the local configuration cache. This module polls
+those files and rereads them when they change.
 
-Invariants: newer authority keys are durable on this machine before they are used, and older ones never replace
-them.
+Invariants:
+
+- Newer authority keys are durable on this machine before they are used, and older ones never replace them.
 """
 
 import contextlib
@@ -42,21 +43,23 @@ class Papers(msgspec.Struct, frozen=True):
     admission: bytes
     """The server's signed membership record, or empty bytes if it has none."""
     returned: bool = False
-    """Whether the previous certificate had expired or came from an older CA. Connections opened with that
-    certificate are restricted, or soon will be, so the role should reconnect.
+    """Whether the server's previous certificate had expired or came from an older CA. If so, the role should
+    reconnect, because connections that were opened with that certificate are restricted or soon will be.
     """
 
 
 def _nobody(_held: Papers) -> None:
-    """Do nothing. This is the default callback for changed credentials, because most roles receive a new trust
-    bundle over their own connection.
+    """Do nothing. This function is the default callback for changed credentials. Most roles need no callback,
+    because they receive a new trust bundle over their own connection.
     """
 
 
 async def follow(
     here: server_state.Home, layout: settings.Layout, on_change: Callable[[Papers], None] = _nobody
 ) -> None:
-    """Poll the files until cancelled. A change applies to the next handshake and is passed to `on_change`."""
+    """Poll the server's credential files until cancelled. Changed credentials are used from the next TLS handshake
+    on, and are passed to `on_change`.
+    """
     seen: object = None
     while True:
         marks = await anyio.to_thread.run_sync(_marks, layout)
@@ -105,8 +108,11 @@ def read(layout: settings.Layout) -> Papers:
 
 
 def pass_on(link: mic_client.Upstream, held: Papers) -> None:
-    """Give the current credentials to a role that does not receive them from its parent. Without the credentials,
-    the role could not verify the coordinator after a rotation.
+    """Give the server's current trust bundle and membership record (`held`) to a role's connection to the
+    coordinator.
+
+    Some roles do not receive these objects from their parent, and could not otherwise verify the coordinator after
+    a key rotation.
     """
     link.learn(tuple(raw for raw in (held.trust.raw, held.admission) if raw))
     if held.returned:
@@ -119,12 +125,12 @@ def pass_on(link: mic_client.Upstream, held: Papers) -> None:
 async def newest(
     store: port.Store, root: effects.Disk, identity: authority.Identity, held: authority.Authority
 ) -> authority.Authority:
-    """Return the newest authority keys. If the store's keys are newer than `held`, save them locally and return
-    them.
+    """Return the newest authority keys (the CA and signing keys). `held` is the set of keys that this server
+    already has. If the store has newer keys, they are saved locally and returned.
 
-    The store's copy is ignored if it is encrypted to a previous key of this server, for example after the
-    server's directory was restored from a backup. `leadership` then decides whether the local keys are still
-    valid. Store errors are propagated.
+    The keys in the store are ignored if they are encrypted to a previous key of this server, for example after the
+    server's directory was restored from a backup. The `leadership` module then decides whether the local keys are
+    still valid. Store errors are propagated.
     """
     item = await store.get(keys.sealed(identity.server_id))
     if item is None:
@@ -165,8 +171,8 @@ async def pin(here: server_state.Home, store: port.Store) -> None:
 async def rotated(
     ctx: context.RequestContext, what: str, store: port.Store, identity: authority.Identity
 ) -> rotate_keys.Progress:
-    """Start the rotation named by `what` (`rotate-ca` or `rotate-keys`) and return its progress. If `what` is
-    `rotation`, only return the progress.
+    """Start a rotation of the CA (`what` is `rotate-ca`) or of the signing key (`rotate-keys`), and return the
+    rotation's progress. If `what` is `rotation`, start nothing and only return the progress.
     """
     caller = context.Caller("root", f"{ctx.deps.server}, local", f"server.{what}", "")
     if what == "rotation":

@@ -9,8 +9,8 @@ from coordinator.propagation.transfer import encoding
 
 
 def of(context: role.Context, body: bytes) -> tuple[str, ...]:
-    """Return the previous addresses of the role's interface in this document, or none if the document cannot be
-    read.
+    """Return the previous addresses on which the role must keep listening, according to the configuration document
+    `body`. Return an empty tuple if the document cannot be read.
     """
     if not body:
         return ()

@@ -1,10 +1,10 @@
-"""The coordinator's side of `tiercast server rollback --local`, a rollback requested on the active coordinator's
-machine.
+"""Implements the coordinator's side of `tiercast server rollback --local`, which requests a rollback on the active
+coordinator's machine.
 
-It differs from a rollback through the HTTP API in two ways. It needs no token, and rule D12 (administrators keep
-access) only warns, because this command itself provides access.
+A local rollback differs from a rollback through the HTTP API in two ways. It needs no token. Also, validation rule
+D12 (administrators must keep access) only produces a warning, because the local command itself provides access.
 
-Invariant: the rollback is audited as `local root`, even if it is rejected.
+Invariant: the audit log records the rollback under the name `local root`, even if the rollback is rejected.
 """
 
 import msgspec
@@ -30,7 +30,7 @@ class Undone(msgspec.Struct, frozen=True):
 
 
 async def rollback(ctx: context.RequestContext, request: base.Rollback) -> Undone:
-    """Roll back as `local root`. Raises the same errors as `submit.rollback`."""
+    """Roll the configuration back on behalf of the user `local root`. Raises the same errors as `submit.rollback`."""
     caller = context.Caller(
         NAME, f"{ctx.deps.server}, this machine", VERB, "", entry=document_pair.Entry(local=True)
     )

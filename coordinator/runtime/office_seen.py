@@ -1,7 +1,7 @@
-"""Records the last time at which this machine knew that the coordinator had a leader.
+"""Records the last time at which this machine knew that one of the coordinators was the leader.
 
-A new leader uses that time to calculate how long a server has been offline. Both the active coordinator and the
-standbys record the time as the modification time of an empty file, so that it survives a restart.
+A new leader uses the recorded time to calculate how long a server has been offline. The active coordinator and the
+standbys all store the time as the modification time of an empty file, so that the value survives a restart.
 
 Invariant: the recorded time is never later than the last moment at which there was a leader.
 """
@@ -15,13 +15,13 @@ from coordinator import effects, limits
 NAME = "office-seen"
 NOTED_S = 5.0  # how often the file is touched; it is not made durable
 HELD_S = 2 * limits.LEASE_TTL_S
-"""How long the leader lease must be seen as held before this machine knows that the leader was alive. The lease
-of a dead leader would have expired sooner.
+"""How long this machine must observe that the leader lease is held before it concludes that the leader was alive.
+The lease of a dead leader would have expired within this time.
 """
 
 
 class OfficeSeen:
-    """The last time at which a leader was known to be active, kept in memory and in a file."""
+    """Remembers the last time at which a coordinator was known to be the leader, in memory and in a file."""
 
     def __init__(self, path: pathlib.Path, clock: effects.Clock) -> None:
         self._path = path
@@ -47,7 +47,7 @@ class OfficeSeen:
             self._note(self._clock.wall() - limits.LEASE_TTL_S)
 
     def free(self) -> None:
-        """Record that there is no leader now."""
+        """Record that no coordinator currently holds the leader lease."""
         self._held = None
 
     def _note(self, wall: float) -> None:

@@ -1,7 +1,7 @@
 """Gives a core role read-only access to its server's identity, trust bundle and accepted configuration.
 
-The server agent writes the local configuration cache concurrently. It replaces the cache's head file atomically
-and keeps the previous document, so a reader sees either the old state or the new one.
+The server agent may write the local configuration cache while a role reads it. The agent replaces the cache's head
+file atomically and keeps the previous document, so a reader sees either the old state or the new state.
 """
 
 import errno
@@ -35,9 +35,11 @@ class Untouched:
         self._below = below
 
     def read(self, name: str) -> bytes | None:
-        """Read a file. A frequently replaced file is read repeatedly until two reads give the same content. The
-        writing process overwrites such a file's previous version in place, so a read that lasts for two writes
-        can return a mixture of two versions.
+        """Read a file. A file that is replaced frequently is read repeatedly, until two reads return the same
+        content.
+
+        The repetition is needed because the writing process overwrites the previous version of such a file in
+        place. If two writes happen during one read, that read can return a mixture of two versions.
         """
         data = self._below.read(name)
         while name in ledger.OFTEN and (again := self._below.read(name)) != data:
@@ -75,8 +77,8 @@ class Home(msgspec.Struct, frozen=True):
         return subscriber.Me(self.identity.cluster, kind, context.role, self.identity.server_id)
 
     def ground(self, context: role.Context) -> driver.DriverEnv:
-        """Return the driver's environment. Servers that share one machine each connect from their own loopback
-        address.
+        """Return the clock, random source, credentials and source address for a role's network driver. If several
+        servers share one machine, each server connects from its own loopback address.
         """
         address = context.address
         shared = bool(address) and ipaddress.ip_address(address).is_loopback
@@ -84,14 +86,16 @@ class Home(msgspec.Struct, frozen=True):
 
 
 def find(context: role.Context) -> Home:
-    """Load the state of the role's server. Raises `NotFoundError` if the server has no identity, and
-    `DamagedError` or `SignatureError` if its files are corrupt.
+    """Load the identity, trust bundle and accepted configuration of the server on which a role runs. Raises
+    `NotFoundError` if the server has no identity, and `DamagedError` or `SignatureError` if its files are corrupt.
     """
     return load(settings.Layout(context.server_directory), context.clock)
 
 
 def load(layout: settings.Layout, clock: effects.Clock) -> Home:
-    """Load a server's state as `find` does, but from the directory given by `layout`."""
+    """Load a server's identity, trust bundle and accepted configuration from the directory given by `layout`.
+    Raises the same errors as `find`.
+    """
     root = disk.DirectoryDisk(layout.root)
     identity = authority.Identity.load(root)
     trust = root.read(authority.TRUST_FILE)
@@ -124,8 +128,8 @@ def _accepted(
 
 
 def coordinators(home: Home, body: bytes) -> tuple[events.Parent, ...]:
-    """Return the coordinator addresses in this document. If the document has none, return those in the server's
-    membership record.
+    """Return the coordinator addresses in the configuration document `body`. If the document lists no coordinator,
+    return the parent addresses in the server's membership record.
     """
     if body:
         expanded = authorization.Reader().read(encoding.digest_of(body), body)
@@ -155,8 +159,8 @@ def shelf_of(digest: names.Digest, body: bytes | None) -> encoding.BodyCache:
 
 
 def farewell(below: publisher.Publisher, reason: str) -> tuple[publisher.Output, ...]:
-    """Return the actions that send a `Bye` to every connected child and close its connection. The publisher's
-    other actions, which concern acks, are dropped.
+    """Return the actions that send a `Bye` message to every downstream peer of the publisher `below` and close the
+    peer's connection. The publisher's other actions, which concern acknowledgements, are left out.
     """
     return tuple(
         close

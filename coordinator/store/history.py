@@ -1,12 +1,14 @@
-"""Keeps the store's recent changes, and can rebuild the keys as they were at any recent revision. This module
-does no I/O.
+"""Keeps the store's recent changes, and can rebuild the keys as they were at any recent revision. This module does
+no I/O.
 
 Changes are stored in blocks. Each block also holds the keys as they were before its first change, so an older
 revision is rebuilt by replaying part of one block.
 
-Invariants: within the memory limit, all changes younger than `limits.STORE_HISTORY_S` are kept, and so are the
-last `STORE_HISTORY_REVISIONS` changes of any age. A read of a revision is either complete or rejected as
-compacted.
+Invariants:
+
+- Within the memory limit, the history keeps all changes that are younger than `limits.STORE_HISTORY_S`, and the
+  last `STORE_HISTORY_REVISIONS` changes of any age.
+- A read at an older revision either returns complete data or is rejected as compacted.
 """
 
 from bisect import bisect_left, bisect_right
@@ -24,7 +26,7 @@ Events = tuple[port.Event, ...]
 
 
 class _Block:
-    """A run of consecutive changes, with one change per revision."""
+    """A sequence of consecutive changes to the store, with one change per revision."""
 
     __slots__ = ("before", "changes", "keys", "newest_s", "revision", "size_bytes")
 
@@ -57,7 +59,9 @@ class _Block:
 
 
 class History:
-    """The history of one member since its process started or loaded a snapshot."""
+    """The recent changes to the store that one member has applied since its process started or last loaded a
+    snapshot.
+    """
 
     def __init__(self, state: mvcc.State) -> None:
         self._blocks = [_Block(state.revision, state.keys)]
@@ -139,7 +143,9 @@ class History:
 
 
 def size(events: Iterable[port.Event]) -> int:
-    """Return the size of these events, as counted against the memory limit."""
+    """Return the number of bytes that these events count against the memory limits of the change history and the
+    watch queues.
+    """
     total = 0
     for event in events:
         total += len(event.item.key) + len(event.item.value) + EVENT_BYTES

@@ -1,7 +1,10 @@
 """Encodes the store's state as the chunks that form the body of a snapshot. This module does no I/O.
 
-Invariants: `decode(encode(s))` equals `s`. Equal states give equal chunks, whichever commands produced them. A
-chunk has about `CHUNK_BYTES`, or a single larger item, so that encoding can pause between chunks.
+Invariants:
+
+- `decode(encode(s))` equals `s`.
+- Equal states are encoded as equal chunks, whichever commands produced the states.
+- A chunk contains about `CHUNK_BYTES` of data, or a single larger item, so that encoding can pause between chunks.
 """
 
 from collections.abc import Iterable, Iterator
@@ -45,7 +48,9 @@ _DECODER: msgspec.msgpack.Decoder[_Chunk] = msgspec.msgpack.Decoder(_Chunk)
 
 
 def encode(state: mvcc.State) -> Iterator[bytes]:
-    """Yield the state's chunks in order. The caller may pause between them, because the state is immutable."""
+    """Encode the store's state as a sequence of snapshot chunks. The caller may pause between chunks, because the
+    state is immutable.
+    """
     yield _ENCODER.encode(
         _Head(FORMAT, state.revision, state.compacted, state.level, state.sealed, state.counter)
     )
@@ -63,7 +68,7 @@ def encode(state: mvcc.State) -> Iterator[bytes]:
 
 
 def decode(chunks: Iterable[bytes]) -> mvcc.State:
-    """Decode the state. Raises `DamagedError` if a chunk is invalid."""
+    """Decode the store's state from snapshot chunks. Raises `DamagedError` if a chunk is invalid."""
     head: _Head | None = None
     items: list[port.KeyValue] = []
     leases: list[tuple[bytes, mvcc.Lease]] = []

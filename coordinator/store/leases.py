@@ -1,9 +1,9 @@
-"""Decides when the leader may propose that a lease has expired: after a full time to live without a renewal, on
-the leader's monotonic clock.
+"""Decides when the Raft leader may propose that a lease has expired. A lease is due to expire when it has not been
+renewed for its full time to live, as measured on the leader's monotonic clock.
 
 This module does no I/O, and it spends no time on leases that are not due.
 
-Invariant: a lease never expires earlier than its time to live after the last renewal that this leader applied, or
+Invariant: a lease always lasts for at least its time to live after the last renewal that this leader applied, and
 after this member became the leader. A new leader therefore restarts every lease's timer.
 """
 
@@ -32,7 +32,7 @@ class LeaseClock:
 
     @property
     def deadline(self) -> float | None:
-        """Return the time at which `due` next returns a command, or None."""
+        """Return the time at which the next lease is due to expire, or None if there are no leases."""
         while self._order and not self._counts(*self._order[0]):
             heapq.heappop(self._order)
         return self._order[0][0] if self._order else None
@@ -66,7 +66,9 @@ class LeaseClock:
         return tuple(result)
 
     def _counts(self, now: float, lease: int) -> bool:
-        """Return whether `now` is still the expiry time of this lease."""
+        """Return whether an expiry time from the heap (`now`) is still current. It is outdated if the lease has
+        been renewed or removed since.
+        """
         held = self._ends.get(lease)
         return held is not None and held[0] == now
 

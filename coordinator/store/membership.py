@@ -1,7 +1,7 @@
 """Defines the ids of store members. An id consists of a random token, the member's server and its address.
 
-The journal contains these ids, so it alone determines the members and their addresses. Only a handover changes
-them.
+The journal contains these ids, so the journal alone determines the members and their addresses. The members change
+only when the store is handed over to a new Raft group.
 
 Invariant: `seat(s.member) == s` for every `Seat` `s`.
 """
@@ -17,7 +17,9 @@ TOKEN_BYTES = 8
 
 
 class Seat(msgspec.Struct, frozen=True):
-    """One member of a Raft group that has several members."""
+    """The parts of a store member's id: a random token, the member's server and its address. Such ids are used in
+    Raft groups with several members.
+    """
 
     token: str
     server: names.ServerId
@@ -30,7 +32,9 @@ class Seat(msgspec.Struct, frozen=True):
 
 
 def seat(member: str) -> Seat | None:
-    """Parse a member id. Return None for the id of a store that was never handed over, which has no server part."""
+    """Parse a store member's id. Return None if the id does not include a server, which is the case for the only
+    member of a store that was never handed over.
+    """
     parts = member.split("/")
     return Seat(parts[0], names.ServerId(parts[1]), parts[2]) if len(parts) == 3 else None
 

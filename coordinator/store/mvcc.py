@@ -28,7 +28,9 @@ class Lease(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Outcome(msgspec.Struct, frozen=True, array_like=True):
-    """The remembered result of a request."""
+    """The result of a transaction, which the store remembers so that a retry with the same request id gets the same
+    result.
+    """
 
     number: int
     succeeded: bool
@@ -36,7 +38,9 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Session(msgspec.Struct, frozen=True, array_like=True):
-    """A session for request ids; `used` orders sessions by last use."""
+    """A client session, which remembers the outcomes of the client's recent requests. `used` is a counter value
+    that shows which sessions were used most recently.
+    """
 
     used: int
     settled: int = 0
@@ -61,8 +65,8 @@ class State(msgspec.Struct, frozen=True):
 
 
 class Applied(msgspec.Struct, frozen=True):
-    """The command was applied. For a `Txn`, `answer` is a `TxnResult`. For other commands, it is the id that the
-    command created, or 0.
+    """The result of a command that was applied. For a `Txn`, `answer` is a `TxnResult`. For other commands,
+    `answer` is the id that the command created, or 0.
     """
 
     answer: port.TxnResult | int = 0
@@ -103,8 +107,8 @@ def id_key(number: int) -> bytes:
 def select(
     keys: tree.Tree[port.KeyValue], start: bytes, end: bytes, limit: int
 ) -> tuple[tuple[port.KeyValue, ...], bool]:
-    """Return the items in [start, end), and whether `limit` omitted any. If `end` is empty, look up only the key
-    `start`.
+    """Return the items with keys in [start, end), and whether more items were left out because of `limit`. If `end`
+    is empty, look up only the key `start`.
     """
     if not end or end == start + b"\0":
         item = keys.get(start)
@@ -118,7 +122,7 @@ def select(
 
 
 class _Draft:
-    """The changes of one command; all changed keys get the same new revision."""
+    """Collects the changes that one command makes to the state. All changed keys get the same new revision."""
 
     def __init__(self, state: State) -> None:
         self.state = state
@@ -213,7 +217,7 @@ def _known(state: State, request: commands.RequestId | None) -> Result | None:
 
 
 def _place(outcomes: tuple[Outcome, ...], number: int) -> int:
-    """Return the position of this request number in the sorted outcomes."""
+    """Return the index at which the request `number` is, or would be inserted, in a session's sorted outcomes."""
     return bisect.bisect_left(outcomes, number, key=_NUMBER)
 
 
@@ -275,8 +279,8 @@ def _number(item: port.KeyValue, target: commands.Target) -> int:
 
 
 def _refusal(state: State, operations: Iterable[commands.Operation]) -> Rejected | None:
-    """Return why these operations are invalid, or None. As in etcd, a transaction must not change a key twice,
-    and the key's lease must exist.
+    """Return a rejection if a transaction's operations are invalid, and None otherwise. As in etcd, a transaction
+    must not change a key twice, and must not attach a key to a lease that does not exist.
     """
     puts: set[bytes] = set()
     deletes: list[commands.Delete] = []

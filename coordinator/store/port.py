@@ -1,9 +1,11 @@
 """Declares the store's two interfaces: `Store` for reads and writes, and `StoreAdmin` for administration.
-
 `coordinator.runtime` chooses the backend that implements them.
 
-Invariants: the store is linearizable, so whatever `commit` has confirmed is durable and visible to every later
-`get` and `scan` by any caller. An unknown result raises `UnknownOutcomeError` and is never guessed.
+Invariants:
+
+- The store is linearizable: a write that `commit` has confirmed is durable, and is visible to every later `get` and
+  `scan` by any caller.
+- If the outcome of a write is unknown, the store raises `UnknownOutcomeError` instead of guessing.
 """
 
 from collections.abc import AsyncIterator, Iterable
@@ -56,7 +58,7 @@ class Deleted(msgspec.Struct, frozen=True):
 
 
 class Ranged(msgspec.Struct, frozen=True):
-    """The result of one Range."""
+    """The result of a `Range` operation: the keys that were read, and whether the limit left out any keys."""
 
     items: tuple[KeyValue, ...]
     more: bool = False
@@ -87,11 +89,12 @@ class Event(msgspec.Struct, frozen=True):
 
 
 class Batch(msgspec.Struct, frozen=True):
-    """Changes from whole transactions, in order, that bring the watcher's copy of the prefix up to `revision`.
+    """A batch of changes that brings a watcher's copy of the watched keys up to `revision`. The changes are in
+    order and consist of whole transactions.
 
-    `reset` is set if the individual changes are unavailable, because they were compacted or the watcher was too
-    slow. The watcher must then replace its whole copy with those items. In that case `oldest` is the first
-    revision whose changes are still known, or 0 if the store does not report it.
+    If the individual changes are unavailable, because they were compacted or the watcher was too slow, `reset`
+    contains all current keys instead. The watcher must then replace its whole copy with those keys. With a reset,
+    `oldest` is the first revision whose changes are still known, or 0 if the store does not report that revision.
     """
 
     revision: int
@@ -120,7 +123,9 @@ class Watch(Protocol):
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
-    """The status of one member, as the responding member sees it. Only the leader knows `matched` and `silent_s`."""
+    """The status of one store member, as seen by the member that reports it. Only the leader knows the member's
+    last replicated index (`matched`) and the time since its last response (`silent_s`).
+    """
 
     member: str
     address: str = ""
@@ -134,7 +139,9 @@ class Point(msgspec.Struct, frozen=True):
     """A committed position in a store's history. A store that lacks this position has lost acknowledged writes."""
 
     group: str
-    """Identifies the history. Positions from different histories cannot be compared."""
+    """Identifies the Raft group or etcd root to which the position belongs. Positions with different values cannot
+    be compared.
+    """
     index: int
     term: int
     """The term in which the entry at `index` was written."""
@@ -150,12 +157,14 @@ class Lineage(Protocol):
         ...
 
     def point(self) -> Point | None:
-        """Return the current commit position, or None if the backend has not reported one yet."""
+        """Return the position of the store's last committed write, or None if the backend has not reported a
+        position yet.
+        """
         ...
 
     async def lost(self, seen: Iterable[Point] = ()) -> tuple[str, ...]:
-        """Return a message for each proven loss of acknowledged writes, based on the members' logs and the
-        positions `seen`.
+        """Check whether the store has lost acknowledged writes, and return a message for each proven loss. The
+        check uses the members' logs and the positions `seen`, which servers have recorded.
 
         Raises `NoQuorumError` if a suspected loss cannot be confirmed or ruled out.
         """
@@ -248,10 +257,11 @@ class Store(Protocol):
         ...
 
     async def commit(self, txn: commands.Txn) -> TxnResult:
-        """Apply a transaction durably. A failed condition is not an error; it gives `succeeded=False`.
+        """Apply a transaction durably. A failed condition is not an error, and is reported as `succeeded=False`.
 
-        Nothing was changed if this raises `TooLargeError`, `UsageError`, `NoSpaceError`, `NoQuorumError`, or
-        `NotFoundError` for an expired lease. After `UnknownOutcomeError`, the transaction may have been applied.
+        Nothing was changed if the call raises `TooLargeError`, `UsageError`, `NoSpaceError`, `NoQuorumError` or
+        `NotFoundError` (for an expired lease). After an `UnknownOutcomeError`, the transaction may have been
+        applied.
         """
         ...
 
@@ -263,14 +273,17 @@ class Store(Protocol):
         ...
 
     async def open_session(self) -> int:
-        """Open a session for `commands.RequestId`. The store forgets the least recently used sessions."""
+        """Open a session in which transactions can carry a `commands.RequestId`, and return the session's id. If
+        there are too many sessions, the store forgets the least recently used ones.
+        """
         ...
 
     async def grant(self, ttl_s: float, guard: commands.Guard = ()) -> int:
-        """Create a lease. It expires, and its keys are deleted, no earlier than `ttl_s` after its last
-        `keep_alive`.
+        """Create a lease and return its id. The lease expires no earlier than `ttl_s` seconds after its last
+        renewal, and its keys are then deleted.
 
-        This method, `keep_alive` and `revoke` raise `ConflictError` and change nothing if `guard` does not hold.
+        If a condition in `guard` is false, the call raises `ConflictError` and changes nothing. The same applies to
+        `keep_alive` and `revoke`.
         """
         ...
 
@@ -298,8 +311,8 @@ class Store(Protocol):
         ...
 
     async def compact(self, revision: int) -> None:
-        """Discard the versions of keys before `revision`. Raises `ConflictError` if it is already compacted or in
-        the future.
+        """Discard the versions of keys from before `revision`. Raises `ConflictError` if that revision is already
+        compacted or is in the future.
         """
         ...
 

@@ -2,8 +2,10 @@
 
 Every change returns a new tree and leaves the old one unchanged, so keeping a reference is a free snapshot.
 
-Invariants: `put` and `remove` copy only one path of nodes. Iteration is in byte order, and a tree never changes
-during it.
+Invariants:
+
+- `put` and `remove` copy only one path of nodes.
+- Iteration is in byte order, and a tree never changes during it.
 """
 
 import itertools
@@ -24,8 +26,8 @@ class _Leaf(msgspec.Struct, Generic[V], frozen=True):
 
 
 class _Branch(msgspec.Struct, Generic[V], frozen=True):
-    """An inner node. `bounds[i]` is greater than every key in `children[i]` and at most the smallest key in
-    `children[i + 1]`.
+    """An inner node of the B+ tree. `bounds[i]` separates two children: it is greater than every key in
+    `children[i]`, and not greater than any key in `children[i + 1]`.
     """
 
     bounds: tuple[bytes, ...]

@@ -1,14 +1,19 @@
-"""Delivers each change to the watchers of its key, with bounded queues for slow watchers.
+"""Delivers each change in the store to the watchers of the changed key, with bounded queues for slow watchers. This
+module does no I/O.
 
-This module does no I/O. `Hub.publish` returns the watchers that have new data, and the caller wakes their tasks;
-a change to an unrelated key wakes nobody (compare hashicorp/consul#9449). Changes that do not fit in a watcher's
-queue are read from the history once the queue is empty.
+`Hub.publish` returns the watchers that have new data, and the caller wakes their tasks. A change to an unrelated
+key wakes no watcher (compare hashicorp/consul#9449). Changes that do not fit in a watcher's queue are read from the
+change history once the queue is empty.
 
-The history exists only in this process. After a restart, a watch from before the snapshot starts with a reset,
-which reports that changes were compacted.
+The change history exists only in this process. After a restart, a watch that asks for changes from before the
+loaded snapshot starts with a *reset*. A reset is a batch that contains all current keys of the prefix and reports
+that changes were compacted.
 
-Invariants: a watcher that applies its batches in order, and replaces everything at a `reset`, has exactly the
-prefix's content as of the batch's revision. Between two resets, it receives every change.
+Invariants:
+
+- If a watcher applies its batches in order and replaces everything at a reset, it has exactly the prefix's content
+  as of the last batch's revision.
+- Between two resets, a watcher receives every change.
 """
 
 import msgspec
@@ -56,7 +61,9 @@ class Watcher:
         return True
 
     def take(self, state: mvcc.State, past: history.History) -> port.Batch:
-        """Remove the pending changes and return them as a batch, which is complete up to its revision."""
+        """Remove the watcher's queued changes and return them as a batch. The batch contains every undelivered
+        change up to the batch's revision.
+        """
         if self._reset:
             self._reset = False
             self.revision = max(self.revision, state.revision)
@@ -70,8 +77,8 @@ class Watcher:
         return port.Batch(reached, events)
 
     def catch_up(self, past: history.History, revision: int) -> None:
-        """Refill the queue from the history, starting at `revision`. If part of that is compacted, the next batch
-        is a reset.
+        """Refill the watcher's queue from the change history, starting at `revision`. If some of those changes are
+        compacted, the next batch contains all current keys of the prefix instead (a reset).
         """
         self._behind = 0
         changes = past.since(revision, self.prefix)
@@ -90,7 +97,9 @@ class Watcher:
 
 
 class Hub:
-    """All watches of one member, and the history from which they can start."""
+    """Holds all watches of one store member, and the history of recent changes that lets a watch start at an
+    earlier revision.
+    """
 
     def __init__(self, state: mvcc.State) -> None:
         self.history = history.History(state)
@@ -98,8 +107,8 @@ class Hub:
         self._lengths: tuple[int, ...] = ()
 
     def open(self, prefix: bytes, from_revision: int) -> Watcher:
-        """Open a watcher for changes from `from_revision` on. It starts with a reset if that revision is 0 or
-        older than the history.
+        """Open a watcher for the changes from `from_revision` on. If that revision is 0 or is older than the change
+        history, the watcher's first batch contains all current keys of the prefix (a reset).
         """
         watcher = Watcher(prefix, from_revision)
         if from_revision > 0:

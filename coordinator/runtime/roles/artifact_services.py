@@ -58,7 +58,9 @@ def _depot(
 
 
 class AtRelay:
-    """The artifact cache of a site relay. It fetches the artifacts that the site's servers request."""
+    """The artifact cache of a site relay. The cache fetches artifacts from the coordinator when the site's servers
+    request them.
+    """
 
     def __init__(
         self, context: role.Context, home: server_state.Home, content: Callable[[], mirror.Content]
@@ -89,7 +91,7 @@ class AtRelay:
 
 
 class AtCoordinator:
-    """The artifacts of a coordinator server. The leader and the standbys all keep and serve every artifact."""
+    """The artifact service of a coordinator. The leader and the standbys all keep and serve every artifact."""
 
     def __init__(
         self,
@@ -98,8 +100,8 @@ class AtCoordinator:
         leader: Callable[[], request_context.RequestContext | None],
         moving: copies.Copies,
     ) -> None:
-        """Create the service. `leader` returns the request context while this instance is the leader. `moving`
-        serves copies of the store during a store move.
+        """Create the artifact service. `leader` returns the request context if this coordinator is the leader, and
+        None otherwise. `moving` is the service that sends copies of the store to new members during a store move.
         """
         self._context, self._home, self._leader = context, home, leader
         self._known = home.content
@@ -151,7 +153,9 @@ class AtCoordinator:
         )
 
     async def keep(self, names_store: port.Store) -> None:
-        """Fetch the artifacts that this server lacks and delete the removed ones, until cancelled."""
+        """Keep this server's artifacts in line with the artifact list in the store, until cancelled. Missing
+        artifacts are fetched, and artifacts that were removed from the list are deleted.
+        """
         while True:
             await anyio.sleep(SYNC_S)
             ctx = self._leader()

@@ -2,10 +2,13 @@
 
 A domain centre makes no decisions: only the coordinator's store holds accounts and tokens, and the coordinator
 checks every token itself. The role periodically fetches the roster (names, roles and attached entities, but no
-passwords or tokens) and saves it. `tiercast domains list --local` then works on this machine while the
-coordinator is down.
+passwords or tokens) and saves it. `tiercast domains list --local` then works on this machine while the coordinator
+is down.
 
-Invariants: the copy grants no access. If a request fails, the last roster is kept, together with its age.
+Invariants:
+
+- The copy grants no access.
+- If a request fails, the last roster is kept, together with its age.
 """
 
 import functools
@@ -60,7 +63,9 @@ class DcRole:
         raise await self._link.driver.failed
 
     async def _copy(self) -> None:
-        """Keep fetching and saving the roster, and retry after any error."""
+        """Periodically fetch the roster (the list of domains and accounts) from the coordinator and save it to
+        disk. A failed attempt is retried.
+        """
         assert self._link is not None
         kept, held = disk.DirectoryDisk(self._context.state_directory), b""
         while True:
@@ -92,8 +97,8 @@ class DcRole:
             await self._link.close()
 
     def report(self) -> role.Report:
-        """Report the role's health. It is degraded only if the coordinator has been unreachable for longer than a
-        restart takes.
+        """Report the role's health. The role counts as degraded only if the coordinator has been unreachable for
+        longer than a coordinator restart takes.
         """
         if self._link is None:
             return role.Report(role.Health.PROGRESSING, "starting")
@@ -106,8 +111,9 @@ class DcRole:
 
 
 def _same(data: bytes, held: bytes) -> bool:
-    """Return whether saving the roster can be skipped, because only its timestamp has changed, and by less than
-    `AGED_S`. Raises `msgspec.MsgspecError` if the data cannot be decoded.
+    """Return whether the fetched roster (the list of domains and accounts) need not be saved. That is the case if
+    the roster differs from the saved one only in its timestamp, and by less than `AGED_S`. Raises
+    `msgspec.MsgspecError` if the data cannot be decoded.
     """
     new = msgspec.json.decode(data, type=people.Roster)
     if not held:

@@ -27,8 +27,8 @@ class Closing(Protocol):
 
 
 def preload(params: core_params.MicParams) -> None:
-    """Import the listener before the store is opened, so that the import neither delays a takeover nor makes
-    the store member look unresponsive. `listen` reports a missing package.
+    """Import the etcd API listener in advance, before the store is opened. A later import would delay a takeover
+    and make the store member look unresponsive. If a required package is missing, `listen` reports the error later.
     """
     if params.etcd_port is not None:
         with contextlib.suppress(ImportError):

@@ -1,10 +1,11 @@
 """Forwards connections from the `etcd_port` of a standby coordinator to the leader, byte for byte.
 
-Clients of etcd spread their requests over all members, and treat a member that does not respond as broken. TLS and tokens
-are handled between the client and the leader; nothing is decrypted here.
+Clients of etcd spread their requests over all members, and treat a member that does not respond as broken. TLS and
+tokens are handled between the client and the leader, so this proxy decrypts nothing.
 
-A connection never waits indefinitely. A new one is closed if no leader responds within the time that a takeover needs. An
-established one is closed if the leader changes, because a frozen former leader would otherwise leave its watches silent.
+A connection never waits indefinitely. A new connection is closed if no leader responds within the time that a
+takeover needs. An established connection is closed if the leader changes, because the client's watches would stay
+silent if the former leader is frozen.
 """
 
 import contextlib
@@ -76,8 +77,9 @@ class Relay:
     """A TCP proxy to the active coordinator that runs until it is closed."""
 
     def __init__(self, find: Find, local_host: str | None, wait: Wait = anyio.sleep) -> None:
-        """Create the proxy. `local_host` is the source address for connections to the active coordinator, or None
-        for any. `wait` waits for the given time, and may return earlier if the leader has changed.
+        """Create the proxy. `find` looks up the active coordinator's endpoint. `local_host` is the source address
+        for outgoing connections, or None for any address. `wait` sleeps for a given time, and may return earlier if
+        the leader has changed.
         """
         self._find = find
         self._wait = wait
@@ -85,15 +87,15 @@ class Relay:
         self._scope = anyio.CancelScope()
         self._over = anyio.Event()
         self._successor: endpoints.Endpoint | None = None
-        """The proxy's own address. It is set when the proxy closes, because the coordinator on this server then
-        takes over the address.
+        """The address on which the proxy listened. The field is set when the proxy closes, because the coordinator
+        on this server then takes over the address and pending connections are forwarded there.
         """
         self._room = anyio.CapacityLimiter(descriptors.available(2 * limits.KV_ETCD_CONNECTIONS) // 2)
         self._forwarded: dict[anyio.CancelScope, endpoints.Endpoint] = {}
 
     async def run(self, address: str, number: int) -> None:
-        """Listen until closed, and return when the last connection has ended. An error is only logged, because
-        the coordinator can be a standby without this proxy.
+        """Accept and forward connections until the proxy is closed, and return when the last connection has ended.
+        An error is only logged, because a standby coordinator can run without this proxy.
         """
         try:
             async with anyio.create_task_group() as connections:
@@ -116,16 +118,16 @@ class Relay:
             self._over.set()
 
     async def close(self) -> None:
-        """Stop the proxy and wait until its port is free. Connections that have had no response yet are forwarded
-        to whatever listens on that port next.
+        """Stop the proxy and wait until its port is free. Clients that have not received a response yet are
+        forwarded to the next listener on the same port.
         """
         self._scope.cancel()
         with anyio.move_on_after(CLOSED_S):  # it may never have begun
             await self._over.wait()
 
     async def _follow_leader(self) -> None:
-        """Keep checking which coordinator is the leader, and close the connections that are forwarded to any
-        other one.
+        """Keep checking which coordinator is the leader, and close every forwarded connection that leads to a
+        different coordinator.
         """
         while True:
             await self._wait(LEADER_CHECK_S)
@@ -154,9 +156,11 @@ class Relay:
                 self._room.release_on_behalf_of(client)
 
     async def _passed_on(self, client: "_Client") -> None:
-        """Forward a client's connection to the leader. During a takeover, keep retrying until a leader responds
-        or `TAKEOVER_S` has passed. Retrying here is faster than leaving it to a gRPC client, which would wait a
-        second or more after a failed connection attempt.
+        """Forward a client's connection to the leader. During a takeover, keep retrying until a leader responds or
+        `TAKEOVER_S` has passed.
+
+        The proxy retries on the client's behalf, because a gRPC client would wait a second or more after a failed
+        connection attempt.
         """
         deadline = anyio.current_time() + TAKEOVER_S
         while True:
@@ -170,7 +174,9 @@ class Relay:
             await anyio.sleep(AGAIN_S)
 
     async def _forward(self, client: "_Client") -> None:
-        """Forward a connection to the current leader, if there is one, until it ends or the leader changes."""
+        """Forward a client's connection to the current leader until the connection closes or the leader changes.
+        Return immediately if there is no leader.
+        """
         with anyio.fail_after(CONNECT_S):
             leader = await self._find() if self._successor is None else None
         leader = self._successor or leader
@@ -197,15 +203,21 @@ def _cut(
 
 
 class _Client:
-    """A client's connection. When one side closes, both directions stop: TLS needs no half-closed connection."""
+    """A client's connection to the proxy. When either side closes, forwarding stops in both directions, because TLS
+    does not need half-closed connections.
+    """
 
     def __init__(self, stream: anyio.abc.SocketStream) -> None:
         self._stream = stream
         self.greeting: bytes | None = b""
-        """What the client has sent so far. It is None once the connection cannot be moved to another leader."""
+        """The bytes that the client has sent so far, which are sent again if the leader changes. The field is None
+        once the connection can no longer be moved to another leader.
+        """
 
     async def send_to(self, leader: anyio.abc.SocketStream, both: anyio.CancelScope) -> None:
-        """Copy the client's bytes to the leader, starting with those that a previous leader did not answer."""
+        """Copy the client's bytes to the leader. Bytes that were sent to a previous leader without a response are
+        sent again first.
+        """
         with contextlib.suppress(*_ENDED):
             data = self.greeting or await self._next()
             while True:

@@ -1,9 +1,11 @@
-"""The `ic` role (site relay), which mirrors the coordinator on its own disk, serves the servers of its site, and
-combines their acks into one report.
+"""Implements the `ic` role (site relay). The relay keeps a copy of the coordinator's signed configuration on its
+own disk and serves that copy to the servers of its site. It also combines the servers' acknowledgements into one
+report.
 
-The relay listens as soon as it has a configuration to serve. That may be the one that its own server has
-accepted, so a site can start without the coordinator. If the relay's disk is full, it disconnects its servers,
-which fail over to another relay or to the coordinator. It resumes when space is free.
+The relay listens as soon as it has a configuration to serve. It can use the configuration that its own server has
+accepted, so a site can start without the coordinator. If the relay's disk is full, the relay disconnects its
+servers, which fail over to another relay or to the coordinator. The relay resumes when disk space is available
+again.
 """
 
 import functools
@@ -61,8 +63,8 @@ class IcRole:
         )
 
     async def start(self, params: core_params.IcParams, context: role.Context) -> None:
-        """Load the mirror, connect to the coordinator, and listen immediately if there is a configuration to
-        serve.
+        """Load the relay's cached configuration and connect to the coordinator. If there is a configuration to
+        serve, start listening immediately.
         """
         self._context, self._params = context, params
         try:
@@ -88,7 +90,9 @@ class IcRole:
         context.background(functools.partial(credentials.follow, self._home, layout, self._learned))
 
     async def _begin(self) -> None:
-        """Load the mirror and start the relay. Raises `RoleRefusedError` if the relay cannot start."""
+        """Load the relay's cached configuration and start the relay. Raises `RoleRefusedError` if the relay cannot
+        start.
+        """
         context = self._context
         try:
             book = ledger.Ledger(disk.DirectoryDisk(context.state_directory, ledger.OFTEN))
@@ -190,7 +194,9 @@ class IcRole:
         self._driver.act(self._relay.ask(number, verb, data, self._context.clock.monotonic()))
 
     async def _listen_later(self) -> None:
-        """Listen once there is a configuration, and keep retrying while the port is in use."""
+        """Wait until the relay has a configuration to serve, and then start listening. Keep retrying while the port
+        is in use.
+        """
         await self._ready.wait()
         while not self._listening:
             try:
@@ -227,8 +233,8 @@ class IcRole:
         return self._relay.intake.shelf.get(self._relay.content.digest)
 
     def _follow(self, body: bytes) -> None:
-        """Use the coordinator addresses in this document. A document that only newer versions can read is
-        ignored.
+        """Point the relay's upstream connection at the coordinator addresses in the document `body`. The document
+        is ignored if only a newer version of Tiercast can read it.
         """
         assert self._relay is not None
         assert self._driver is not None
@@ -252,8 +258,9 @@ class IcRole:
         return role.AppliedHot()
 
     async def configured(self, view: role.View) -> None:
-        """Handle a change of the server's document. That document may have a newer coordinator address than the
-        mirror, or may have been reverted.
+        """Update the relay's addresses after the local server's document has changed. The server's document takes
+        precedence over the relay's cached document if it is at least as new, or if the server has reverted an
+        unconfirmed revision.
         """
         if self._relay is not None and self._heeds(view):
             self._follow(view.body)
@@ -261,8 +268,8 @@ class IcRole:
             await self._former.follow(runtime_former.of(self._context, view.body))
 
     def _heeds(self, view: role.View) -> bool:
-        """Return whether to take the coordinator's address from the server's document instead of from the
-        mirrored document.
+        """Return whether the relay should take the coordinator's address from the local server's document instead
+        of from the document in its own cache.
         """
         assert self._relay is not None
         content = self._relay.content
@@ -304,15 +311,15 @@ def _has_room(directory: str) -> bool:
 
 
 def _any_document(_body: bytes) -> intake.Refusal | None:
-    """Accept any signed document with the right digest, because the site's servers may run a newer version than
-    the relay.
+    """Accept a document without checking whether this version can read it. The relay only needs a valid signature
+    and digest, because the site's servers may run a newer version than the relay.
     """
     return None
 
 
 def _mirror(here: server_state.Home, book: ledger.Ledger) -> tuple[mirror.Content, encoding.BodyCache]:
-    """Load the verified mirror, and durably add any newer objects that the local server has accepted. Raises
-    `DamagedError` if the stored configuration is corrupt.
+    """Load and verify the relay's cached configuration. If the local server has accepted newer signed objects, add
+    them to the cache durably. Raises `DamagedError` if the stored configuration is corrupt.
     """
     content, body = _own(here, book)
     added = _newer(here, content, book.load())
@@ -333,11 +340,12 @@ def _mirror(here: server_state.Home, book: ledger.Ledger) -> tuple[mirror.Conten
 def _newer(
     here: server_state.Home, content: mirror.Content, stored: ledger.Contents
 ) -> tuple[mirror.AnySigned, ...]:
-    """Return the signed objects of which the local server has a newer version than the relay's mirror. The
+    """Return the signed objects of which the local server has a newer version than the relay's cache. The
     candidates are the trust bundle, this server's membership record and the configuration.
 
-    A configuration older than `stored.accepted` is never used, even if that version's document has been lost. An
-    unconfirmed revision is used only if the mirror has the previous document, because servers may request it.
+    A configuration is never used if it is older than the newest version that the relay has accepted
+    (`stored.accepted`), even if the relay has lost the document of that version. An unconfirmed revision is used
+    only if the cache has the previous document, because servers may request the previous document.
     """
     server, me = here.content, here.identity.server_id
     added: list[mirror.AnySigned] = []

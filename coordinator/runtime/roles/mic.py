@@ -1,9 +1,12 @@
-"""The `mic` role: one coordinator instance, together with the store member in its server's directory.
+"""Implements the `mic` role, which runs one coordinator instance together with the store member in its server's
+directory.
 
-An instance is a standby until leadership is free. It then becomes the leader and serves, and it steps down when
-its copy of the store may be stale. It rereads the store every time it becomes the leader. With a single store
-member, no other process can open the store, so the instance becomes the leader at start-up. A standby counts as
-healthy.
+An instance is a standby while another instance is the leader. When there is no leader, the instance becomes the
+leader and serves requests. It rereads the store every time it becomes the leader, and it steps down when its copy
+of the store may be stale. A standby counts as healthy.
+
+If the store has a single member, no other process can open the store, so the instance becomes the leader at
+start-up.
 """
 
 import errno
@@ -56,7 +59,9 @@ _Driver = driver.Driver  # from Python 3.14 on, a field hides the module of its 
 
 
 class _Running(msgspec.Struct, frozen=True):
-    """The service and the driver of an active coordinator."""
+    """The components of a coordinator that is the leader: its request service, its network driver and its publisher
+    of keys.
+    """
 
     mic: service.Mic
     driver: _Driver
@@ -163,8 +168,8 @@ class MicRole:
         )
 
     async def configured(self, view: role.View) -> None:
-        """Update the addresses from the server's document. The coordinator already has the rest of the
-        configuration.
+        """Update the known coordinator addresses and the listening addresses after the local server's document has
+        changed. The coordinator already has the rest of the configuration.
         """
         self._mics.configured(view.digest, view.body)
         if self._former is not None:
@@ -206,8 +211,8 @@ class MicRole:
     # --- standing by and serving ------------------------------------------------------------------------------------
 
     async def _stand(self) -> None:
-        """Become the leader if there is none. Otherwise act as a standby and redirect connecting servers to the
-        leader. Raises `TiercastError` if the attempt fails.
+        """Make this coordinator the leader if no other coordinator is. Otherwise act as a standby, and redirect
+        connecting servers to the leader. Raises `TiercastError` if the attempt fails.
         """
         assert self._store is not None
         try:
@@ -241,9 +246,11 @@ class MicRole:
             self._etcd = self._relayed(store)
 
     async def _looked(self, store: engine.MicStore) -> role.Report | None:
-        """Return why this instance cannot become the leader now, or None if it can (see `_occupied`). During a
-        store move, the check has a short timeout and the standby listener stays open, so that the new members can
-        copy the store.
+        """Return a health report that explains why this coordinator cannot become the leader now, or None if it
+        can.
+
+        During a store move, the check has a short timeout. The standby's listener also stays open, so that the new
+        members can copy the store.
         """
         if not self._move.waits and self._passing is None:
             return await self._occupied(store)
@@ -253,8 +260,8 @@ class MicRole:
         return self._without(errors.NoQuorumError("the store's new members have not started yet"))
 
     async def _begin_next(self, *, late: bool = False) -> None:
-        """Replace the store with this server's member of the new Raft group. `late` means that the group is
-        already running.
+        """Switch from the old store to this server's member of the new Raft group, as part of a store move. `late`
+        means that the new group is already running without this member.
 
         Raises `OSError` or the errors of `engine.open_store`.
         """
@@ -285,7 +292,9 @@ class MicRole:
             await anyio.sleep(MOVES_S)
 
     async def _pass_on(self) -> None:
-        """Serve the old Raft group's last document until the new group has a leader."""
+        """During a store move, keep serving the last configuration document of the old Raft group until the new
+        group has a leader.
+        """
         wanted = await self._move.last_document(self._passing)
         if wanted is self._passing:
             return
@@ -310,8 +319,8 @@ class MicRole:
         return made
 
     async def _occupied(self, store: engine.MicStore) -> role.Report | None:
-        """Return why this instance cannot become the leader now, or None if it can. Raises `NoQuorumError` if the
-        store has no quorum.
+        """Check who is the leader. Return a health report that explains why this coordinator cannot become the
+        leader now, or None if it can. Raises `NoQuorumError` if the store has no quorum.
         """
         try:
             other = await leadership.holder(store, self._home.identity.server_id)
@@ -403,33 +412,43 @@ class MicRole:
         return enrollment.Shown(self._home.own.identity, content.trust.content.roots)
 
     async def _rotated(self, what: str) -> rotate_keys.Progress:
-        """Run a control-socket request on the leader. Raises `NoCoordinatorError` if this instance is a standby."""
+        """Start a CA or key rotation, or return its progress, for a control-socket request. Raises
+        `NoCoordinatorError` if this coordinator is a standby.
+        """
         ctx = self._active()
         assert self._store is not None
         return await credentials.rotated(ctx, what, self._store, self._home.own.identity)
 
     async def _reset(self, name: str, password: str) -> str:
-        """Run a control-socket request on the leader. Raises `NoCoordinatorError` if this instance is a standby."""
+        """Reset an administrator's password for a control-socket request. Raises `NoCoordinatorError` if this
+        coordinator is a standby.
+        """
         return (await login.reset_administrator(self._active(), name, password)).detail
 
     async def _rollback(self, request: base.Rollback) -> local_rollback.Undone:
-        """Run a control-socket request on the leader. Raises `NoCoordinatorError` if this instance is a standby."""
+        """Roll the configuration back for a control-socket request. Raises `NoCoordinatorError` if this coordinator
+        is a standby.
+        """
         return await local_rollback.rollback(self._active(), request)
 
     async def _rollout(self, request: base.WaitRollout) -> base.RolloutView:
-        """Run a control-socket request on the leader. Raises `NoCoordinatorError` if this instance is a standby."""
+        """Return the state of a rollout for a control-socket request. Raises `NoCoordinatorError` if this
+        coordinator is a standby.
+        """
         return await local_rollback.rollout(self._active(), request)
 
     async def _raise_level(self, store: engine.MicStore) -> int:
-        """Raise the store's feature level. With etcd, a standby raises `NoCoordinatorError`, because only the
-        leader knows the other coordinators' versions.
+        """Raise the store's feature level. If the store is in etcd and this coordinator is a standby, the call
+        fails with `NoCoordinatorError`, because only the leader knows the versions of the other coordinators.
         """
         if not (await store.status()).shared:
             return await store.raise_level()
         return await shared_level.raise_now(self._active(), store.raise_level)
 
     async def _prepare(self, wanted: dict[names.ServerName, str]) -> tuple[str, ...]:
-        """Run a control-socket request on the leader. Raises `NoCoordinatorError` if this instance is a standby."""
+        """Prepare a move of the store to the `wanted` members for a control-socket request, and return what the
+        move is still waiting for. Raises `NoCoordinatorError` if this coordinator is a standby.
+        """
         return await prepare.prepare(self._active(), wanted)
 
     def _request_context(self) -> request_context.RequestContext | None:
@@ -458,8 +477,8 @@ class MicRole:
             self._driver, self._former = None, None
 
     async def _go_on(self) -> None:
-        """Alternate between standby and leader until cancelled. A driver failure, which means a bug or a disk
-        error, is raised.
+        """Switch this coordinator between standby and leader as leadership changes, until cancelled. If the network
+        driver fails because of a bug or a disk error, the driver's error is raised.
         """
         ended: errors.TiercastError | None = None
         while True:
@@ -493,7 +512,9 @@ class MicRole:
             await anyio.sleep(office_seen.NOTED_S)
 
     async def _answer_here(self, store: engine.MicStore) -> None:
-        """Serve the local control socket. An error there is logged and does not stop the coordinator."""
+        """Serve the local control socket. If the socket cannot be opened, the error is logged and the coordinator
+        keeps running.
+        """
         served = control_socket.Served(
             store.member, lambda: self.report().code or "active", store.status, store.snapshot, self._rotated,
             self._reset, self._rollback, self._rollout, functools.partial(self._raise_level, store), self._prepare,
@@ -508,7 +529,9 @@ class MicRole:
 
 
 async def _either(running: _Running) -> None:
-    """Serve until the coordinator has to step down or its driver fails, and raise the cause."""
+    """Run the active coordinator until it has to step down or its network driver fails. Then raise the error that
+    caused the stop.
+    """
     failed, over = running.driver.failed, anyio.Event()
     failed.add_done_callback(lambda _: over.set())
 
@@ -544,8 +567,9 @@ def _none(output: object) -> None:
 
 
 def _memory(here: server_state.Home, context: role.Context) -> startup.Memory:
-    """Load the coordinator's state that is kept outside the store. Raises `DamagedError` if that state is
-    corrupt.
+    """Load the part of the coordinator's state that is kept outside the store: the highest issued version, the
+    initial configuration, and the configuration that this server has accepted. Raises `DamagedError` if that state
+    is corrupt.
     """
     data = here.root.read(bootstrap.FILE)
     mark = high_water_mark.HighWater(disk.DirectoryDisk(context.state_directory))

@@ -1,7 +1,8 @@
-"""Tracks the coordinator addresses to which a standby refers the servers that dial it.
+"""Tracks the coordinator addresses that a standby gives to connecting servers, so that they can find the active
+coordinator.
 
-The addresses normally come from the local server's document. That server may have missed the revision that added
-the active coordinator, and may know no parent except this standby. In that case the addresses are read from the
+The addresses normally come from the local server's document. However, the local server may have missed the revision
+that added the active coordinator, and may know no parent except this standby. The addresses are then read from the
 store.
 """
 
@@ -27,7 +28,9 @@ class MicAddresses:
         return self._known
 
     def configured(self, digest: names.Digest, body: bytes) -> None:
-        """Take the addresses from a document. A document that this version cannot read is ignored."""
+        """Take the coordinator addresses from the configuration document `body`. A document that this version
+        cannot read is ignored.
+        """
         try:
             expanded = authorization.Reader().read(digest, body or None)
         except (msgspec.MsgspecError, ValueError):
@@ -36,8 +39,8 @@ class MicAddresses:
             self._known, self._read = bootstrap.coordinator_addresses(expanded), None
 
     async def include(self, active: str, store: port.Store) -> None:
-        """Read the addresses from the store if the server `active` is not among them. Raises `NoQuorumError` if
-        the store has no quorum.
+        """Make sure that the known coordinator addresses include the server named `active`, by rereading them from
+        the store if necessary. Raises `NoQuorumError` if the store has no quorum.
         """
         if any(one.server == active for one in self._known):
             return

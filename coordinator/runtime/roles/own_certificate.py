@@ -1,8 +1,11 @@
 """Lets a `ws` role serve an operator-supplied certificate to browsers, in addition to the cluster's certificate.
 
-Invariants: a client that requests one of that certificate's host names (SNI) receives it. Every other client
-receives the cluster's certificate, which CLI contexts pin. Renewed files are loaded without a restart. If the
-files are unusable, the previous certificate stays in use and the reason is reported.
+Invariants:
+
+- A client receives the operator's certificate if it requests one of that certificate's host names (SNI).
+- Every other client receives the cluster's certificate, which CLI contexts pin.
+- Renewed certificate files are loaded without a restart.
+- If the files are unusable, the previous certificate stays in use and the reason is reported.
 """
 
 import pathlib
@@ -32,7 +35,9 @@ class OwnCertificate:
         self._read: _Read | None = None
 
     def look(self, params: core_params.WsParams) -> str:
-        """Reload the certificate files named in `params`. Return why they are unusable, or an empty string."""
+        """Reload the certificate files named in `params`. Return an empty string on success, or the reason why the
+        files are unusable.
+        """
         if not params.certificate:
             self._seen, self._read = (b"", b""), None
             return ""
@@ -56,8 +61,9 @@ class OwnCertificate:
         return None if self._read is None else self._read.until
 
     def choose(self, connection: ssl.SSLObject, name: str | None, _context: ssl.SSLContext) -> None:
-        """Select the certificate for the requested host name, as `SSLContext.sni_callback`. Clients never send IP
-        addresses here.
+        """Select the certificate for the host name that a TLS client requested. The method is used as
+        `SSLContext.sni_callback`. A client that connects by IP address sends no host name, and receives the
+        cluster's certificate.
         """
         held = self._read
         if held is None or name is None:

@@ -1,6 +1,8 @@
-"""Runs the etcd port of the `ic` role: obtains its certificate, and decides which clients may read.
+"""Runs the etcd port of a site relay (the `ic` role). The module obtains the port's certificate and decides which
+clients may read.
 
-The decision needs only the document and the membership records, so it also works while the site is offline.
+Authorizing a client needs only the configuration document and the membership records, so it also works while the
+site is offline.
 """
 
 import contextlib
@@ -93,8 +95,8 @@ class RelayEtcd:
         self._context.changed()
 
     async def _renew(self, certificate: ws_certificate.Certificate, pause_s: float) -> None:
-        """Obtain a certificate if there is none or renewal is due. Then wait for `pause_s`, unless the first
-        certificate has just been obtained.
+        """Obtain a certificate for the etcd port if there is none or if renewal is due. Then sleep for `pause_s`
+        seconds, unless the first certificate has just been obtained.
         """
         had_none = self._pair is None
         if self._pair is None or certificate.due(self._pair):

@@ -1,4 +1,6 @@
-"""Assembles the published keys of the `ic` role: its replica, the connection to the coordinator, and the service."""
+"""Sets up the distribution of published keys on a site relay (the `ic` role). The relay replicates the keys from
+the coordinator and serves them to the servers of its site.
+"""
 
 import pathlib
 from collections.abc import Callable
@@ -19,9 +21,7 @@ STORE_AFTER_S = 1.0  # without an etcd port, nothing reads the stored copy befor
 
 
 class RelayKeys:
-    """A site relay's replica of the published keys of the key-value store, and the service that passes them on to
-    the site's servers.
-    """
+    """Keeps a site relay's replica of the published keys, and passes those keys on to the site's servers."""
 
     def __init__(
         self,
@@ -51,7 +51,7 @@ class RelayKeys:
 
     @property
     def trouble(self) -> role.Report | None:
-        """Return the relay's health while it cannot store the keys, and None otherwise."""
+        """Return a degraded health report if the relay cannot store the published keys, and None otherwise."""
         if (problem := self.copy.problem) is None:
             return None
         detail = (
@@ -66,7 +66,9 @@ class RelayKeys:
             self.service.close()
 
     def follow(self, body: bytes) -> None:
-        """Update the service from a configuration document, if this version can read the document."""
+        """Start or stop replicating published keys, and update the coordinator addresses, according to the
+        configuration document `body`. A document that this version cannot read is ignored.
+        """
         content = self._content()
         own = content.admissions.get(self._home.identity.server_id)
         expanded = authorization.Reader().read(encoding.digest_of(body), body or None)

@@ -1,11 +1,14 @@
 """Implements one coordinator's part in moving the store to other members. The coordinator seals (permanently
 closes) the old Raft group, serves copies of the store, and starts the new group.
 
-`coordinator.mic.members` prepares a move and commits to it with a revision. From then on every coordinator of the
-old group, leader or standby, runs this code, including after a crash.
+`coordinator.mic.members` prepares a move, and a configuration revision makes the move final. From then on, every
+coordinator of the old group runs this code, whether it is the leader or a standby, and also after a crash.
 
-Invariants: the old group is sealed before anything else happens. A member of the new group starts from exactly
-the old group's final state. The last document is not distributed until the new group can start.
+Invariants:
+
+- The old group is sealed before any other step of the move.
+- A member of the new group starts from exactly the old group's final state.
+- The old group's last configuration document is not distributed until the new group can start.
 """
 
 import contextlib
@@ -54,8 +57,8 @@ class StoreMove:
         self._over = False
 
     def _gives(self) -> copies.Gives | None:
-        """Return the source for copies. During a move, the source is the old Raft group's final state, so that
-        all new members start from the same state.
+        """Return the state from which other servers copy the store. During a move, that is the old Raft group's
+        final state, so that all new members start from the same state.
         """
         ended, store = self._ended, self._store
         if ended is None or store is None or store.sealed:
@@ -63,8 +66,8 @@ class StoreMove:
         return ended if self._began_by_a_move(store) else store
 
     def _late(self, server: names.ServerId) -> copies.Late | None:
-        """Return the start-up data for a member that missed the start of the current group, or None if no move is
-        in progress.
+        """Return what a server needs to join a new Raft group that has already started without it: the member list
+        and its encrypted authority keys. Return None if no store move is in progress.
         """
         store = self._store
         if store is None or not self._began_by_a_move(store):
@@ -91,14 +94,14 @@ class StoreMove:
         return self._store is not None and next_group.is_late(self._layout, self._store.member)
 
     def follow(self) -> None:
-        """Replace the closed old member with the one that joins the new group late. The call blocks. Raises
-        `OSError` on failure.
+        """Replace the files of the old store member with those of the member that joins the already running new
+        Raft group. The old member must be closed. The call blocks, and raises `OSError` on failure.
         """
         next_group.place_late(self._layout)
 
     @staticmethod
     def _began_by_a_move(store: raft.RaftStore) -> bool:
-        """Return whether this store's group was created by a move that is still in progress."""
+        """Return whether the store's Raft group was created by a store move that is still in progress."""
         item = store.local(keys.MOVE)
         return item is not None and moves.MOVE.decode(item.value).begun(store.group)
 
@@ -107,7 +110,9 @@ class StoreMove:
         return self._home.identity.server_id
 
     def opened(self, store: engine.MicStore) -> None:
-        """Record the store that was just opened. The call blocks."""
+        """Register the newly opened store, and load the previous Raft group's final state if its files are still on
+        this server. The call blocks.
+        """
         self._store = store if isinstance(store, raft.RaftStore) else None
         if self._store is None:
             self.copies.reads, self.copies.external = store.get, functools.partial(self._external, store)
@@ -115,7 +120,7 @@ class StoreMove:
             self._ended = next_group.before(self._layout, self._home.identity.cluster, store.member)
 
     async def tidy(self) -> None:
-        """Wait until the move is complete, and then remove the previous group's files."""
+        """Wait until the store move is complete, and then remove the files of the previous Raft group."""
         store = self._store
         while store is not None and self._store is store and self._ended is not None:
             await anyio.sleep(TIDY_S)
@@ -153,7 +158,7 @@ class StoreMove:
         return True
 
     def stays(self) -> bool:
-        """Return whether the new group has a member on this server."""
+        """Return whether this server is a member of the new Raft group to which the store is moving."""
         return self._ended is not None and next_group.seat_of(self._ended.members, self._me) is not None
 
     def make(self, random: effects.Random) -> None:
@@ -166,19 +171,23 @@ class StoreMove:
 
     @contextlib.asynccontextmanager
     async def alone(self) -> AsyncIterator[None]:
-        """Hold the lock for replacing the store (see `next_group.alone`)."""
+        """Hold the lock that prevents the coordinator and the store-copying process from replacing the store's
+        directory at the same time.
+        """
         with contextlib.ExitStack() as stack:
             await anyio.to_thread.run_sync(stack.enter_context, next_group.alone(self._layout, wait=True))
             yield
 
     def place(self) -> None:
-        """Replace the closed old member with the new one. The call blocks. Raises `OSError` on failure."""
+        """Replace the files of the old store member with those of this server's member of the new Raft group. The
+        old member must be closed. The call blocks, and raises `OSError` on failure.
+        """
         assert self._ended is not None
         next_group.place(self._layout, self._me, self._ended.source().state)
 
     def waits_for(self) -> tuple[names.ServerId, ...]:
-        """Return the new members that have not reported a complete copy. Return an empty tuple if the new Raft
-        group can start.
+        """Return the new members that have not yet reported a complete copy of the store. Return an empty tuple if
+        the new Raft group can start.
         """
         servers = [seat.server for seat in self._seats()]
         missing = tuple(server for server in servers if server != self._me and not self._is_whole(server))
@@ -196,15 +205,17 @@ class StoreMove:
         return said is not None and said.whole
 
     def over(self) -> None:
-        """Record that the new group has a leader, which distributes the configuration from now on."""
+        """Record that the store move has finished: the new Raft group has a leader, which distributes the
+        configuration from now on.
+        """
         self._over, self.waits = True, False
 
     async def last_document(self, now: passing_on.PassingOn | None) -> passing_on.PassingOn | None:
-        """Return the service that distributes the old Raft group's last document, or None if no such service
-        should run.
+        """During a store move, return the service that distributes the old Raft group's last configuration
+        document. Return None if that service should not run.
 
-        The service starts when the new group can start. `now` is the service that is already running, if any.
-        Raises `DamagedError` or `SignatureError` if the old group's configuration cannot be verified.
+        The service starts once the new group is able to start. `now` is the service that is already running, if
+        any. Raises `DamagedError` or `SignatureError` if the old group's configuration cannot be verified.
         """
         if now is not None and not self._over:
             return now
@@ -218,8 +229,8 @@ class StoreMove:
         return passing_on.PassingOn(self._home.identity.cluster, self._me, past, self._clock)
 
     def report(self) -> role.Report:
-        """Return the health report of a coordinator whose Raft group was closed by a move, and that has no member
-        in the new group.
+        """Return the health report for a coordinator that cannot serve, because a store move has closed its Raft
+        group and it has no member in the new group.
         """
         detail = "the store was handed over to other members, and the old Raft group has been shut down"
         missing = self.waits_for()

@@ -1,9 +1,9 @@
-"""The `ws` role, which serves the HTTPS API and forwards every request to the coordinator with the caller's own
-token.
+"""Implements the `ws` role, which serves the HTTPS API and forwards every request to the coordinator with the
+caller's own token.
 
-It can run on any server. It serves the administration API on the master site, and on other sites only with
-`admin: true`. The cluster's CA issues its certificate, through the coordinator unless this server has the
-authority keys.
+The role can run on any server. It always serves the administration API on the master site, and on other sites only
+with `admin: true`. Its certificate comes from the cluster's CA. If this server has the authority keys, the
+certificate is issued locally. Otherwise the coordinator issues it.
 
 Invariant: the coordinator checks every token itself and never trusts a `ws` role.
 """
@@ -119,15 +119,17 @@ class WsRole:
             response.headers[compatibility.HEADER] = compatibility.MODE
 
     async def _tell_present_address(self, request: web.Request, response: web.StreamResponse) -> None:
-        """Add the current address as a header to responses that are served on a previous address."""
+        """If a request arrived on one of the role's previous addresses, add a response header that gives the role's
+        current address.
+        """
         place = None if request.transport is None else request.transport.get_extra_info("sockname")
         if self._former is not None and place and place[0] in self._former.addresses:
             present = endpoints.Endpoint(self._context.address, self._params.port)
             response.headers[server.MOVED] = f"https://{present}"
 
     def _own(self) -> answer_cache.Own | None:
-        """Return the configuration that this server has accepted. The reported age is the time since the
-        connection to the coordinator was lost.
+        """Return the configuration that this server has accepted, together with its age. The age is the time since
+        the connection to the coordinator was lost.
         """
         view, since = self._context.view(), None if self._link is None else self._link.away_since
         age_s = 0.0 if since is None else self._context.clock.monotonic() - since
@@ -138,7 +140,7 @@ class WsRole:
         raise await self._link.driver.failed
 
     async def _certified(self) -> None:
-        """Obtain the first certificate and keep renewing it, until cancelled."""
+        """Obtain the role's HTTPS certificate and keep renewing it, until cancelled."""
         pair = self._certificate.kept()
         while True:
             self._look = anyio.Event()
@@ -203,8 +205,8 @@ class WsRole:
             await self._link.close()
 
     def report(self) -> role.Report:
-        """Report the role's health. The role stays healthy while the coordinator is unreachable, because each API
-        response reports that outage.
+        """Report the role's health. The role stays healthy while the coordinator is unreachable, because the API
+        responses already tell clients about the outage.
         """
         if self._runner is None:
             return self._waits
@@ -216,8 +218,8 @@ class WsRole:
 
 
 def _on_master_site(context: role.Context) -> bool:
-    """Return whether this server is on the master site. A server without a document counts as being on the master
-    site, because it is the server on which `init` ran.
+    """Return whether this server is on the master site. A server that has no configuration document yet counts as
+    being on the master site, because `tiercast server init` must have created it.
     """
     document = ws_certificate.accepted(context)
     if document is None:

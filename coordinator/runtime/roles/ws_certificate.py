@@ -1,11 +1,14 @@
 """Obtains, saves and renews the HTTPS certificate of a `ws` role, or of the etcd port of an `ic` role.
 
-The certificate is issued locally if this server has the authority keys, and otherwise by the coordinator. All CAs
-of a cluster have the same name, so the issuer is identified by the signature.
+If this server has the authority keys, the certificate is issued locally. Otherwise the coordinator issues it. All
+CAs of a cluster have the same name, so a certificate's issuer is identified by the signature.
 
-Invariants: the private key is generated here and never leaves this server. A valid certificate is reused after a
-restart, so the role can serve without the coordinator. It is renewed halfway through its lifetime, when the
-server's address changes, and when the server's own certificate comes from a different CA.
+Invariants:
+
+- The private key is generated on this server and never leaves it.
+- A valid certificate is reused after a restart, so the role can serve without the coordinator.
+- The certificate is renewed halfway through its lifetime, when the server's address changes, and when the server's
+  own identity certificate comes from a different CA.
 """
 
 import ipaddress
@@ -65,7 +68,7 @@ class Pair(msgspec.Struct, frozen=True):
 
 
 class Certificate:
-    """Obtains, saves and renews the certificate of one ws role."""
+    """Obtains, saves and renews the HTTPS certificate of one role."""
 
     def __init__(
         self,
@@ -87,7 +90,7 @@ class Certificate:
         return [item for item in result if _is_address(item)]
 
     def kept(self) -> Pair | None:
-        """Return the certificate that an earlier run saved, if it is still valid."""
+        """Return the certificate and key that are saved on disk, or None if they are missing or no longer valid."""
         key, certificate = self._disk.read(KEY_FILE), self._disk.read(CERTIFICATE_FILE)
         if key is None or certificate is None:
             return None
@@ -142,8 +145,8 @@ class Certificate:
         return self._keep(Pair(made, key))
 
     def _keep(self, pair: Pair) -> Pair:
-        """Save the key and then the certificate. If the process crashes between the two writes, the files do not
-        match and are ignored.
+        """Save the private key and then the certificate to disk. If the process crashes between the two writes, the
+        files do not match and are ignored at the next start.
         """
         try:
             self._disk.write(KEY_FILE, pair.key)
@@ -161,7 +164,9 @@ class Certificate:
 
 
 def accepted(context: role.Context) -> model.Document | None:
-    """Return the document that this server has accepted. It is parsed once per revision in each worker process."""
+    """Return the configuration document that this server has accepted. Each worker process parses the document only
+    once per revision.
+    """
     view = context.view()
     read = (
         authorization.Reader().read(view.digest or encoding.digest_of(view.body), view.body)

@@ -35,7 +35,9 @@ class First(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Made(msgspec.Struct, frozen=True):
-    """The result of `initialise`. The token is written to the context file and is never displayed."""
+    """The result of creating the first server. The login token in the result is written to the CLI context file and
+    is never displayed.
+    """
 
     cluster: names.ClusterId
     server_id: names.ServerId
@@ -51,8 +53,10 @@ def initialise(
     random: effects.Random,
     etcd: access.Access | None = None,
 ) -> Made:
-    """Create the server's directory. Raises `InUseError`, `OSError`, `UsageError` for an unusable address, or an
-    error from etcd.
+    """Create the directory of the first server, with its keys, identity and initial configuration.
+
+    Raises `InUseError` if the directory or a required port is in use, and `UsageError` if the address is unusable.
+    Errors from the file system and from etcd are propagated.
     """
     layout.check()
     staging.check_unused(layout.root)

@@ -1,8 +1,8 @@
 """Exports a cluster's keys to one encrypted file, and imports them on a replacement server.
 
-The file contains all of `identity/`: the authority (the CA and signing keys) and the server's own identity. It
-does not contain the store. History, accounts and tokens are in snapshots, and `store recover` fetches the
-configuration from the running servers.
+The backup contains the whole `identity/` directory: the authority keys (the CA and signing keys) and the server's
+own identity. The backup does not contain the store. History, accounts and tokens are restored from store snapshots,
+and `tiercast store recover` fetches the configuration from the running servers.
 """
 
 import pathlib
@@ -19,7 +19,7 @@ FORMAT = 1
 
 
 class Backup(msgspec.Struct, frozen=True):
-    """The decrypted content of the file."""
+    """The decrypted content of a key backup file."""
 
     format: int
     cluster: names.ClusterId
@@ -34,8 +34,8 @@ class Backup(msgspec.Struct, frozen=True):
 
 
 def export(layout: settings.Layout, output: pathlib.Path, passphrase: str, clock: effects.Clock) -> Backup:
-    """Write the encrypted backup. Raises `NotFoundError` if this server has no authority keys, `InUseError` if
-    the file exists, or `OSError`.
+    """Write an encrypted backup of the server's keys to `output`. Raises `NotFoundError` if this server has no
+    authority keys, `InUseError` if the file exists, and `OSError` if the file cannot be written.
     """
     passphrases.check(passphrase)
     if output.exists():
@@ -63,10 +63,10 @@ def export(layout: settings.Layout, output: pathlib.Path, passphrase: str, clock
 
 
 def restore(layout: settings.Layout, file: bytes, passphrase: str) -> Backup:
-    """Create the server's directory from a backup, atomically.
+    """Atomically create the server's directory from a key backup.
 
-    Raises `InUseError` if the directory is not empty, `NotAllowedError` if the passphrase is wrong,
-    `DamagedError` or `OSError`.
+    Raises `InUseError` if the directory is not empty, `NotAllowedError` if the passphrase is wrong, `DamagedError`
+    if the backup is corrupt, and `OSError` if the directory cannot be written.
     """
     layout.check()
     staging.check_unused(layout.root)
@@ -81,7 +81,9 @@ def restore(layout: settings.Layout, file: bytes, passphrase: str) -> Backup:
 
 
 def restore_by(layout: settings.Layout, file: bytes, readings: Sequence[str]) -> Backup:
-    """Restore a backup as `restore` does, trying each passphrase in `readings` in turn."""
+    """Create the server's directory from a key backup. `readings` lists the possible variants of the passphrase,
+    which are tried in order. Raises the same errors as `restore`.
+    """
     *others, last = readings
     for passphrase in others:
         try:

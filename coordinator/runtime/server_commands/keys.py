@@ -33,8 +33,9 @@ def _layout(directory: str | None) -> settings.Layout:
 
 
 def _passphrases(file: str | None, *, new: bool) -> tuple[str, ...]:
-    """Read the passphrase. To decrypt an existing backup, return every variant of the passphrase that may work,
-    in the order in which to try them.
+    """Read the passphrase from `file` or from a prompt. For a `new` backup, return only the passphrase itself. For
+    an existing backup, return every variant of the passphrase that may decrypt it, in the order in which to try
+    them.
 
     Raises `UsageError` if there is neither a terminal nor a passphrase file.
     """

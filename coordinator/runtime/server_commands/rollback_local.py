@@ -1,8 +1,9 @@
-"""The `tiercast server rollback --local` command, which undoes a change that has locked out all administrators.
+"""Implements the `tiercast server rollback --local` command, which undoes a change that has locked out all
+administrators.
 
-It uses the control socket of the active coordinator on this machine, which only the server's user and root can
-open. It therefore needs no `ws` role, token or network. Its exit codes are those of `tiercast rollback`. The
-rollout continues if the command stops waiting.
+The command uses the control socket of the active coordinator on this machine, so it needs no `ws` role, token or
+network. Only the server's user and root can open the socket. The exit codes are the same as for `tiercast
+rollback`. If the command stops waiting, the rollout continues.
 """
 
 import enum
@@ -117,8 +118,8 @@ def rollback(  # noqa: PLR0913 one parameter per option
 
 
 def _planned(way: "_Way", request: apitypes_base.Rollback) -> local_rollback.Undone:
-    """Run the dry run and print its result. Raises `TiercastError` if the coordinator rejects the rollback or
-    does not respond.
+    """Request a dry run of the rollback, and print the resulting plan. Raises `TiercastError` if the coordinator
+    rejects the rollback or does not respond.
     """
     planned = way.rollback(request)
     _message(f"rollback to revision {planned.to}")
@@ -135,16 +136,16 @@ class _Way:
         self._path = path
 
     def rollback(self, request: apitypes_base.Rollback) -> local_rollback.Undone:
-        """Send the request and return its result. Raises `TiercastError` if the coordinator rejects the request
-        or is not running on this machine.
+        """Ask the coordinator to roll the configuration back, and return the result. Raises `TiercastError` if the
+        coordinator rejects the request or is not running on this machine.
         """
         answer = self._request(control_socket.Ask("rollback", back=request))
         assert answer.undone is not None, "a successful response must contain the result"
         return answer.undone
 
     def rollout(self, request: apitypes_base.WaitRollout) -> apitypes_base.RolloutView:
-        """Send the request and return its result. Raises `TiercastError` if the coordinator rejects the request
-        or is not running on this machine.
+        """Ask the coordinator for the state of a rollout. Raises `TiercastError` if the coordinator rejects the
+        request or is not running on this machine.
         """
         answer = self._request(control_socket.Ask("rollout", awaited=request))
         assert answer.rollout is not None, "a successful response must contain the result"

@@ -31,7 +31,7 @@ class ArtifactCopy:
 
     @property
     def trouble(self) -> str:
-        """Return a description of what is still missing, or an empty string."""
+        """Return a progress message if some artifacts have not been copied yet, and an empty string otherwise."""
         return (
             f"the server is still copying the artifacts ({len(self._missing)} left{self._progress})"
             if self._missing
@@ -39,7 +39,7 @@ class ArtifactCopy:
         )
 
     def expect(self, artifacts: Sequence[tuple[str, str]]) -> None:
-        """Set the digests and names of the artifacts that the coordinator has."""
+        """Set the artifacts that this server must copy from the coordinator, as pairs of digest and name."""
         self._missing = [(digest, name) for digest, name in artifacts if not self._store.has(digest)]
 
     async def run(self) -> None:

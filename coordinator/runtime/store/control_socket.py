@@ -1,9 +1,12 @@
-"""The Unix socket through which commands on the same machine control a running coordinator.
+"""Implements the Unix socket through which commands on the same machine control a running coordinator.
 
 Each connection carries one line of JSON in each direction.
 
-Invariants: requests have a size limit. Only the server's user and root are served, and both can read the server's
-keys anyway. Rotations, administrator resets and rollbacks are audited as local changes.
+Invariants:
+
+- Requests have a size limit.
+- Only the server's user and root may use the socket. Both can read the server's keys anyway.
+- Rotations, administrator resets and rollbacks are recorded in the audit log as local changes.
 """
 
 import contextlib
@@ -103,7 +106,9 @@ class Served(msgspec.Struct, frozen=True):
 
 
 async def serve(path: str, served: Served) -> None:
-    """Serve requests until cancelled, replacing any stale socket file. Raises `OSError` on failure."""
+    """Serve requests on the control socket at `path` until cancelled. A stale socket file is replaced. Raises
+    `OSError` if the socket cannot be opened.
+    """
     await unix_socket.serve(path, functools.partial(_attend, served))
 
 

@@ -1,11 +1,14 @@
 """Serves copies of the store to the servers to which the store is moving.
 
-This is the coordinator's side of `hop.store_stream`. Each server receives a copy that follows the log, and
-reports its progress.
+This module is the coordinator's side of the protocol in `hop.store_stream`. Each server receives the store's state
+and then every new log entry, and reports its progress.
 
-Invariants: only a server listed in the move record may have a copy, and only with the key in its membership
-record. A standby serves no copies until its Raft group is sealed (permanently closed), so that the leader knows
-the progress of every copy.
+Invariants:
+
+- A server may copy the store only if it is listed as a new member for the move, and only if it authenticates with
+  the key in its membership record.
+- A standby serves no copies until its Raft group is sealed (permanently closed), so that the leader knows the
+  progress of every copy.
 """
 
 import socket
@@ -38,7 +41,9 @@ Reads = Callable[[bytes], Awaitable[port.KeyValue | None]]
 
 
 class Said(msgspec.Struct, frozen=True, array_like=True):
-    """The progress report that a copying server sends on connecting and then at least once per second."""
+    """The progress report of a server that is copying the store. The server sends a report when it connects, and
+    then at least once per second.
+    """
 
     have: copying.Have = copying.Have()
     behind: int = -1
@@ -49,14 +54,14 @@ class Said(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Refused(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """Tells the server that this coordinator will not serve it a copy now."""
+    """A message that tells a server that this coordinator will not send it a copy of the store now."""
 
     reason: str
 
 
 class External(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """Tells the server that the store is in etcd. The message is secret, because it contains the etcd credentials
-    and the authority keys, encrypted to that server.
+    """A message that tells a new coordinator server that the store is in etcd, so there is nothing to copy. The
+    message is secret: it contains the etcd credentials, and the authority keys encrypted to that server.
     """
 
     etcd: access.Access
@@ -64,8 +69,8 @@ class External(msgspec.Struct, frozen=True, array_like=True, tag=5):
 
 
 class Late(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """Tells the server that the new Raft group is already running. The server's member starts empty and catches
-    up from the other members.
+    """A message that tells a new store member that the new Raft group is already running. The member then starts
+    empty and catches up from the other members.
     """
 
     members: tuple[str, ...]
@@ -74,8 +79,8 @@ class Late(msgspec.Struct, frozen=True, array_like=True, tag=6):
 
 
 class Artifacts(msgspec.Struct, frozen=True, array_like=True, tag=7):
-    """The digests and names of the artifacts that the server must fetch. The message is sent only if there are
-    such artifacts.
+    """A message that lists the digests and names of the artifacts that a new coordinator server must fetch. The
+    message is sent only if there are such artifacts.
     """
 
     stored: tuple[tuple[str, str], ...]
@@ -87,14 +92,17 @@ _SAID = msgspec.msgpack.Decoder(Said)
 
 
 class Taking(msgspec.Struct, frozen=True):
-    """The latest progress report of one copy, and when it arrived."""
+    """The latest progress report from a server that is copying the store, and the time at which the report arrived.
+    """
 
     said: Said
     heard: float
 
 
 class Gives(Protocol):
-    """A store, or the final state of a Raft group, from which copies are served."""
+    """A source from which other servers can copy the store: either the open store or the final state of a closed
+    Raft group.
+    """
 
     def source(self) -> copying.Source: ...
 
@@ -111,8 +119,8 @@ class Copies:
         clock: effects.Clock,
         gives: Callable[[], Gives | None],
     ) -> None:
-        """Create the service. `gives` returns the source for copies: the open store, or the old group's final
-        state.
+        """Create the service that sends copies of the store. `gives` returns the source of the copies, which is
+        either the open store or the old Raft group's final state.
         """
         self._gives = gives
         self._knocked: knock.Listener | None = None
@@ -129,32 +137,37 @@ class Copies:
         self._taking: dict[names.ServerId, Taking] = {}
 
     def taking(self, server: names.ServerId) -> Said | None:
-        """Return the server's latest progress report, or None if it has not reported recently."""
+        """Return the latest progress report of a server that is copying the store, or None if the server has not
+        reported recently.
+        """
         known = self._taking.get(server)
         return None if known is None or known.heard + HEARD_S < self._clock.monotonic() else known.said
 
     async def answer_knocks(self, address: str) -> None:
-        """Listen for connectivity checks on the Raft port, which a single-member store does not use. Raises
-        `UnreachableError` if the port cannot be opened.
+        """Listen on the Raft port, so that future members can check that they can reach this server. This is only
+        needed for a single-member store, which does not listen on that port itself. Raises `UnreachableError` if
+        the port cannot be opened.
         """
         gives = self._gives()
         if self._knocked is None and gives is not None and len(gives.source().members) == 1:
             self._knocked = await knock.listen(address, limits.PORT_RAFT, self._own)
 
     def deaf(self) -> None:
-        """Stop listening for connectivity checks, because the store member needs the port."""
+        """Stop listening for connectivity checks on the Raft port, so that the store member can use the port."""
         if self._knocked is not None:
             self._knocked.close()
             self._knocked = None
 
     def beside(self, door: serve.Strangers) -> serve.Strangers:
-        """Return a handler that sends copy requests to this object and all other connections to the join endpoint
-        `door`.
+        """Return a connection handler that lets store copies share a port with the join endpoint `door`. The
+        handler routes copy requests to this service, and all other connections to `door`.
         """
         return _Both(self, door)
 
     async def attend(self, connected: socket.socket, until: float) -> None:
-        """Serve a copy to one server until it disconnects. Errors are logged, not raised."""
+        """Send a copy of the store to one connected server, until the server disconnects. Errors are logged, not
+        raised.
+        """
         with anyio.CancelScope() as scope:
             self._open.add(scope)
             try:
@@ -163,7 +176,7 @@ class Copies:
                 self._open.discard(scope)
 
     def cut(self) -> None:
-        """Close all copy connections. The servers will reconnect."""
+        """Close the connections of all servers that are copying the store. The servers will reconnect."""
         for scope in tuple(self._open):
             scope.cancel()
 
@@ -206,7 +219,9 @@ class Copies:
     async def _announce_artifacts(
         self, stream: store_stream.Stream, announced: tuple[tuple[str, str], ...]
     ) -> None:
-        """Tell the server about artifacts that are uploaded or removed while it is copying."""
+        """Send the updated artifact list to a server that is copying the store, whenever an artifact is uploaded or
+        removed.
+        """
         while True:
             await anyio.sleep(BEAT_S / 4)
             if self.active and (stored := self.artifacts()) != announced:
@@ -232,7 +247,9 @@ class Copies:
                 await stream.send(_encoded(copying.Entries((), source.applied)))
 
     async def _refusal(self, peer: peers.PeerIdentity) -> str:
-        """Return why this server may not have a copy, or an empty string if it may."""
+        """Return why `peer` is not allowed to copy the store from this coordinator, or an empty string if it is
+        allowed.
+        """
         if self.external is not None:
             return await refusal(self.reads, self._cluster, peer) if self.active else _PASSIVE
         gives = self._gives()

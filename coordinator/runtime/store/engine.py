@@ -39,7 +39,7 @@ class Settings(msgspec.Struct, frozen=True):
 
 
 class MicStore(port.Store, Protocol):
-    """A store with the functions that the control socket needs."""
+    """The store interface of the coordinator: `port.Store` plus the methods that the control socket needs."""
 
     @property
     def member(self) -> str:
@@ -70,7 +70,9 @@ def load(root: effects.Disk) -> access.Access | None:
 
 
 def save(root: effects.Disk, used: access.Access | None) -> None:
-    """Write the etcd settings durably."""
+    """Write the etcd settings `used` to the server's directory durably. If `used` is None, remove the settings
+    file, which selects the built-in Raft backend.
+    """
     if used is None:
         root.remove(FILE)
     else:
@@ -160,8 +162,8 @@ async def open_store(
 
 
 async def _held(directory: pathlib.Path) -> lock.DirectoryLock:
-    """Lock the directory, waiting briefly for another process to release it. Raises `InUseError` if the directory
-    stays locked.
+    """Lock the store's directory. If another process holds the lock, wait briefly for it. Raises `InUseError` if
+    the directory stays locked.
     """
     await anyio.Path(directory).mkdir(mode=0o700, parents=True, exist_ok=True)
     left = round(member_setup.WAIT_S / member_setup.LOOK_S)

@@ -22,7 +22,7 @@ R = TypeVar("R")
 
 
 class EtcdAt(inspect.StoreAt, frozen=True):
-    """The store of one server's coordinator, kept in etcd."""
+    """Runs the `tiercast store` commands for a server whose coordinator keeps its store in etcd."""
 
     used: access.Access
 
@@ -41,23 +41,26 @@ class EtcdAt(inspect.StoreAt, frozen=True):
         yield from inspect.status_lines(store_status, "")
 
     def check(self) -> Iterator[str]:
-        """Check the store and yield the report lines. Raises `DamagedError` if it finds a fault, or an error from
-        etcd.
+        """Check the store for damage and yield the report lines. Raises `DamagedError` if the check finds a fault.
+        Errors from etcd are propagated.
         """
         scan = self._done(lambda store: store.scan(b""))
         yield f"keys      {len(scan.items)} at etcd revision {scan.revision}; all large values are complete"
         yield from inspect.inspected(consistency_check.inspect(scan.items, self.cluster))
 
     def snapshot(self, file: pathlib.Path) -> str:
-        """Write a snapshot and return the message to print. Raises the same errors as `inspect.make_room`."""
+        """Write a snapshot of the store to `file`, and return the message to print. Raises `InUseError` if the file
+        exists, and `OSError` if it cannot be written.
+        """
         inspect.make_room(file)
         revision = self._done(lambda store: store.snapshot(file))
         file.chmod(0o600)
         return f"saved etcd revision {revision} to {file}"
 
     def restore(self, file: pathlib.Path) -> Iterator[str]:
-        """Restore a snapshot and yield the output lines. Raises `DamagedError`, `IdentityError`, or `InUseError`
-        if the prefix already has a store.
+        """Restore a snapshot into etcd and yield the output lines. Raises `DamagedError` if the snapshot is
+        corrupt, `IdentityError` if it belongs to another cluster, and `InUseError` if the etcd prefix already has a
+        store.
         """
         loaded, items, inspected = self._restorable(file)
 
@@ -78,8 +81,9 @@ class EtcdAt(inspect.StoreAt, frozen=True):
 
 
 def find(layout: settings.Layout) -> inspect.StoreAt:
-    """Return a server's store, whichever backend it uses. Raises `DamagedError`, or `NotFoundError` if the
-    directory has no server.
+    """Return the object that runs the `tiercast store` commands for a server, according to the server's store
+    backend. Raises `NotFoundError` if the directory is not a server directory, and `DamagedError` if the server's
+    files are corrupt.
     """
     own = inspect.find(layout)
     used = engine.load(disk.DirectoryDisk(layout.root))
@@ -103,8 +107,8 @@ def done(used: access.Access, cluster: names.ClusterId, act: Callable[[etcd.Etcd
 
 
 def check_ours(used: access.Access, cluster: names.ClusterId) -> None:
-    """Check that etcd is usable and that no other cluster has keys under the prefix. Raises `TiercastError` if
-    not.
+    """Check that etcd is usable and that no other cluster has keys under the configured prefix. Raises
+    `TiercastError` if either check fails.
     """
 
     async def act(store: etcd.EtcdStore) -> None:
@@ -114,7 +118,9 @@ def check_ours(used: access.Access, cluster: names.ClusterId) -> None:
 
 
 def begin(used: access.Access, cluster: names.ClusterId, state: mvcc.State) -> str:
-    """Replace the store under the prefix with this state. Return a note that says where the old keys are."""
+    """Replace the store in etcd with the keys in `state`. Return a note for the operator that says where the old
+    keys remain, or an empty string if there was no store.
+    """
     items = tuple(item for _key, item in state.keys.pairs())
     before = done(used, cluster, lambda store: store.take_place(items, state.level))
     return f"the old keys are under {used.address.prefix}/{before}/ in etcd; " if before else ""
@@ -141,11 +147,11 @@ def share(
     wanted: dict[names.ServerName, str],
     output: pathlib.Path | None,
 ) -> Iterator[str]:
-    """Allow exactly these servers to run the coordinator, write the file that they need, and yield the output
-    lines.
+    """Allow exactly the `wanted` servers to run the coordinator on a store in etcd. Write the file that those
+    servers need for `tiercast store join`, and yield the output lines.
 
-    The coordinator may keep running. Raises `UsageError`, `InUseError`, an error from etcd, or `NotFoundError` if
-    a server is not enrolled.
+    The coordinator may keep running. Raises `UsageError` if a required output file is not given, `InUseError` if
+    the output file exists, and `NotFoundError` if a server is not enrolled. Errors from etcd are propagated.
     """
     here = server_state.load(ground.layout, ground.clock)
     if len(wanted) > 1 and output is None:

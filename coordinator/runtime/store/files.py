@@ -52,8 +52,8 @@ def held(directory: pathlib.Path) -> Iterator[files.DiskFiles]:
 
 
 def read(directory: files.Files, cluster: names.ClusterId) -> Image:
-    """Read every record and verify every checksum and digest. Raises `NotFoundError` if there is no store,
-    `DamagedError` if a check fails, and `IdentityError` if the store belongs to another cluster.
+    """Read a store member's directory, and verify the checksum or digest of every record. Raises `NotFoundError` if
+    there is no store, `DamagedError` if a check fails, and `IdentityError` if the store belongs to another cluster.
     """
     if not journal.exists(directory):
         if snapshot.newest(directory) is not None:

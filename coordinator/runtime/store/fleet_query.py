@@ -1,8 +1,11 @@
-"""Asks running servers for their newest configuration and their membership record, by connecting to each as a
-child.
+"""Asks running servers for their newest configuration and their membership record. The query connects to each
+server in the same way as a downstream server would.
 
-Invariants: the query changes and saves nothing, and it returns only verified objects. A server that did not
-respond is missing from the result.
+Invariants:
+
+- The query changes nothing and saves nothing.
+- The result contains only verified objects.
+- A server that did not respond is missing from the result.
 """
 
 import math
@@ -26,7 +29,9 @@ AT_ONCE = 64
 
 
 class Told(msgspec.Struct, frozen=True):
-    """One server's response. The server's name comes from its membership record."""
+    """The configuration and membership record that one queried server returned. The server's name comes from its
+    membership record.
+    """
 
     server: names.ServerName
     content: mirror.Content
@@ -49,14 +54,14 @@ class Place(msgspec.Struct, frozen=True):
 
 
 def announced(places: Sequence[Place]) -> str:
-    """Return the progress message to show while `ask` is waiting."""
+    """Return the progress message to show while the servers in `places` are being queried."""
     some = wording.listing(place.title for place in places)
     longest_s = math.ceil(len(places) / AT_ONCE) * ANSWER_S
     return f"querying {some}; this takes at most {durations.written(longest_s)}"
 
 
 class _Listening:
-    """A subscriber that also records its parent's membership record."""
+    """A wrapper around a subscriber that records the membership record of the queried server."""
 
     def __init__(self, machine: subscriber.Subscriber) -> None:
         self.machine = machine
@@ -80,8 +85,8 @@ class _Listening:
 async def ask(
     here: server_state.Home, clock: effects.Clock, random: effects.Random, places: Sequence[Place]
 ) -> Mapping[Place, Told]:
-    """Query the servers concurrently, allowing `ANSWER_S` for each. Servers that did not respond are missing from
-    the result.
+    """Query the servers concurrently for their newest configuration, allowing `ANSWER_S` seconds for each server.
+    Servers that did not respond are missing from the result.
     """
     result: dict[Place, Told] = {}
     slots = anyio.Semaphore(AT_ONCE)

@@ -1,12 +1,15 @@
-"""Replaces the store's members. The old Raft group is sealed (permanently closed), and every member of the new
-group starts from the old group's final snapshot.
+"""Hands the store over to a new set of members. The old Raft group is sealed (permanently closed), and every member
+of the new group starts from the old group's final snapshot.
 
-Every step can be repeated after a crash, because the `Seal` entry stays in the old group's log permanently and
-the store's directory is changed only by renames. The file for the other members contains the authority's private
-keys, because every coordinator issues identities and signs objects.
+Every step can be repeated after a crash, because the `Seal` entry stays in the old group's log permanently and the
+store's directory is changed only by renames. The handover file for the other members contains the authority's
+private keys, because every coordinator issues identities and signs objects.
 
-Invariants: a handover cannot be undone, and two groups are never active at the same time. The new group starts
-from the old group's last entry.
+Invariants:
+
+- A handover cannot be undone.
+- The old group and the new group are never active at the same time.
+- The new group starts from the old group's last entry.
 """
 
 import pathlib
@@ -37,7 +40,9 @@ _PART = "store-handover.part"
 
 
 class HandOver(msgspec.Struct, frozen=True, array_like=True):
-    """Everything that a member of the new group needs to start. It contains private keys."""
+    """The content of a handover file: everything that a member of the new Raft group needs to start, including
+    private keys.
+    """
 
     cluster: names.ClusterId
     members: tuple[str, ...]
@@ -57,7 +62,7 @@ class _File(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StoreEnv(msgspec.Struct, frozen=True):
-    """The server on which the command runs."""
+    """The environment of a `tiercast store` command: the server's directory layout, a clock and a random source."""
 
     layout: settings.Layout
     clock: effects.Clock
@@ -65,7 +70,7 @@ class StoreEnv(msgspec.Struct, frozen=True):
 
     @property
     def next(self) -> pathlib.Path:
-        """Return the directory that holds the new group's store until it replaces the old one."""
+        """Return the directory in which the new Raft group's store is prepared before it replaces the old store."""
         return member_setup.next_to(self.layout.store)
 
 
@@ -193,7 +198,9 @@ def _admissions(image: files.Image) -> list[mirror.SignedAdmission]:
 
 
 def _written_before(output: pathlib.Path, sealed: tuple[str, ...]) -> bool:
-    """Return whether an interrupted run of this same handover wrote the file."""
+    """Return whether the file `output` was written by an earlier, interrupted attempt at the same handover.
+    `sealed` lists the new members.
+    """
     try:
         return bool(sealed) and decode(output.read_bytes()).members == sealed
     except errors.DamagedError:
@@ -261,7 +268,9 @@ def write(
 def begin(
     ground: StoreEnv, cluster: names.ClusterId, member: str, members: tuple[str, ...], data: bytes
 ) -> None:
-    """Create the new group's member next to the current store. Raises `DamagedError` if the snapshot is corrupt."""
+    """Create this server's member of the new Raft group from the snapshot `data`, in a directory next to the
+    current store. Raises `DamagedError` if the snapshot is corrupt.
+    """
     shutil.rmtree(ground.next, ignore_errors=True)
     ground.next.mkdir(mode=0o700, parents=True)
     loaded = snapshot.decode("the snapshot", data)
@@ -270,10 +279,11 @@ def begin(
 
 
 def join(ground: StoreEnv, content: HandOver) -> Iterator[str]:
-    """Set up this server's member from a handover file, and yield the output lines. It is safe to repeat.
+    """Set up this server's store member from a handover file, and yield the output lines. The call is safe to
+    repeat.
 
-    Raises `IdentityError` if the file does not list this server, or `InUseError` if an unsealed store exists
-    here.
+    Raises `IdentityError` if the file does not list this server, and `InUseError` if this server already has a
+    store that has not been handed over.
     """
     here = server_state.load(ground.layout, ground.clock)
     cluster = here.identity.cluster
@@ -293,8 +303,8 @@ def join(ground: StoreEnv, content: HandOver) -> Iterator[str]:
 
 
 def _make_way(ground: StoreEnv, cluster: names.ClusterId, member: str) -> bool:
-    """Move aside the local store of a sealed (permanently closed) Raft group. Return False if the new member
-    already exists.
+    """Make way for a new store member by moving the files of a sealed (permanently closed) Raft group aside. Return
+    True if the new member must still be created, and False if it already exists.
     """
     member_setup.finish(ground.layout.store)
     if not ground.layout.store.exists():
@@ -325,8 +335,8 @@ def _take_authority(here: server_state.Home, content: HandOver) -> None:
 
 
 def keep_authority(here: server_state.Home, given: authority.Authority) -> None:
-    """Save the authority keys, unless the local ones are at least as new. Raises `IdentityError` if this server
-    has the keys of another cluster.
+    """Save the authority keys `given` on this server, unless the server's own keys are at least as new. Raises
+    `IdentityError` if this server has the keys of another cluster.
     """
     try:
         held = authority.Authority.load(here.root)
@@ -340,7 +350,9 @@ def keep_authority(here: server_state.Home, given: authority.Authority) -> None:
 
 
 async def serve(ground: StoreEnv) -> names.Version | None:
-    """Run the store member until a revision assigns the `mic` role to this server, and return that version."""
+    """Run the store member until a revision assigns the `mic` role to this server. Return the configuration version
+    of that revision.
+    """
     here = server_state.load(ground.layout, ground.clock)
     if placed(here):
         return here.content.version

@@ -1,6 +1,8 @@
 """Implements the `tiercast store` commands, apart from their option parsing. All functions block.
 
-Invariants: a store that another process has open is never written to, and every change is atomic.
+Invariants:
+
+- A store that another process has open is never written to, and every change is atomic.
 """
 
 import itertools
@@ -24,7 +26,7 @@ _Loaded = snapshot.Loaded  # inside `StoreAt`, a method hides the module's name
 
 
 class StoreAt(msgspec.Struct, frozen=True):
-    """The store of one server."""
+    """Runs the `tiercast store` commands for the built-in Raft store of one server."""
 
     layout: settings.Layout
     identity: authority.Identity
@@ -40,8 +42,8 @@ class StoreAt(msgspec.Struct, frozen=True):
     # --- status and check -----------------------------------------------------------------------------------------
 
     def status(self) -> Iterator[str]:
-        """Yield the lines of `tiercast store status`. Raises the error that the coordinator reports or, if it is
-        stopped, the errors of reading the store's files.
+        """Yield the output lines of `tiercast store status`. If the coordinator is running, any error that it
+        reports is raised. If the coordinator is stopped, errors from reading the store's files are raised.
         """
         answer = self._request(control_socket.Ask("status"))
         if answer is None:
@@ -52,8 +54,8 @@ class StoreAt(msgspec.Struct, frozen=True):
         yield from status_lines(answer.status, answer.member)
 
     def check(self) -> Iterator[str]:
-        """Check the store and yield the report lines. Raises `DamagedError` if it finds a fault, or `InUseError`
-        if the coordinator is running.
+        """Check the store for damage and yield the report lines. Raises `DamagedError` if the check finds a fault,
+        and `InUseError` if the coordinator is running.
         """
         image = self._read()
         yield f"records   {image.records}, {image.bytes_read} bytes; all checksums are valid"
@@ -86,7 +88,9 @@ class StoreAt(msgspec.Struct, frozen=True):
     # --- snapshot and restore -------------------------------------------------------------------------------------
 
     def snapshot(self, file: pathlib.Path) -> str:
-        """Write a snapshot and return the message to print. Raises the same errors as `make_room`."""
+        """Write a snapshot of the store to `file`, and return the message to print. Raises `InUseError` if the file
+        exists, and `OSError` if it cannot be written.
+        """
         make_room(file)
         answer = self._request(control_socket.Ask("snapshot", str(file)))
         if answer is not None:
@@ -98,8 +102,9 @@ class StoreAt(msgspec.Struct, frozen=True):
         return f"saved store revision {image.state.revision} to {file}, read from the files"
 
     def restore(self, file: pathlib.Path) -> Iterator[str]:
-        """Restore a snapshot and yield the output lines. Raises `DamagedError`, `IdentityError`, or `InUseError`
-        if a store exists.
+        """Create a single-member store from a snapshot, and yield the output lines. Raises `DamagedError` if the
+        snapshot is corrupt, `IdentityError` if it belongs to another cluster, and `InUseError` if the server
+        already has a store.
         """
         loaded, _, inspected = self._restorable(file)
         member = clock.SystemRandom().token(MEMBER_BYTES)
@@ -119,7 +124,9 @@ class StoreAt(msgspec.Struct, frozen=True):
     def _restorable(
         self, file: pathlib.Path
     ) -> tuple[_Loaded, tuple[port.KeyValue, ...], consistency_check.Inspected]:
-        """Read and check a snapshot for `restore`. Raises `DamagedError`, `IdentityError` or `RefusedError`."""
+        """Read a snapshot file and check that it can be restored. Raises `DamagedError` if the snapshot is corrupt,
+        `IdentityError` if it belongs to another cluster, and `RefusedError` if its configuration publishes keys.
+        """
         loaded = files.load_snapshot(file)
         if loaded.header.cluster != self.cluster:
             raise errors.IdentityError(
@@ -138,8 +145,8 @@ class StoreAt(msgspec.Struct, frozen=True):
         return loaded, items, inspected
 
     def _older_than_issued(self, version: names.Version) -> Iterator[str]:
-        """Yield a warning if the coordinator has already issued a version newer than `version`. In that case the
-        coordinator stays read-only until the store is recovered.
+        """Yield a warning if the coordinator has already issued a newer configuration version than the restored
+        `version`. After such a restore, the coordinator stays read-only until the store is recovered.
         """
         for state in sorted(self.layout.state.glob(f"*/{high_water_mark.NAME}")):
             mark = high_water_mark.HighWater(disk.DirectoryDisk(state.parent)).mark
@@ -151,7 +158,9 @@ class StoreAt(msgspec.Struct, frozen=True):
 
 
 def _has_published_keys(items: Sequence[port.KeyValue]) -> bool:
-    """Return whether any stored document publishes keys. An offline server may still run an earlier document."""
+    """Return whether any configuration document among the store's `items` publishes keys to the servers. Earlier
+    documents count too, because an offline server may still run one of them.
+    """
     parts = (item for item in items if item.key.startswith(consistency_check.BODIES))
     for _, group in itertools.groupby(parts, lambda item: item.key.rpartition(b"/")[0]):
         keys = msgspec.json.decode(chunks.joined(group) or b"{}").get("keys")
@@ -168,7 +177,9 @@ def make_room(file: pathlib.Path) -> None:
 
 
 def find(layout: settings.Layout) -> StoreAt:
-    """Return a server's store. Raises `DamagedError`, or `NotFoundError` if the directory has no server."""
+    """Return the object that runs the `tiercast store` commands for a server's Raft store. Raises `NotFoundError`
+    if the directory is not a server directory, and `DamagedError` if the server's identity is corrupt.
+    """
     if not layout.identity.is_dir():
         raise errors.NotFoundError(
             f"{layout.root} is not a server directory", hint="specify the server's directory with --dir"

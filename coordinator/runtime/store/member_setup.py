@@ -1,8 +1,8 @@
-"""Opens this server's member of the store, either alone or as part of a Raft group.
+"""Opens this server's member of the store, either as the only member or as part of a larger Raft group.
 
-A new store is created only on the server where `init` ran, and only if no other server runs the coordinator.
-`high_water_mark` then decides whether the empty store may issue anything. Everywhere else a missing store is an
-error, because an empty disk must not act as a member.
+A new, empty store is created only on the server where `init` ran, and only if no other server runs the coordinator.
+The `high_water_mark` module then decides whether the coordinator may issue revisions from the empty store. On every
+other server a missing store is an error, because a member must not start from an empty disk.
 
 Invariant: the journal lists the members, and a member accepts connections only from the servers on that list.
 """
@@ -57,10 +57,11 @@ async def open_store(
 
 
 def finish(directory: pathlib.Path) -> bool:
-    """Finish a handover that was interrupted before its last rename, and return whether there was one.
+    """Finish a handover of the store that was interrupted before its last rename. Return whether there was such a
+    handover.
 
-    At that point the old store has been moved aside and the new one is complete. Without the rename the directory
-    would be missing, and the first server would create a new, empty store.
+    At the point of interruption, the old store has been moved aside and the new store is complete. Without the
+    rename, the store's directory would be missing, and the first server would create a new, empty store.
     """
     following = next_to(directory)
     if directory.exists() or not following.exists():
@@ -76,7 +77,9 @@ def finish(directory: pathlib.Path) -> bool:
 
 
 def next_to(directory: pathlib.Path) -> pathlib.Path:
-    """Return the directory that holds the new group's store until it replaces the old one."""
+    """Return the directory in which the new Raft group's store is prepared before it replaces the store in
+    `directory`.
+    """
     return directory.with_name(f"{directory.name}.next")
 
 
@@ -111,8 +114,8 @@ async def _identity(directory: pathlib.Path) -> journal.Identity | None:
 
 
 def group_of(identity: journal.Identity, here: server_state.Home, clock: effects.Clock) -> transport.Group:
-    """Return the settings for this member's connections to the other members. Raises `DamagedError`, or
-    `IdentityError` if the member belongs to another server.
+    """Return the addresses and TLS settings for this store member's connections to the other members. Raises
+    `DamagedError` if a member id is invalid, and `IdentityError` if the member belongs to another server.
     """
     seats = membership.seats(identity.members)
     own = membership.seat(identity.member)

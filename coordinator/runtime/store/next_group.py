@@ -2,8 +2,10 @@
 
 All functions block, except for the methods of `Ended`.
 
-Invariants: a directory is renamed into place only when it is complete. The old group's files are kept until every
-new member has a complete copy.
+Invariants:
+
+- A directory is renamed into place only when it is complete.
+- The old group's files are kept until every new member has a complete copy.
 """
 
 import contextlib
@@ -40,14 +42,16 @@ class Ended:
 
     @property
     def members(self) -> tuple[str, ...]:
-        """Return the members of the new group."""
+        """Return the members of the new Raft group that takes over from the closed group."""
         return self._source.state.sealed
 
     def source(self) -> copying.Source:
         return self._source
 
     async def moved(self) -> None:
-        """Wait forever, because the final state never changes."""
+        """Wait for the state to change. The call never returns, because the final state of a closed Raft group
+        never changes.
+        """
         await anyio.sleep_forever()
 
     async def get(self, key: bytes) -> port.KeyValue | None:
@@ -67,15 +71,16 @@ class Ended:
 
 
 def seat_of(members: Iterable[str], server: names.ServerId) -> membership.Seat | None:
-    """Return the member that runs on this server, if any."""
+    """Return the store member among `members` that runs on `server`, or None if there is none."""
     return next((seat for seat in membership.seats(members) if seat.server == server), None)
 
 
 @contextlib.contextmanager
 def alone(layout: settings.Layout, *, wait: bool) -> Iterator[None]:
-    """Hold the lock that keeps the coordinator and the copying process from replacing the store at the same time.
+    """Hold the lock that prevents the coordinator and the store-copying process from replacing the store's
+    directory at the same time.
 
-    If the other process holds the lock, this raises `InUseError` unless `wait` is set.
+    If the other process holds the lock and `wait` is False, the call raises `InUseError`.
     """
     try:
         order = os.open(layout.root / ORDER, os.O_RDONLY | os.O_CLOEXEC)
@@ -98,10 +103,11 @@ def create(
     ended: mvcc.State,
     random: effects.Random,
 ) -> None:
-    """Create the new member and replace the local store with it. The call is safe to repeat.
+    """Create this server's member of the new Raft group from the old group's final state `ended`, and replace the
+    local store with that member. The call is safe to repeat.
 
-    Raises `RefusedError` if the local store belongs to a Raft group that has not been sealed (permanently
-    closed), `InUseError` if the coordinator is running here, `IdentityError` or `OSError`.
+    Raises `RefusedError` if the local store belongs to a Raft group that has not been sealed (permanently closed),
+    and `InUseError` if the coordinator is running on this server. The errors of `make` are propagated.
     """
     with alone(layout, wait=False):
         member_setup.finish(layout.store)
@@ -121,8 +127,9 @@ def make(
     ended: mvcc.State,
     random: effects.Random,
 ) -> None:
-    """Create the new member next to the local store. Raises `IdentityError` if the new group has no member on
-    this server, and `OSError` if the files cannot be written.
+    """Create this server's member of the new Raft group from the old group's final state `ended`, in a directory
+    next to the local store. Raises `IdentityError` if the new group has no member on this server, and `OSError` if
+    the files cannot be written.
     """
     own = seat_of(ended.sealed, server)
     if own is None:
@@ -136,7 +143,9 @@ def make(
 
 
 def place(layout: settings.Layout, server: names.ServerId, ended: mvcc.State) -> None:
-    """Replace the closed old member with the one that `make` created. Raises `OSError` on failure."""
+    """Move the old store member's directory aside, and put the new member that `make` created in its place. The old
+    member must be closed. Raises `OSError` on failure.
+    """
     own = seat_of(ended.sealed, server)
     assert own is not None, "`make` has checked that this server is a member"
     if layout.store.exists():
@@ -147,18 +156,19 @@ def place(layout: settings.Layout, server: names.ServerId, ended: mvcc.State) ->
 
 
 def late(layout: settings.Layout) -> pathlib.Path:
-    """Return the directory for a store member that joins the new Raft group late. The member's files stay there
-    for as long as the local coordinator has the old member open.
+    """Return the staging directory for a store member that joins an already running Raft group. The member's files
+    stay in that directory while the local coordinator has the old member open.
     """
     return layout.root / "store.late"
 
 
 def begin_late(layout: settings.Layout, identity: journal.Identity, random: effects.Random) -> None:
-    """Create an empty, non-voting member of a Raft group that is already running, unless this server already has
-    that member.
+    """Create an empty, non-voting member of a Raft group that is already running. Do nothing if this server already
+    has that member.
 
-    The member replaces the local store, unless the coordinator has the store open. Raises `OSError`, or
-    `UnreachableError` if the coordinator does not report which member it has open.
+    The new member replaces the local store immediately, unless the coordinator has the store open. Raises
+    `UnreachableError` if the coordinator does not report which member it has open, and `OSError` if the files
+    cannot be written.
     """
     try:
         here, is_open = _here(layout), False
@@ -178,7 +188,7 @@ def begin_late(layout: settings.Layout, identity: journal.Identity, random: effe
 
 
 def _open(layout: settings.Layout) -> str:
-    """Ask the local coordinator which member it has open."""
+    """Ask the coordinator on this server for the id of the store member that it has open."""
     answer = control_socket.ask(
         layout.socket(control_socket.NAME), control_socket.Ask("status"), timeout_s=ANSWER_S
     )
@@ -190,7 +200,7 @@ def _open(layout: settings.Layout) -> str:
 
 
 def is_late(layout: settings.Layout, member: str) -> bool:
-    """Return whether a different member is waiting on disk to replace the open `member`."""
+    """Return whether a replacement store member is ready on disk and differs from the currently open `member`."""
     if not late(layout).exists():
         return False
     with files.held(late(layout)) as held:
@@ -202,7 +212,9 @@ def is_late(layout: settings.Layout, member: str) -> bool:
 
 
 def place_late(layout: settings.Layout) -> None:
-    """Replace the local store with the late-joining member. Raises `OSError` on failure."""
+    """Replace the local store with the member that was prepared to join an already running Raft group. Raises
+    `OSError` on failure.
+    """
     with files.held(late(layout)) as held:
         identity = journal.identity(held)
     assert identity is not None, "the directory is renamed only after the member is complete"
@@ -235,13 +247,15 @@ def _check_ended(layout: settings.Layout, cluster: names.ClusterId) -> None:
 
 
 def _aside(layout: settings.Layout, member: str) -> pathlib.Path:
-    """Return the directory that keeps the files of the group that preceded `member`'s group."""
+    """Return the directory to which the previous Raft group's files are moved when the store member `member`
+    replaces them.
+    """
     return layout.root / f"{BEFORE}{member.partition('/')[0]}"
 
 
 def before(layout: settings.Layout, cluster: names.ClusterId, member: str) -> Ended | None:
-    """Return the final state of the Raft group that preceded `member`'s group, or None if this server does not
-    have its files. Raises `DamagedError` if those files are corrupt.
+    """Return the final state of the previous Raft group, which the store member `member` has replaced. Return None
+    if this server does not have the previous group's files. Raises `DamagedError` if those files are corrupt.
     """
     directory = _aside(layout, member)
     if not directory.exists():
@@ -253,7 +267,7 @@ def before(layout: settings.Layout, cluster: names.ClusterId, member: str) -> En
 
 
 def forget(layout: settings.Layout, member: str) -> None:
-    """Remove the files of the group that preceded `member`'s group."""
+    """Remove the files of the previous Raft group, which the store member `member` has replaced."""
     shutil.rmtree(_aside(layout, member), ignore_errors=True)
 
 

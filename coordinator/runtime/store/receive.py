@@ -1,13 +1,15 @@
-"""Copies the store to this server during a store move, and creates this server's member of the new Raft group
-from the copy.
+"""Copies the store to this server during a store move, and creates this server's member of the new Raft group from
+the copy.
 
-On a signed order from the coordinator, the server agent runs this module as a separate process: `python -m
-coordinator.runtime.store.receive DIR`. The process replicates from the active coordinator until the old group is
-sealed (permanently closed), and then writes the copy to disk. It keeps reporting that the copy is complete until
-a revision assigns the `mic` role to this server.
+When the server agent receives a signed instruction from the coordinator, it runs this module as a separate process:
+`python -m coordinator.runtime.store.receive DIR`. The process replicates from the active coordinator until the old
+group is sealed (permanently closed), and then writes the copy to disk. The process keeps reporting that the copy is
+complete until a revision assigns the `mic` role to this server.
 
-Invariants: nothing is written to `store/` until the copy is complete. The process can be killed at any point and
-started again.
+Invariants:
+
+- Nothing is written to `store/` until the copy is complete.
+- The process can be killed at any point and started again.
 """
 
 import pathlib
@@ -33,8 +35,8 @@ from coordinator.trust import authority, sealing
 
 ORDER: Final = next_group.ORDER
 SAID: Final = "store.said"
-"""The file that holds a one-line reason why the copy is stuck. If the copying process cannot connect, the server
-agent passes this reason to the coordinator.
+"""The file that holds a one-line reason why copying the store cannot continue. If the copying process cannot
+connect, the server agent passes this reason to the coordinator.
 """
 RETRY_S: Final = 0.1  # nothing can be changed while the end of the log is fetched
 LOOK_S: Final = 1.0
@@ -46,7 +48,9 @@ _LOG = logs.Log("store")
 
 
 class Order(msgspec.Struct, frozen=True):
-    """The coordinators to copy from, and this server's address in the new group."""
+    """An instruction to copy the store. It lists the coordinators to copy from, and gives this server's address in
+    the new Raft group.
+    """
 
     address: str
     parents: tuple[tuple[str, int], ...]
@@ -84,7 +88,7 @@ class Receiving:
     # --- the connection -------------------------------------------------------------------------------------------
 
     async def _follow(self) -> None:
-        """Keep trying each coordinator in turn, until cancelled."""
+        """Try to copy the store from each coordinator in turn, until cancelled."""
         while True:
             for place in self._order.parents:
                 try:
@@ -94,7 +98,7 @@ class Receiving:
             await anyio.sleep(RETRY_S)
 
     async def _copy(self, place: tuple[str, int]) -> None:
-        """Copy from one coordinator until the connection fails, and raise the cause."""
+        """Copy the store from one coordinator until the connection fails, and then raise the error."""
         stream = await store_stream.dial(*place, self._here.own, self._local)
         try:
             await stream.send(self._said())
@@ -144,8 +148,8 @@ class Receiving:
         )
 
     def _tell(self, problem: str) -> None:
-        """Log why the copy is stuck and write the reason to `SAID`. If the disk is full, the file may not be
-        updated.
+        """Log why copying the store cannot continue, and write the reason to the file named by `SAID`. If the disk
+        is full, the file may not be updated.
         """
         if problem == self._told:
             return
@@ -194,8 +198,8 @@ class Receiving:
                 await knock.knock((seat.address, limits.PORT_RAFT), self._here.own, seat.server, self._local)
 
     def _keep(self) -> None:
-        """Save the authority keys and create the new Raft group's member. After a disk error, both steps are
-        retried when the next frame arrives.
+        """Save the authority keys, and create this server's member of the new Raft group from the completed copy.
+        After a disk error, both steps are retried when the next frame arrives from the coordinator.
         """
         state = self._taker.state
         assert state is not None

@@ -1,13 +1,17 @@
 """Implements `tiercast store recover`, which rebuilds the store from the newest configuration on the running
 servers.
 
-The highest (generation, revision) found is adopted as (generation + 1, revision). Every server accepts it because
-its generation is higher, and restarts nothing because its digest is the same. The recovered store has the newest
-trust bundle found, the revocations from all sources, and the newest membership record of each server.
+The command finds the configuration with the highest (generation, revision), and reissues it as (generation + 1,
+revision). Every server accepts the reissued configuration, because its generation is higher. No role restarts,
+because the document's digest is unchanged. The recovered store contains the newest trust bundle that was found, the
+revocations from all sources, and the newest membership record of each server.
 
 Recovery is never automatic: an operator first sees what was found and which servers did not respond.
 
-Invariants: only verified objects are used. The old store is moved aside, never overwritten.
+Invariants:
+
+- Only verified objects are used.
+- The old store is moved aside, and is never overwritten.
 """
 
 import contextlib
@@ -37,7 +41,7 @@ ROLLOUT_BYTES = 3
 
 
 class Source(msgspec.Struct, frozen=True):
-    """A place in which a configuration was found."""
+    """A configuration that was found during a recovery, and the name of the place where it was found."""
 
     name: str
     content: mirror.Content
@@ -45,12 +49,16 @@ class Source(msgspec.Struct, frozen=True):
 
     @property
     def version(self) -> names.Version:
-        """Return the version that could be adopted from this source, or `NO_VERSION` if the source is incomplete."""
+        """Return the configuration version that can be recovered from this source. Return `NO_VERSION` if the
+        source lacks the document or its revision record.
+        """
         return names.NO_VERSION if self.body is None or self.content.record is None else self.content.version
 
 
 class Found(msgspec.Struct, frozen=True):
-    """The search results, which the operator reviews before confirming the recovery."""
+    """The results of the search for the newest configuration. The operator reviews them before confirming the
+    recovery.
+    """
 
     best: Source
     trust: mirror.SignedTrust
@@ -91,12 +99,15 @@ def look(
     into: access.Access | None = None,
     say: Callable[[str], None] = lambda _line: None,
 ) -> Found:
-    """Search for the newest configuration in the local store and on the running servers. If the local store is
-    unreadable, `into` is searched instead.
+    """Search for the newest configuration in the local store and on the running servers. If `file` is given, that
+    snapshot is read instead of the local store. If the local store is unreadable, the etcd store `into` is read
+    instead.
 
-    The servers at `addresses` are queried too. `say` receives a progress line before each wait. Raises
-    `NotFoundError` if no configuration is found, `InUseError` if the store is open, and `DamagedError` or
-    `IdentityError` if a source is corrupt or belongs to another cluster.
+    The servers at `addresses` are queried in addition to the servers in the configuration. `say` receives a
+    progress line before each wait.
+
+    Raises `NotFoundError` if no configuration is found, `InUseError` if the store is open, `DamagedError` if a
+    source is corrupt, and `IdentityError` if a source belongs to another cluster.
     """
     here = server_state.load(ground.layout, ground.clock)
     state, end, reason = _stored(ground, here, file, into)
@@ -146,8 +157,8 @@ def _best(sources: Sequence[Source]) -> Source | None:
 
 
 def _admitted(here: server_state.Home, sources: list[Source]) -> server_state.Home:
-    """Return this server's state, updated with the newest version of its membership record that the sources
-    contain. The other servers check that record when this server connects to them.
+    """Return this server's state with the newest version of its own membership record that `sources` contain. The
+    other servers check that record when this server connects to them.
     """
     me = here.identity.server_id
     result = _newest([admission for source in sources for admission in source.content.admissions.values()])
@@ -171,10 +182,11 @@ def _newest(admissions: Iterable[mirror.SignedAdmission]) -> dict[names.ServerId
 
 
 def _places(best: Source | None, here: server_state.Home) -> list[fleet_query.Place]:
-    """Return the other servers in the newest document found so far. A newer document may list different servers.
+    """Return the servers to query: all other servers in the newest document found so far. A newer document may list
+    different servers.
 
-    Servers on private sites are skipped, because on this server's network their addresses belong to other
-    machines.
+    Servers on private sites are skipped, because their addresses may belong to other machines on this server's
+    network.
     """
     if best is None:
         return []
@@ -193,8 +205,8 @@ def _places(best: Source | None, here: server_state.Home) -> list[fleet_query.Pl
 def _stored(
     ground: handover.StoreEnv, here: server_state.Home, file: pathlib.Path | None, into: access.Access | None
 ) -> tuple[mvcc.State, log.Position, str]:
-    """Return the state of the snapshot or the local store. If it cannot be read, return an empty state and the
-    reason.
+    """Return the state in the snapshot `file` or, if no file is given, in the local store. If the store cannot be
+    read, return an empty state and the reason.
     """
     if file is not None:
         loaded = files.load_snapshot(file)
@@ -268,11 +280,12 @@ def _of_ledgers(ground: handover.StoreEnv, here: server_state.Home) -> Iterator[
 
 
 def adopt(ground: handover.StoreEnv, result: Found, into: access.Access | None = None) -> str:
-    """Create a new store from the search result, in etcd or with one Raft member, and record it as accepted by
-    this server.
+    """Create a new store from the configuration that the search found, and record that configuration as accepted by
+    this server. The store is created in etcd if `into` is given, and otherwise as a single Raft member.
 
     The old store is moved aside, and the returned note says where it is. Raises `InUseError` if the server is
-    running, `NotFoundError` if it has no authority keys, `OSError`, or an error from etcd.
+    running, and `NotFoundError` if the server has no authority keys. Errors from the file system and from etcd are
+    propagated.
     """
     with lock.DirectoryLock(ground.layout.root):
         here = server_state.load(ground.layout, ground.clock)
@@ -311,8 +324,8 @@ def _put_aside(ground: handover.StoreEnv) -> str:
 def _accepted(
     ground: handover.StoreEnv, here: server_state.Home, result: Found, held: Mapping[bytes, bytes]
 ) -> None:
-    """Write the recovered configuration to the server's cache. A server that lost its cache would otherwise never
-    start the coordinator.
+    """Write the recovered configuration to the server's local configuration cache. Without this step, a server that
+    has lost its cache would never start the coordinator.
     """
     me = here.identity.server_id
     raws = {
@@ -382,8 +395,8 @@ def _puts(ground: handover.StoreEnv, here: server_state.Home, result: Found) -> 
 
 
 def _signer(root: effects.Disk, identity: authority.Identity, result: Found) -> signing.Signer:
-    """Return the newest signing key, either from this directory or from the store's encrypted copy for this
-    server.
+    """Return a signer for the newest signing key. The key comes either from the server's directory, or from the
+    encrypted copy that the store keeps for this server.
 
     Raises `IdentityError` if the servers no longer trust that key.
     """
@@ -409,7 +422,9 @@ def _message(version: names.Version, former: str) -> str:
 
 
 def _trust(result: Found, signer: signing.Signer, version: names.Version) -> bytes:
-    """Return the newest trust bundle. It is signed again if revocations from other sources have to be added."""
+    """Return the newest trust bundle that the recovery found. If other sources list further revoked servers, those
+    servers are added and the bundle is signed again.
+    """
     body = result.trust.content
     if result.trust.raw and set(body.revoked) == set(result.revoked):
         return result.trust.raw

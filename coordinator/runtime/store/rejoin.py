@@ -1,11 +1,13 @@
-"""Implements `tiercast store rejoin`, which empties this server's store member so that it catches up from the
-other members.
+"""Implements `tiercast store rejoin`, which empties this server's store member so that it catches up from the other
+members.
 
 Use the command when the member's disk is damaged, lost or restored to an older state.
 
-Invariants: the member keeps its place in the Raft group but does not vote until it has caught up. The entries
-that it had acknowledged are therefore safe, provided that the other members still have them. The old files are
-moved aside.
+Invariants:
+
+- The member keeps its place in the Raft group, but does not vote until it has caught up. The entries that the
+  member had acknowledged are therefore safe, provided that the other members still have them.
+- The member's old files are moved aside.
 """
 
 import pathlib
@@ -23,10 +25,12 @@ _PASS_FILE = "pass as FILE the handover file that `tiercast store members -o` wr
 
 
 def rejoin(at: handover.StoreEnv, file: pathlib.Path | None) -> Iterator[str]:
-    """Reset the member and yield the output lines.
+    """Replace this server's store member with an empty one that catches up from the other members, and yield the
+    output lines. `file` is an optional handover file that lists the members.
 
-    Raises `NotFoundError`, `RefusedError`, `IdentityError`, `DamagedError`, or `InUseError` if the coordinator is
-    running.
+    Raises `NotFoundError` if the list of members is missing, `RefusedError` if the store has only one member,
+    `IdentityError` if the file does not list this server, `DamagedError` if a file is corrupt, and `InUseError` if
+    the coordinator is running.
     """
     here = server_state.load(at.layout, at.clock)
     member_setup.finish(at.layout.store)

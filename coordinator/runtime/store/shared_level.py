@@ -1,4 +1,5 @@
-"""Raises the feature level of a store in an external etcd. etcd itself does not know the coordinators' versions.
+"""Raises the feature level of a store in an external etcd. The coordinator must decide when to do so, because etcd
+does not know which versions the coordinators run.
 
 The level is raised on request, or automatically after an upgrade has been possible for `commands.RISE_AFTER_S`
 without interruption.
@@ -20,7 +21,7 @@ from coordinator.store import commands
 from coordinator.support import redaction
 
 LOOK_S: Final = 60.0
-"""The interval between checks of the servers."""
+"""The interval between checks of whether all coordinator servers are online and upgraded."""
 
 _LOG = logs.Log("mic")
 
@@ -32,7 +33,9 @@ async def behind(ctx: context.RequestContext) -> tuple[names.ServerName, ...]:
 
 
 async def raise_now(ctx: context.RequestContext, raise_level: Callable[[], Awaitable[int]]) -> int:
-    """Raise the level and return it. Raises `RefusedError` or a store error."""
+    """Raise the store's feature level and return the new level. Raises `RefusedError` if another coordinator server
+    is offline or runs an older version. Store errors are propagated.
+    """
     if (await ctx.store.status()).shared and (older := await behind(ctx)):
         raise errors.RefusedError(
             f"cannot upgrade the store now: {', '.join(older)} may be offline or may still run an "
@@ -43,14 +46,14 @@ async def raise_now(ctx: context.RequestContext, raise_level: Callable[[], Await
 
 
 class Wait:
-    """Tracks how long an upgrade to the newest level has been possible without interruption."""
+    """Tracks how long it has been possible, without interruption, to raise the store to the newest feature level."""
 
     def __init__(self) -> None:
         self._since: float | None = None
 
     def over(self, *, free: bool, now: float) -> bool:
-        """Return whether to raise the level now. `free` means that all the store's servers run the newest
-        version.
+        """Return whether the store's feature level should be raised now. `free` says whether all servers with
+        access to the store are online and run the newest version.
         """
         if not free:
             self._since = None
@@ -62,8 +65,9 @@ class Wait:
 async def keep_raising(
     active: Callable[[], context.RequestContext | None], raise_level: Callable[[], Awaitable[int]]
 ) -> None:
-    """Raise the level when it is due, until cancelled. `active` returns the local coordinator's context while it
-    is the leader.
+    """Check periodically whether the store's feature level is due to be raised, and raise it if so, until
+    cancelled. `active` returns the local coordinator's request context if that coordinator is the leader, and None
+    otherwise.
     """
     wait = Wait()
     while True:

@@ -1,8 +1,12 @@
 """Saves automatic snapshots of the store at a fixed interval, in the server's directory.
 
-They protect against damage to the store's own files. They are on the same disk, so they do not replace a backup.
+The snapshots protect against damage to the store's own files. They are on the same disk as the store, so they do
+not replace a backup.
 
-Invariants: a file that has its final name is complete, and at most `KEPT` files are kept.
+Invariants:
+
+- A snapshot file gets its final name only when it is complete.
+- At most `KEPT` snapshot files are kept.
 """
 
 import pathlib
@@ -43,8 +47,9 @@ async def keep_saving(store: Source, root: pathlib.Path) -> None:
 
 
 async def save(store: Source, directory: pathlib.Path) -> pathlib.Path:
-    """Write a snapshot and remove the oldest ones. An unchanged store adds no file. Raises `NoQuorumError` if the
-    store cannot be read, and `OSError` if the file cannot be written.
+    """Write a snapshot to `directory` and remove the oldest snapshots. If the store has not changed since the last
+    snapshot, no file is added. Raises `NoQuorumError` if the store cannot be read, and `OSError` if the file cannot
+    be written.
     """
     await anyio.Path(directory).mkdir(mode=0o700, exist_ok=True)
     part = directory / _PART

@@ -1,8 +1,9 @@
-"""An in-memory store for tests and simulation. It uses the same state machine as the Raft backend, without
-durability.
+"""Implements an in-memory store for tests and simulation. The store uses the same state machine as the Raft
+backend, but is not durable.
 
-Invariant: it responds exactly as the Raft backend does. Leases expire by its clock whenever it is used or `tick`
-is called.
+Leases expire according to the store's clock. Expiry is checked whenever the store is used or `tick` is called.
+
+Invariant: the in-memory store responds exactly as the Raft backend does.
 """
 
 from typing import Self

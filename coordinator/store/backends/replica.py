@@ -1,7 +1,10 @@
-"""Holds one member's copy of the state and its watches, and applies committed commands. It never decides what is
-committed.
+"""Holds a store member's copy of the state and its watches, and applies committed commands. The caller decides
+which commands are committed.
 
-Invariants: commands are applied once each, in log order. A watcher is woken only by changes to its own keys.
+Invariants:
+
+- Commands are applied once each, in log order.
+- A watcher is woken only by changes to the keys that it watches.
 """
 
 import asyncio
@@ -92,7 +95,7 @@ class Replica:
 
 
 class LiveWatch:
-    """A `port.Watch` of one task."""
+    """A watch on a key prefix in a member's local state. It implements `port.Watch`, and only one task may use it."""
 
     def __init__(self, replica: Replica, watcher: watch.Watcher) -> None:
         self._replica = replica

@@ -34,7 +34,7 @@ class Address(msgspec.Struct, frozen=True):
 
 
 class Access(msgspec.Struct, frozen=True):
-    """An address, and the credentials for it."""
+    """The address of an etcd cluster, and the credentials for connecting to it."""
 
     address: Address
     ca_pem: str = ""
@@ -101,7 +101,9 @@ def check(access: Access) -> Access:
 
 
 def check_version(version: str, endpoint: str) -> None:
-    """Check etcd's version, and raise `RefusedError` if that version can lose acknowledged writes."""
+    """Check the version of an etcd member. Raises `RefusedError` if that version of etcd can lose acknowledged
+    writes.
+    """
     match = _VERSION.match(version)
     parts = tuple(int(part) for part in match.groups()) if match else (0, 0, 0)
     good = parts >= _OLDEST_34 if parts < (3, 5, 0) else parts > _NEWEST_BROKEN

@@ -1,11 +1,14 @@
-"""Operations on a whole store in etcd: find or create it, replace its history, remove unused large values, and
-export it.
+"""Implements the operations on a whole store in etcd: finding or creating the store, replacing its data, removing
+unused large values, and exporting it.
 
-A history is one complete set of the store's keys, kept under its own root. The guard key points to the current
-one.
+A *history* is one complete set of the store's keys, which is kept under its own root prefix. The *guard key*
+(`<prefix>/guard`) names the cluster that owns the prefix and points to the current history.
 
-Invariants: each prefix has one guard, which belongs to one cluster. A history is replaced by a single put of the
-guard, and the old history stays unchanged. A chunk of a large value is never removed while a key refers to it.
+Invariants:
+
+- Each prefix has one guard key, which belongs to one cluster.
+- A history is replaced by a single put of the guard key, and the old history stays unchanged.
+- A chunk of a large value is never removed while a key refers to it.
 """
 
 import asyncio
@@ -49,7 +52,7 @@ class Found(msgspec.Struct, frozen=True):
 
 
 class Opened(msgspec.Struct, frozen=True):
-    """An open history (one complete set of the store's keys) under an etcd prefix."""
+    """A handle for reading and writing one complete set of the store's keys under an etcd prefix."""
 
     ours: transactions.Ours
     root: keys.Root
@@ -81,8 +84,8 @@ async def opened(
     *,
     create: bool,
 ) -> Opened:
-    """Open the current history. With `create`, create an empty one if there is none. Raises `NotFoundError` or
-    the errors of `find`.
+    """Open the store's current data under the etcd prefix. If the prefix has no store and `create` is set, create
+    an empty store. Raises `NotFoundError` if there is no store. The errors of `find` are propagated.
     """
     result = await find(through, prefix, cluster)
     if result is None and create:
@@ -96,10 +99,10 @@ async def opened(
 
 
 async def find(through: gateway.Gateway, prefix: str, cluster: names.ClusterId) -> Found | None:
-    """Read the guard key, or return None if the prefix is empty.
+    """Read the guard key, which names the cluster that owns the etcd prefix. Return None if the prefix is empty.
 
-    Raises `IdentityError` if the prefix belongs to another cluster, or `InUseError` if the prefix contains
-    another application's keys.
+    Raises `IdentityError` if the prefix belongs to another cluster, and `InUseError` if the prefix contains another
+    application's keys.
     """
     guard = keys.guard(prefix)
     start, end = keys.everything(prefix)
@@ -131,12 +134,16 @@ async def find(through: gateway.Gateway, prefix: str, cluster: names.ClusterId) 
 
 
 def in_force(result: messages.Range) -> keys.Guard | None:
-    """Decode the guard from a range response, or return None if it does not exist."""
+    """Decode the guard key, which points to the store's current data, from an etcd range response. Return None if
+    the key does not exist.
+    """
     return _GUARD.decode(result.kvs[0].value) if result.kvs else None
 
 
 async def begin(through: gateway.Gateway, prefix: str, guard: keys.Guard) -> Found | None:
-    """Create the guard under an empty prefix. If another process did so first, return that guard instead."""
+    """Claim an empty etcd prefix for this cluster by creating the guard key, and return the key's content. If
+    another process created the key first, return the content that the other process wrote.
+    """
     start, end = keys.everything(prefix)
     empty = transactions.compared(start, commands.Target.CREATE, commands.Relation.EQUAL, 0)
     request = {
@@ -150,8 +157,10 @@ async def begin(through: gateway.Gateway, prefix: str, guard: keys.Guard) -> Fou
 async def put_in_force(
     through: gateway.Gateway, ours: transactions.Ours, cluster: names.ClusterId, level: int
 ) -> None:
-    """Make this history the current one, by writing its root and feature level to the guard key. Raises
-    `ConflictError` if another process has changed the guard key, and `UnknownOutcomeError` if etcd does not
+    """Make the set of keys under `ours.root` the store's current data, by writing that root and the feature level
+    to the guard key in etcd.
+
+    Raises `ConflictError` if another process has changed the guard key, and `UnknownOutcomeError` if etcd does not
     confirm the write.
     """
     guard = keys.guard(ours.prefix)
@@ -227,8 +236,8 @@ async def trim_sessions(through: gateway.Gateway, ours: transactions.Ours, most:
 
 
 async def tidy(through: gateway.Gateway, ours: transactions.Ours) -> None:
-    """Delete the chunks of large values whose keys were deleted or overwritten. Errors are ignored, because the
-    next run deletes what remains.
+    """Delete the leftover chunks of large values whose keys were deleted or overwritten. Errors are ignored,
+    because the next cleanup deletes any chunks that remain.
     """
     start = ours.keys.holding
     request = {"key": start, "range_end": commands.prefix_end(start)}
@@ -284,7 +293,7 @@ async def export(store: Whole, cluster: names.ClusterId, target: Path, level: in
 
 
 def state(scan: port.Scan, level: int) -> mvcc.State:
-    """Convert the result of a scan to an `mvcc.State`, without the keys that have a lease."""
+    """Convert the result of a scan to an `mvcc.State`. Keys that have a lease are left out."""
     items = [item for item in scan.items if not item.lease]
     return mvcc.State(
         revision=scan.revision,

@@ -1,8 +1,8 @@
-"""Diagnoses why etcd closes a connection without responding, from the TLS error or with a separate probe
+"""Diagnoses why etcd closes a connection without responding. The diagnosis uses the TLS error or a separate probe
 connection.
 
-The diagnosis is an error that names the option that fixes the problem. If the diagnosis is None, the endpoint is
-unreachable or was restarted.
+The result is an error whose hint names the option that fixes the problem. A result of None means that the endpoint
+is unreachable or was restarted.
 """
 
 import asyncio
@@ -23,7 +23,9 @@ _NO_TLS: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "HTTP_REQUEST"
 def told_by_tls(
     wrong: BaseException | None, endpoint: str, *, certified: bool
 ) -> errors.TiercastError | None:
-    """Return the cause that a TLS error reveals, if any. `certified` says whether a client certificate was sent."""
+    """Translate the TLS failure `wrong` into an error that explains how the etcd connection is misconfigured.
+    Return None if the failure reveals no such cause. `certified` says whether a client certificate was sent.
+    """
     result = (
         getattr(sslerror, "reason", None) for sslerror in _causes(wrong) if isinstance(sslerror, ssl.SSLError)
     )
@@ -56,9 +58,10 @@ def _causes(wrong: BaseException | None) -> Iterator[BaseException]:
 async def cause(
     endpoint: str, tls: ssl.SSLContext | None, limit_s: float, *, certified: bool
 ) -> errors.TiercastError | None:
-    """Probe an endpoint that closed a connection during a request, and return the cause if one is found.
+    """Probe an etcd endpoint that closed a connection during a request. Return an error that explains the cause, or
+    None if no cause is found.
 
-    `tls` must offer HTTP/2. The probe takes at most `limit_s`.
+    The TLS context `tls` must offer HTTP/2. The probe takes at most `limit_s` seconds.
     """
     try:
         async with asyncio.timeout(limit_s):
@@ -81,7 +84,9 @@ async def cause(
 
 
 async def _greeting(endpoint: str, tls: ssl.SSLContext | None) -> bytes:
-    """Send the HTTP/2 preface and return the header of the server's first frame, or empty bytes."""
+    """Send the HTTP/2 preface to the endpoint, and return the header of the server's first frame. Return empty
+    bytes if the server closes the connection instead.
+    """
     reader, writer = await asyncio.open_connection(*_place(endpoint), ssl=tls)
     try:
         writer.write(_PREFACE)

@@ -1,7 +1,10 @@
-"""Makes one call to an etcd cluster, with failover, authentication, deadlines and safe retries.
+"""Makes calls to an etcd cluster, with failover, authentication, deadlines and safe retries.
 
-Invariants: a write is resent only if it is idempotent or is known not to have been executed. If a response has an
-older revision than an earlier response, it is not returned, and the gateway stops using the cluster.
+Invariants:
+
+- A write is resent only if it is idempotent or is known not to have been executed.
+- If a response has an older revision than an earlier response, the gateway discards the response and stops using
+  the etcd cluster.
 """
 
 import asyncio
@@ -32,7 +35,9 @@ class Sending(enum.Enum):
 
 
 class DoneBeforeError(Exception):
-    """An earlier attempt of this call was executed, or another client has already done the same thing."""
+    """Signals that an etcd request has already taken effect, either through an earlier attempt or through another
+    client.
+    """
 
 
 class Gateway:
@@ -65,10 +70,13 @@ class Gateway:
         sending: Sending = Sending.READ,
         done: type[errors.TiercastError] | None = None,
     ) -> A:
-        """Send a request, with retries, and return the response.
+        """Send a request to etcd, with retries, and return the response.
 
-        Raises `NoQuorumError` if nothing was done, `UnknownOutcomeError`, or etcd's own error. If an attempt went
-        unanswered and a retry then fails with the error type `done`, this raises `DoneBeforeError`.
+        Raises `NoQuorumError` if the request was not executed, and `UnknownOutcomeError` if it may have been
+        executed. If etcd rejects the request, the corresponding error is raised.
+
+        `done` is the error type with which etcd rejects a repetition of this request. If a retry fails with that
+        error after an attempt that received no response, the call raises `DoneBeforeError`.
         """
         body = messages.encode(message)
         call = _Call(self, sending, len(body) / BYTES_A_SECOND)
@@ -107,10 +115,12 @@ class Gateway:
         return value
 
     async def _check(self, call: "_Call", member: members.Member) -> None:
-        """Check that the member runs a supported version and belongs to the same etcd cluster.
+        """Check that an etcd member runs a supported version and belongs to the same etcd cluster as the other
+        members.
 
-        etcd reveals its cluster id only to an authenticated user, so a member of another cluster may receive the
-        password, over TLS. Raises the errors of `members.look`, `members.ask` and `members.check_cluster`.
+        etcd reveals its cluster id only to an authenticated user. The check therefore logs in first, so a member of
+        another cluster may receive the password (over TLS). Raises the errors of `members.look`, `members.ask` and
+        `members.check_cluster`.
         """
         async with member.checking:
             if member.known:
@@ -133,8 +143,8 @@ class Gateway:
             member.known = True
 
     def _check_age(self, before: messages.Header, header: messages.Header, member: members.Member) -> None:
-        """Raise `NeedsRecoveryError` if a response is older than one that was received before the request was
-        sent.
+        """Detect an etcd cluster that has lost data. Raises `NeedsRecoveryError` if the response `header` has an
+        older revision or term than `before`, the newest header that was seen before the request was sent.
         """
         if header.revision < before.revision or header.raft_term < before.raft_term:
             got, have = (f"{item.revision} in term {item.raft_term}" for item in (header, before))
@@ -148,8 +158,8 @@ class Gateway:
             self._newest = header
 
     async def local(self, member: members.Member, path: str, message: messages.Message, answer: type[A]) -> A:
-        """Send one request to this member only, even if the member has no quorum. Raises the errors of
-        `members.ask`.
+        """Send a request to the given etcd member without failing over, even if the member has no quorum. Raises
+        the errors of `members.ask`.
         """
         try:
             return await self._local(member, path, message, answer)
@@ -171,8 +181,8 @@ class Gateway:
     # --- authentication -------------------------------------------------------------------------------------------------
 
     async def headers(self, call: "_Call", member: members.Member) -> dict[str, str]:
-        """Return the request headers: the auth token if there is a user, and a flag that makes a leaderless
-        member fail immediately.
+        """Return the HTTP headers for an etcd request. One header makes an etcd member fail immediately if it has
+        no leader. If a user is configured, another header carries the auth token.
         """
         sent = {_LEADER: "true"}
         if self.access.user:
@@ -207,7 +217,7 @@ class Gateway:
 
 
 class _Call:
-    """The deadline and the retries of one call."""
+    """Tracks the deadline and the retries of one call to etcd."""
 
     def __init__(self, gateway: Gateway, sending: Sending, more_s: float = 0.0) -> None:
         self._gateway = gateway
@@ -228,8 +238,8 @@ class _Call:
 
     @property
     def _certain(self) -> bool:
-        """Return whether this call is a write that no member can have executed yet. Cancelling an attempt of such
-        a write would make its outcome unknown.
+        """Return whether this call is a write that etcd has certainly not executed so far. Cancelling an attempt of
+        such a write would make its outcome unknown.
         """
         return self._sending is not Sending.READ and not self.doubt
 
@@ -238,14 +248,16 @@ class _Call:
         return self._until - self._gateway.clock.monotonic()
 
     def failed(self, error: errors.TiercastError) -> None:
-        """Record why an attempt failed. If the call's deadline cut the attempt short, the earlier and more
-        informative error is kept.
+        """Record why an attempt failed. If the attempt was cut short by the call's deadline, the previous attempt's
+        error is kept, because it is more informative.
         """
         if self.left_s > 0 or self.last is _NOT_ASKED:
             self.last = error
 
     def turned_away(self, member: members.Member, error: errors.TiercastError) -> None:
-        """Record that nothing could be sent to this member. Raise `error` if no member is usable."""
+        """Record that the request could not be sent to this etcd member. If none of the members is usable, raise
+        `error`.
+        """
         if isinstance(error, errors.NoQuorumError):
             self.failed(error)
         else:
@@ -283,7 +295,9 @@ class _Call:
         await asyncio.sleep(PAUSE_S)
 
     def _final_error(self, last: errors.TiercastError) -> errors.TiercastError:
-        """Return the error for the whole call. After an unanswered write, it is always `UnknownOutcomeError`."""
+        """Return the error with which the whole call fails. If a write may have been executed, the result is always
+        an `UnknownOutcomeError`.
+        """
         if not self.doubt or self._sending is Sending.READ:
             return last
         return errors.UnknownOutcomeError(f"it is unknown whether etcd executed the request: {last.message}")

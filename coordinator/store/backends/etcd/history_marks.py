@@ -1,12 +1,16 @@
-"""Keeps a write counter (the mark) in etcd, so that servers can detect an etcd that was restored from an older
-copy.
+"""Keeps a write counter (called the *mark*) in etcd, so that servers can detect that etcd was restored from an
+older copy.
 
-etcd's own revision cannot show that. A restored cluster soon passes its earlier revision, `--bump-revision` makes
-it do so immediately, and other applications raise the revision too. The coordinator therefore increments the mark
-after its writes, and every server keeps the newest signed value that it has seen.
+etcd's own revision cannot reveal a restore. A restored cluster soon passes its earlier revision, or does so
+immediately with `--bump-revision`, and other applications raise the revision too. The coordinator therefore
+increments the write counter after its writes, and every server keeps the newest signed counter value that it has
+seen.
 
-Invariants: the mark is only updated by compare-and-swap. It records which process wrote each number, so a history
-that continued from an older copy has different writers for the same numbers.
+Invariants:
+
+- The counter is updated only by compare-and-swap.
+- The counter records which process wrote each value. If etcd continues from an older copy, the same values
+  therefore have different writers.
 """
 
 from collections.abc import Iterable
@@ -27,14 +31,14 @@ LOST: Final = (
 
 
 class Mark(msgspec.Struct, frozen=True):
-    """The write counter and the processes that incremented it. It is stored as JSON, so that etcdctl can display
-    it.
+    """The counter of the store's writes to etcd, and the processes that incremented the counter. The value is
+    stored as JSON, so that etcdctl can display it.
     """
 
     number: int = 0
     writers: tuple[log.Position, ...] = ()
-    """For each process that has incremented the counter, the first value that it wrote. The process's id serves
-    the same purpose as a Raft term.
+    """For each process that has incremented the counter, the first value that it wrote. The process's random id is
+    stored in the `term` field, because it serves the same purpose as a Raft term.
     """
 
     def after(self, writer: int) -> "Mark":
@@ -45,17 +49,19 @@ class Mark(msgspec.Struct, frozen=True):
         return Mark(self.number + 1, writers)
 
     def lacks(self, seen: port.Point) -> bool:
-        """Return whether etcd's current data lacks the write at the position `seen`, which means that etcd was
-        restored from an older copy.
+        """Return whether etcd's current data lacks the write at the position `seen`. A missing write means that
+        etcd was restored from an older copy.
 
-        If the process that wrote that position is no longer remembered, only the counter values are compared.
+        If the counter no longer records which process wrote that position, only the counter values are compared.
         """
         writer = log.term_in(self.writers, seen.index)
         return seen.index > self.number or writer not in {None, seen.term}
 
 
 class Marks:
-    """Reads and increments the write counter on behalf of one process."""
+    """Reads and increments the write counter in etcd on behalf of one process. The counter reveals whether etcd was
+    restored from an older copy.
+    """
 
     def __init__(self, through: gateway.Gateway, random: effects.Random) -> None:
         self._gateway = through
@@ -69,9 +75,10 @@ class Marks:
         """Whether anything has been written since the counter was last incremented."""
 
     async def lost(self, ours: transactions.Ours, seen: Iterable[port.Point]) -> bool:
-        """Return whether etcd's current data lacks a write that servers have seen or that this process has made.
+        """Return whether etcd has lost a write that servers have seen or that this process has made.
 
-        If nothing is missing, increment the write counter when that is due. Errors from etcd are propagated.
+        If no write is missing and the store has been written to since the last call, the method also increments the
+        write counter. Errors from etcd are propagated.
         """
         if ours.root != self._root:
             self._root, self.point, self.due = ours.root, None, True

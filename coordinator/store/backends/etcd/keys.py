@@ -1,10 +1,13 @@
-"""Defines the key layout in etcd: each Tiercast cluster has one prefix, and each of its histories has its own
-root under that prefix.
+"""Defines the layout of the store's keys in etcd.
 
-`<prefix>/guard` identifies the cluster and the current root. A root contains the store's own keys (`data`
-followed by the key), the sessions for request ids, the results of requests, and large values.
+Each Tiercast cluster has one prefix. Each complete set of the store's keys (a *history*) has its own root under
+that prefix. The key `<prefix>/guard` identifies the cluster and the current root. A root contains the store's own
+keys (`data` followed by the key), the sessions for request ids, the results of requests, and large values.
 
-Invariants: `key(data(k)) == k`, and only the store's own keys start with `data`.
+Invariants:
+
+- Translating a store key to etcd and back gives the same key: `key(data(k)) == k`.
+- Under a root, only the store's own keys start with `data`.
 """
 
 from typing import Final
@@ -15,15 +18,15 @@ from coordinator import names
 from coordinator.store import commands
 
 FORMAT: Final = 1
-"""The guard's format for a store at level `commands.RELEASED` or below. Each higher level increments the format,
-so that older versions reject the store.
+"""The format number in the guard key of a store at feature level `commands.RELEASED` or below. Each higher level
+increments the format number, so that older versions reject the store.
 """
 _DATA: Final = b"data"
 
 
 class Guard(msgspec.Struct, frozen=True):
-    """The value of the guard key, which identifies the cluster and its current root. It is stored as JSON, so
-    that etcdctl can display it.
+    """The value of the etcd key `<prefix>/guard`, which identifies the Tiercast cluster and the root prefix of its
+    current data. The value is stored as JSON, so that etcdctl can display it.
     """
 
     format: int
@@ -51,7 +54,7 @@ def everything(prefix: str) -> tuple[bytes, bytes]:
 
 
 class Root:
-    """The etcd key layout of one history (one complete set of the store's keys)."""
+    """Builds the etcd key names for one complete set of the store's keys, which all share one root prefix."""
 
     def __init__(self, prefix: str, token: str) -> None:
         self.all = f"{prefix}/{token}/".encode()
@@ -65,7 +68,9 @@ class Root:
         return full[len(self._data) :]
 
     def end(self, end: bytes) -> bytes:
-        """Translate the end of a range to etcd. An open-ended range stops after the store's last key."""
+        """Translate the end of a range of store keys to an etcd key. An open-ended range stops after the store's
+        last key.
+        """
         return self._end if not end or end >= commands.EVERY_KEY_END else self._data + end
 
     def session(self, session: int) -> bytes:
@@ -96,8 +101,8 @@ class Root:
         return self.all + b"large/" + group.hex().encode() + b"/"
 
     def holders(self, group: bytes) -> bytes:
-        """Return the etcd key that lists the store keys whose values are in the set of chunks with the id
-        `group`.
+        """Return the name of the etcd key that lists which store keys have their large values in one set of chunks.
+        `group` is the id of that set.
         """
         return self.holding + group.hex().encode()
 

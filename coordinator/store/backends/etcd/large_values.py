@@ -1,13 +1,16 @@
-"""Stores values that are too large for one etcd request, by writing them in chunks (`pieces`) first and referring
-to the chunks in the transaction.
+"""Stores values that are too large for one etcd request. The values are first written in chunks (`pieces`), and the
+transaction then refers to the chunks.
 
-etcd accepts 1.5 MiB per request, but one of our transactions may have 48 MiB. The values of such a transaction
-are written beforehand, in chunks that have a lease and are invisible to readers. The transaction then puts
-references and detaches the chunks from the lease, in the same revision as its other changes. If the transaction
-is never committed, the chunks expire with the lease.
+etcd accepts 1.5 MiB per request, but a store transaction may have 48 MiB. The chunks are written with a lease, and
+are invisible to readers at first. The transaction then writes the references and detaches the chunks from the
+lease, in the same revision as its other changes. If the transaction is never committed, the chunks expire with the
+lease.
 
-Invariants: a read returns a complete value or an error. A value that looks like a reference is escaped, so
-`opened(sealed(v)) == v`, and escaping preserves the order of compared values.
+Invariants:
+
+- A read returns either a complete value or an error.
+- A value that looks like a reference is escaped, so `opened(sealed(v)) == v`.
+- Escaping preserves the order in which values compare.
 """
 
 from collections.abc import Callable, Iterable
@@ -50,12 +53,14 @@ class Parted(msgspec.Struct, frozen=True):
 
 
 def sealed(value: bytes) -> bytes:
-    """Encode a value for etcd, escaping it if it looks like a reference."""
+    """Encode a value for etcd. The value is escaped if it could be mistaken for a reference to a large value."""
     return _PLAIN + value if value.startswith(_MARK) else value
 
 
 def opened(value: bytes) -> bytes | Reference:
-    """Decode a stored value. Raises `DamagedError` if Tiercast did not write the value."""
+    """Decode a value from etcd into either its content or a reference to a large value. Raises `DamagedError` if
+    Tiercast did not write the value.
+    """
     if not value.startswith(_MARK):
         return value
     if value.startswith(_PLAIN):
@@ -99,7 +104,7 @@ class _Shelf:
         self.pieces: list[bytes] = []
 
     def add(self, value: bytes) -> bytes:
-        """Add a value to the chunks and return the encoded reference to the value."""
+        """Pack a large value into a chunk, and return the encoded reference that is stored in place of the value."""
         if not self.pieces or len(self.pieces[-1]) + len(value) > PIECE_BYTES:
             self.pieces.append(b"")
         offset = len(self.pieces[-1])
@@ -109,8 +114,8 @@ class _Shelf:
 
 
 def _size(txn: commands.Txn, operations: Iterable[commands.Operation], inline: int) -> int:
-    """Return an upper bound for the transaction's size in etcd's log, assuming that values larger than `inline`
-    are replaced by references.
+    """Return an upper bound for the transaction's size in etcd's log. The estimate assumes that every value of more
+    than `inline` bytes is replaced by a reference to a separately stored chunk.
     """
     total = sum(
         OPERATION_BYTES

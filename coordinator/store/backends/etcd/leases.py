@@ -1,11 +1,11 @@
-"""Implements conditional lease commands. etcd's leases have no conditions, so a transaction checks the conditions
-first.
+"""Implements conditional lease commands on etcd. etcd's own lease commands have no conditions, so a transaction
+checks the conditions first.
 
-A delayed renewal can still extend a lease, which breaks no guarantee. To revoke a lease, its keys are first
-deleted conditionally. When etcd then revokes the lease, the only keys attached to it are those put between the
-two steps. They are removed as if the lease had expired.
+A renewal that is delayed after the check can still extend a lease, but that breaks no guarantee. A lease is revoked
+in two steps: a conditional transaction deletes the lease's keys, and then etcd revokes the lease itself. Any key
+that was attached to the lease between the two steps is removed as if the lease had expired.
 
-Invariant: once the conditions fail, no later step has any effect.
+Invariant: once the conditions fail, no later step of the command has any effect.
 """
 
 from typing import Final, Protocol

@@ -1,9 +1,13 @@
-"""Manages the endpoints of one etcd cluster: chooses the next one to use, and checks a member before it is used.
+"""Manages the endpoints of one etcd cluster. The module chooses the endpoint for the next request, and checks each
+member before the member is used.
 
 This module sends single requests and never retries them.
 
-Invariants: a member of another cluster, or with an unsupported version, receives only the requests that identify
-it. A member that failed is checked again before it is used.
+Invariants:
+
+- If a member belongs to another cluster or runs an unsupported version, it receives only the requests that are
+  needed to find that out.
+- A member that has failed is checked again before it is used.
 """
 
 import asyncio
@@ -32,7 +36,7 @@ _REFUSAL: Final = msgspec.json.Decoder(messages.Refusal, strict=False)
 
 
 class NotSentError(Exception):
-    """The connection failed: nothing was executed."""
+    """The connection to etcd could not be opened, so the request was not executed."""
 
     def __init__(self, error: errors.TiercastError) -> None:
         super().__init__(error.message)
@@ -48,7 +52,7 @@ class UnansweredError(Exception):
 
 
 class BrokenOffError(UnansweredError):
-    """The other end closed the connection."""
+    """The etcd endpoint closed the connection before it had responded."""
 
 
 class RefusedError(Exception):
@@ -73,7 +77,7 @@ class Member:
 
 
 class Members:
-    """All endpoints and the connections to them."""
+    """All endpoints of one etcd cluster, and the connections to them."""
 
     def __init__(self, used: access.Access, clock: effects.Clock) -> None:
         self._access = used
@@ -94,7 +98,9 @@ class Members:
         return self._all[self._index]
 
     def failed(self, member: Member) -> None:
-        """Switch to the next member, and require a new check of this one before it is used again."""
+        """Record that an etcd member has failed. Later requests go to the next member, and the failed member is
+        checked again before it is reused.
+        """
         member.known, member.looked = False, None
         if member is self.now:
             self._index = (self._index + 1) % len(self._all)
@@ -109,9 +115,11 @@ class Members:
         headers: dict[str, str],
         limit_s: float,
     ) -> A:
-        """Send one request without retries. It times out if no data arrives for `limit_s` seconds.
+        """Send one request to an etcd member, without retries. The request times out if no data arrives for
+        `limit_s` seconds.
 
-        Raises `NotSentError`, `UnansweredError` or this module's `RefusedError`.
+        Raises `NotSentError` if the connection cannot be opened, `UnansweredError` if no response arrives, and this
+        module's `RefusedError` if etcd rejects the request.
         """
         now = asyncio.get_running_loop().time
         try:
@@ -163,10 +171,10 @@ class Members:
             raise NotSentError(tiercast_error or errors.NoQuorumError(f"{text}: {_reason(wrong)}")) from None
 
     async def look(self, member: Member, limit_s: float) -> None:
-        """Check that the member responds and runs a supported version. The check needs no login and is cached for
-        one second.
+        """Check that an etcd member responds and runs a supported version. The check needs no login, and a
+        successful result is cached for one second.
 
-        Raises `errors.RefusedError` or the errors of `ask`.
+        Raises `errors.RefusedError` if the version is unsupported. The errors of `ask` are propagated.
         """
         async with member.looking:
             now = self._clock.monotonic()

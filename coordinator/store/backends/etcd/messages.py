@@ -45,7 +45,7 @@ class Item(msgspec.Struct, frozen=True):
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """A response of which only the header is needed."""
+    """An etcd response from which only the header is decoded."""
 
     header: Header = Header()
 
@@ -140,7 +140,9 @@ class StreamRefusal(msgspec.Struct, frozen=True):
 
 
 class Refusal(msgspec.Struct, frozen=True):
-    """An error response. For a stream, all details are in `error`."""
+    """An error response from etcd. In a streamed response, the code and the message are nested in the `error`
+    field.
+    """
 
     code: int = 0
     message: str = ""

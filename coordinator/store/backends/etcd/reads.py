@@ -32,8 +32,8 @@ class Wanted(msgspec.Struct, frozen=True):
 
 
 class Reader:
-    """Reads the store's keys from etcd. A reader is bound to one history, which is one complete set of those
-    keys.
+    """Reads the store's keys from etcd. Each reader reads under one root prefix, which holds one complete set of
+    the keys.
     """
 
     def __init__(self, through: gateway.Gateway, root: keys.Root) -> None:
@@ -43,7 +43,9 @@ class Reader:
         self._cached_bytes = 0
 
     async def get(self, key: bytes) -> port.KeyValue | None:
-        """Read one key. Raises `NoQuorumError` or etcd's own error."""
+        """Read one key from etcd. Raises `NoQuorumError` if etcd is unavailable, or the corresponding error if etcd
+        rejects the request.
+        """
         while True:
             result = await self._range({"key": self._root.data(key)})
             try:
@@ -96,8 +98,8 @@ class Reader:
         return Wanted(self._root.data(start), end, limit, revision, counted=between is not None)
 
     async def items(self, items: tuple[messages.Item, ...], revision: int) -> tuple[port.KeyValue, ...]:
-        """Convert etcd items to the store's keys, with their complete values at `revision`. Raises
-        `ConflictError` if that revision is compacted.
+        """Convert etcd items to the store's key-value pairs. Large values are fetched from their chunks as of
+        `revision`. Raises `ConflictError` if that revision is compacted.
         """
         return tuple([await self.item(item, revision) for item in items])
 

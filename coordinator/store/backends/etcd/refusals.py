@@ -1,8 +1,8 @@
-"""Maps etcd's errors to ours, and decides whether the failed request may have been executed. This module does no
-I/O.
+"""Maps etcd's errors to Tiercast's errors, and decides whether the failed request may have been executed. This
+module does no I/O.
 
-It matches etcd's message texts, which are constants in etcd's client library, because the codes alone are
-ambiguous.
+etcd's error codes alone are ambiguous, so the module matches the message texts. Those texts are constants in etcd's
+client library.
 
 Invariant: the outcome is `UNKNOWN` unless it is certain that nothing was executed.
 """
@@ -18,7 +18,9 @@ from coordinator.store.backends.etcd import messages
 
 
 class Fate(enum.Enum):
-    """What happened to a request that etcd responded to with an error."""
+    """Says whether a request for which etcd returned an error may have been executed, and whether a retry can
+    succeed.
+    """
 
     REFUSED = "refused"
     """Nothing was executed, and a retry would be refused too."""
@@ -116,13 +118,15 @@ def judge(refusal: messages.Refusal) -> Refused:
 
 
 def needs_login(reason: str) -> bool:
-    """Return whether a watch that was cancelled for this reason can continue with a new token."""
+    """Return whether etcd cancelled a watch because the auth token is no longer valid. `reason` is the cancellation
+    reason that etcd sent.
+    """
     text = reason.rpartition(" desc = ")[2]
     return judge(messages.Refusal(message=text)).fate is Fate.LOGIN
 
 
 def error(refusal: messages.Refusal, endpoint: str, path: str = "") -> errors.TiercastError:
-    """Convert etcd's error response to our error. `path` is the API path that was called."""
+    """Convert etcd's error response to a `TiercastError`. `path` is the API path that was called."""
     refused = judge(refusal)
     text = refusal.text.removeprefix("etcdserver: ").removeprefix("mvcc: ")
     hint = _HINTS.get(path, refused.hint) if refused.kind is errors.NotAllowedError else refused.hint

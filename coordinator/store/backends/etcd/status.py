@@ -1,4 +1,5 @@
-"""Reads the status of a store in etcd, with or without a quorum, as far as this user's permissions allow.
+"""Reads the status of a store in etcd. The status is available even without a quorum, but the etcd user's
+permissions may hide parts of it.
 
 Since versions 3.4.42, 3.5.28 and 3.6, etcd reports its status only to users with the root role. Some releases
 restrict the member list too.
@@ -18,7 +19,9 @@ A = TypeVar("A")
 
 
 async def read(through: gateway.Gateway, ours: transactions.Ours, compacted: int) -> port.StoreStatus:
-    """Return the status from the first member that responds. If none does, raise the last member's error."""
+    """Return the store's status from the first etcd member that responds. If no member responds, raise the last
+    member's error.
+    """
     member = await _member(through)
     start = ours.keys.data(b"")
     data = {
@@ -97,7 +100,9 @@ async def _without_root(
 def _members(
     group: messages.Members | None, request: members.Member, header: messages.Header
 ) -> tuple[port.MemberStatus, ...]:
-    """Return the members. If the list is not available, return only the member that responded."""
+    """Return the status of each etcd member. If etcd did not provide the member list, return only the member that
+    responded.
+    """
     if group is None:
         return (port.MemberStatus(f"{header.member_id:x}", request.endpoint),)
     return tuple(

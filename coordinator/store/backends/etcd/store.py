@@ -1,9 +1,12 @@
-"""Implements `port.Store` on an etcd cluster, by translating calls and responses.
+"""Implements `port.Store` on an etcd cluster, by translating the store's calls to etcd requests.
 
-`gateway` decides what a failed request means, and `keys` decides where a key is stored.
+The `gateway` module handles failed requests and retries, and the `keys` module defines where each key is stored.
 
-Invariants: if an error reports that nothing was done, the request had no effect. A write is executed only if the
-guard key has not changed since the store was opened.
+Invariants:
+
+- If an error reports that nothing was done, the request had no effect.
+- A write is executed only if the guard key, which points to the store's current data, has not changed since the
+  store was opened.
 """
 
 import asyncio
@@ -78,11 +81,17 @@ class EtcdStore:
         self._closed = False
 
     async def connected(self) -> administration.Opened:
-        """Open the current history on first use and return it. With `create`, an empty prefix gets a new history.
+        """Return a handle for the store's current data in etcd, and connect on first use. If the prefix is empty
+        and the store was constructed with `create`, an empty store is created.
 
-        Raises `NotFoundError`, `UnauthenticatedError`, `NotAllowedError`, `NoQuorumError`, `InUseError` for
-        foreign keys, `RefusedError` for an unsupported version, or `IdentityError` if the prefix, the etcd
-        cluster or the CA is not the expected one.
+        The call can raise these errors:
+
+        - `NotFoundError` if the prefix has no store.
+        - `UnauthenticatedError` or `NotAllowedError` if etcd denies access.
+        - `NoQuorumError` if etcd is unavailable.
+        - `InUseError` if the prefix contains another application's keys.
+        - `RefusedError` if etcd's version is unsupported.
+        - `IdentityError` if the prefix, the etcd cluster or the CA is not the expected one.
         """
         if self._closed:
             raise errors.NoQuorumError("the store was closed")
@@ -180,8 +189,8 @@ class EtcdStore:
         return port.TxnResult(succeeded, revision, tuple(responses))
 
     async def _sure(self) -> administration.Opened:
-        """Open the store for a write. If the last call found no quorum, first check that there is a quorum, so
-        that the write's outcome does not end up unknown.
+        """Return the open store in preparation for a write. If the previous call to etcd found no quorum, first
+        check for a quorum with a read. A write that is sent without a quorum would have an unknown outcome.
         """
         opened = await self.connected()
         if self.gateway.doubtful:
@@ -202,8 +211,9 @@ class EtcdStore:
     # --- large values ---------------------------------------------------------------------------------------------------
 
     async def _stage(self, opened: administration.Opened, parted: large_values.Parted) -> int:
-        """Write the chunks of large values and return their lease. The chunks stay invisible until the
-        transaction commits. Raises the same errors as a read.
+        """Write the chunks of a transaction's large values to etcd, and return the id of the lease to which the
+        chunks are attached. The chunks stay invisible to readers until the transaction commits. Raises the same
+        errors as a read.
         """
         try:
             lease = await self.grant(STAGE_S)
@@ -279,7 +289,9 @@ class EtcdStore:
 
     @property
     def level(self) -> int:
-        """Return the feature level. Until the store is first used, return the level that every release supports."""
+        """Return the store's feature level. Before the first connection to etcd, return the level that every
+        release supports.
+        """
         return commands.RELEASED if self._opened is None else self._opened.level
 
     async def raise_level(self) -> int:
@@ -303,8 +315,8 @@ class EtcdStore:
         self._compacted = max(self._compacted, revision)
 
     async def _once(self, path: str, request: messages.Message, done: type[errors.TiercastError]) -> None:
-        """Retry a request until its outcome is known. An error of the type `done` on a retry means that an
-        earlier attempt succeeded.
+        """Send a request that must take effect only once, and retry until its outcome is known. If a retry fails
+        with the error type `done`, an earlier attempt has succeeded and the call returns normally.
         """
         try:
             await self.gateway.call(path, request, messages.Answer, gateway.Sending.REPEATABLE, done)
@@ -331,7 +343,9 @@ class EtcdStore:
         return (history_marks.LOST,) if self._lost else ()
 
     async def status(self) -> port.StoreStatus:
-        """Return the status. If no member responds, the reason is reported as an alarm instead of being raised."""
+        """Return the store's status. If no etcd member responds, the reason is reported as an alarm in the status
+        instead of being raised.
+        """
         try:
             found = await status.read(self.gateway, (await self.connected()).ours, self._compacted)
             alarms = (*found.alarms, *((history_marks.LOST,) if self._lost else ()))
@@ -362,7 +376,9 @@ class EtcdStore:
         return await administration.check(self)
 
     async def seal(self, members: tuple[str, ...]) -> int:
-        """Always raise `RefusedError`, because etcd manages its own members."""
+        """Reject a handover of the store to other members with `RefusedError`, because etcd manages its own
+        members.
+        """
         raise errors.RefusedError(
             f"a store in etcd cannot be handed over to {len(members)} members, because etcd manages "
             "its own members",
@@ -370,12 +386,12 @@ class EtcdStore:
         )
 
     async def take_place(self, items: Iterable[port.KeyValue], level: int = commands.RELEASED) -> str:
-        """Atomically replace the store's content with these items, by writing them as a new history (a complete
-        set of keys under its own root).
+        """Atomically replace the store's content with `items`. The items are written under a new root prefix, which
+        then becomes the store's current root.
 
-        Return the root of the previous history, or an empty string if there was none. The previous history is
-        kept, but further writes to it are rejected. Raises the errors of `connected`, or `ConflictError` if
-        another process does the same concurrently.
+        Return the previous root, or an empty string if there was none. The keys under the previous root are kept,
+        but further writes to them are rejected. Raises `ConflictError` if another process replaces the store at the
+        same time. The errors of `connected` are propagated.
         """
         prefix = self._access.address.prefix
         before = await administration.find(self.gateway, prefix, self._cluster)

@@ -1,13 +1,18 @@
 """Encodes the store's transactions for etcd and decodes the responses. This module does no I/O.
 
-In addition to the caller's compares, each transaction checks that the guard is unchanged and that the request has
-not been executed before. If any compare fails, the failure branch repeats only our own checks. If those hold, it
-executes the caller's failure branch. If not, the guard has changed, the session is unknown, or the request was
-already executed and its recorded result is returned.
+Each transaction adds internal checks to the caller's compares. The internal checks verify that the guard key, which
+points to the store's current data, is unchanged, and that the request has not been executed before.
 
-Invariants: a request's effects and its record are written in one revision. A failed compare does not raise the
-revision. The first put of every branch is in the outermost transaction, because etcd's quota check ignores nested
-ones.
+If any compare fails, a nested transaction repeats only the internal checks. If they pass, the caller's failure
+branch runs. If they fail, then the guard key has changed, the session is unknown, or the request was already
+executed. For an already executed request, the recorded result is returned.
+
+Invariants:
+
+- A request's effects and the record of its result are written in one revision.
+- A failed compare does not raise the revision.
+- The first put of every branch is in the outermost transaction, because etcd's quota check ignores nested
+  transactions.
 """
 
 from collections.abc import Sequence
@@ -47,13 +52,15 @@ _TARGETS: Final = {
 
 
 class OtherGuardError(errors.RefusedError):
-    """Nothing was done, because the guard key, which points to the store's current data in etcd, has changed
-    since the store was opened.
+    """The request was not executed, because etcd's guard key has changed since the store was opened. The guard key
+    points to the store's current data.
     """
 
 
 class Ours(msgspec.Struct, frozen=True):
-    """The prefix, root and guard revision that every transaction checks in addition to the caller's compares."""
+    """Identifies the store's data in etcd by its prefix, its root, and the revision of the guard key that points to
+    the root. Every transaction checks that revision in addition to the caller's compares.
+    """
 
     prefix: str
     root: str
@@ -102,9 +109,10 @@ def encoded(parted: large_values.Parted, ours: Ours) -> messages.Message:
 
 
 def outermost(operations: list[messages.Message], room: int) -> list[messages.Message]:
-    """Fit the operations into the `room` slots of the outermost etcd transaction.
+    """Arrange operations so that they fit into the outermost etcd transaction, in their original order.
 
-    If there are too many operations, all but the first are grouped into nested transactions. The order is kept.
+    If there are more than `WIDTH` operations, all but the first are grouped into nested transactions. `room` is the
+    number of operations that etcd allows in each nested transaction.
     """
     if len(operations) <= WIDTH:
         return operations
@@ -112,9 +120,10 @@ def outermost(operations: list[messages.Message], room: int) -> list[messages.Me
 
 
 def nested(operations: list[messages.Message], room: int) -> list[messages.Message]:
-    """Fit the operations into `room` slots, using nested transactions if necessary. The order is kept.
+    """Arrange operations so that they stay within etcd's limit of `room` operations, using nested transactions if
+    necessary. The order of the operations is kept.
 
-    The operations at one level reduce the slots available to the levels below it. Raises `TooLargeError` if the
+    The operations at one nesting level count against the limit for the levels below. Raises `TooLargeError` if the
     operations do not fit.
     """
     if len(operations) <= room:
@@ -155,7 +164,7 @@ def compared(
 
 
 def settled(number: int) -> bytes:
-    """Encode a request number so that the bytes sort like the number."""
+    """Encode a request number as bytes that sort in the same order as the numbers."""
     return b"%016x" % number
 
 
@@ -165,8 +174,8 @@ def _branch(
     root: keys.Root,
     record: list[messages.Message],
 ) -> list[messages.Message]:
-    """Return the etcd operations for one branch of a transaction. They record the request, run the caller's
-    operations, and detach the chunks of large values from their lease.
+    """Return the etcd operations for the success or failure branch of a transaction. The operations record the
+    request's result, run the caller's operations, and detach the chunks of large values from their lease.
     """
     made = [*record, *(_operation(root, delete) for delete in operations)]
     if not parted.pieces or not any(isinstance(delete, commands.Put) for delete in operations):
@@ -203,7 +212,9 @@ def _compare(root: keys.Root, compare: commands.Compare) -> messages.Message:
 
 
 def _settling(root: keys.Root, request: commands.RequestId) -> messages.Message:
-    """Return the operation that deletes the results that the client has acknowledged."""
+    """Return the etcd operation that deletes the recorded results of a session's earlier requests, as far as the
+    client has confirmed that it received them.
+    """
     session = root.session(request.session)
     lower = compared(session, commands.Target.VALUE, commands.Relation.LESS, settled(request.settled))
     start = root.requests(request.session)
@@ -219,9 +230,10 @@ def outcome(
 ) -> tuple[bool, tuple[messages.Done, ...]] | port.TxnResult:
     """Decode etcd's response to a transaction.
 
-    Return whether the caller's compares succeeded, together with each operation's result. If an earlier attempt
-    was executed, return its recorded result instead. Raises `RefusedError` if the guard has changed, or
-    `UnknownOutcomeError`.
+    Return whether the caller's compares succeeded, together with each operation's result. If an earlier attempt of
+    the transaction was executed, return the recorded result of that attempt instead. Raises `RefusedError` if the
+    store has been replaced since it was opened, and `UnknownOutcomeError` if the store no longer remembers the
+    request.
     """
     if answer.succeeded:
         return True, _operations(answer, txn, len(txn.success))
@@ -233,8 +245,11 @@ def outcome(
 
 
 def known(answer: messages.Txn, ours: Ours) -> port.TxnResult:
-    """Return the recorded result of an earlier attempt. If there is none, raise the error that explains why this
-    attempt was not executed (`RefusedError` or `UnknownOutcomeError`).
+    """Handle a transaction that etcd skipped because one of the store's internal checks failed. If an earlier
+    attempt was executed, return the recorded result of that attempt.
+
+    Otherwise raise `RefusedError` if the store has been replaced, or `UnknownOutcomeError` if the store no longer
+    remembers the request.
     """
     result = [done.response_range.kvs for done in answer.responses if done.response_range is not None]
     check_guard(result[0], ours)
@@ -249,8 +264,8 @@ def known(answer: messages.Txn, ours: Ours) -> port.TxnResult:
 
 
 def check_guard(guard: Sequence[messages.Item], ours: Ours) -> None:
-    """Raise `RefusedError` if the guard key, which points to the store's current data in etcd, has changed since
-    the store was opened.
+    """Raise `RefusedError` if etcd's guard key has changed since the store was opened. The guard key points to the
+    store's current data.
     """
     if not guard or guard[0].mod_revision != ours.guard_revision:
         raise OtherGuardError(

@@ -1,10 +1,14 @@
-"""Implements a watch on etcd's stream. If the stream breaks, the watch resumes after the last change that it
-delivered.
+"""Implements the store's watch on top of etcd's watch stream. If the stream breaks, the watch resumes after the
+last change that it delivered.
 
-It reads only on demand, so a watcher that never reads costs one connection and no memory in this process.
+The watch reads from etcd only on demand, so a watcher that never reads costs one connection and no memory in this
+process.
 
-Invariants: it delivers whole revisions, once each and in order. If etcd has compacted changes that were not
-delivered, it delivers the current content of the prefix instead.
+Invariants:
+
+- The watch delivers whole revisions, once each and in order.
+- If etcd has compacted changes that were not delivered, the watch delivers the current content of the prefix
+  instead.
 """
 
 import asyncio
@@ -50,7 +54,7 @@ class Owner(Protocol):
 
 
 class EtcdWatch:
-    """A `port.Watch` for one task."""
+    """A watch on a key prefix in etcd. It implements `port.Watch`, and only one task may use it."""
 
     def __init__(self, owner: Owner, prefix: bytes, from_revision: int) -> None:
         self._owner = owner
@@ -59,8 +63,8 @@ class EtcdWatch:
         """Whether the next batch must be the whole content of the prefix."""
         self._seen = max(from_revision - 1, 0)
         self._told = self._seen
-        """The revision up to which all changes have been delivered, as `revision` returns it. It advances only
-        after a batch has been delivered.
+        """The revision up to which all changes have been delivered to the caller. It advances only after a batch
+        has been returned.
         """
         self._oldest = 0
         """After a compaction, the oldest revision that etcd still has. It is reported with the next reset."""
@@ -72,8 +76,8 @@ class EtcdWatch:
 
     @property
     def revision(self) -> int:
-        """Return the revision up to which all changes have been delivered. etcd's progress notifications also
-        advance it, every ten minutes.
+        """Return the revision up to which all changes have been delivered. If no watched key changes, the revision
+        still advances with etcd's progress notifications, which arrive every ten minutes.
         """
         return self._told
 
@@ -158,8 +162,8 @@ class EtcdWatch:
         return port.Batch(scan.revision, reset=scan, oldest=oldest)
 
     async def _batched(self, opened: administration.Opened, changes: list[messages.Change]) -> port.Batch:
-        """Build a batch with complete values. If that fails or is cancelled, the stream restarts after the last
-        delivered batch.
+        """Convert etcd's changes to a batch of events, and fetch any large values. If the conversion fails or is
+        cancelled, the watch stream restarts after the last delivered batch.
         """
         try:
             return await self._batch(opened, changes)
@@ -179,7 +183,9 @@ class EtcdWatch:
         return port.Batch(self._seen, tuple(made))
 
     async def _opened(self, opened: administration.Opened) -> "_Stream":
-        """Open a stream. A quorum read comes first, so that a cluster that has lost data is detected."""
+        """Open a watch stream to etcd. The method first does a quorum read, in order to detect an etcd cluster that
+        has lost data.
+        """
         root, through = opened.root, self._owner.gateway
         guard = await through.call(messages.RANGE, {"key": keys.guard(opened.ours.prefix)}, messages.Range)
         now = administration.in_force(guard)
@@ -227,8 +233,9 @@ class _Stream:
         """The revision in etcd's last progress notification."""
 
     async def changes(self) -> list[messages.Change] | None:
-        """Return the changes of the next complete revisions, which may be an empty list. Return None if those
-        revisions were compacted. Raises the errors in `_LOST`.
+        """Read the next message from the watch stream, and return the changes of all revisions that are now
+        complete. The list may be empty. Return None if etcd has compacted the requested revisions. Raises one of
+        the errors in `_LOST` if the stream breaks.
         """
         line = await self._line()
         try:
@@ -269,8 +276,8 @@ class _Stream:
         return line
 
     async def _some(self) -> bytes:
-        """Read the next bytes. While the stream is silent, check the member regularly, and raise an error if the
-        member does not respond.
+        """Read the next bytes from the watch stream. While the stream is silent, check the etcd member regularly,
+        and raise an error if the member does not respond.
         """
         while True:
             try:

@@ -1,10 +1,9 @@
-"""Prevents a Raft member from voting after its disk has lost acknowledged entries, until the member has caught
-up.
+"""Prevents a Raft member from voting after its disk has lost acknowledged entries, until the member has caught up.
 
 The member's earlier acknowledgements may have been part of a majority, so its vote must not count before it has
-those entries again. A marker file records this state.
+those entries again. A marker file in the member's directory records that the member is catching up.
 
-Invariant: the marker is removed only after a leader with a quorum has confirmed that this member lacks no
+Invariant: the marker file is removed only after a leader with a quorum has confirmed that this member has every
 committed entry.
 """
 
@@ -25,13 +24,15 @@ TOLD: Final = "this member's disk lost acknowledged entries: it has no vote unti
 
 
 def marked(directory: files.Files) -> bool:
-    """Return whether the directory has the marker file, which means that its member has not caught up yet."""
+    """Return whether the member's directory has the marker file that says that the member has lost entries and has
+    not caught up yet.
+    """
     return MARK in directory.names()
 
 
 def owed(directory: files.Files) -> log.Position | None:
-    """Return the position that the member's log is known to have reached before it lost entries, as recorded in
-    the marker file. Return None if that position is unknown.
+    """Return the position that the member's log had reached before the member lost entries. The position is read
+    from the catch-up marker file. Return None if the position is unknown.
     """
     try:
         return _POSITION.decode(directory.read(MARK)) if marked(directory) else None
@@ -40,8 +41,8 @@ def owed(directory: files.Files) -> log.Position | None:
 
 
 def mark(directory: files.Files, end: log.Position | None = None) -> None:
-    """Durably write the marker file, which records that the member is catching up. `owed` returns `end` from then
-    on. Raises `OSError` on failure.
+    """Durably write the marker file that says that the member is catching up. `end` is the position that the
+    member's log had reached before it lost entries, if known. Raises `OSError` on failure.
     """
     made = directory.open(MARK, 0)
     made.cut(0)
@@ -52,14 +53,16 @@ def mark(directory: files.Files, end: log.Position | None = None) -> None:
 
 
 def unmark(directory: files.Files) -> None:
-    """Durably remove the marker file, which records that the member has caught up. Raises `OSError` on failure."""
+    """Record that the member has caught up, by durably removing its catch-up marker file. Raises `OSError` on
+    failure.
+    """
     files.forget(directory, MARK)
     directory.sync_directory()
 
 
 def keep(directory: files.Files, end: log.Position | None, *, over: bool) -> None:
-    """Write the marker file, or remove it if `over` says that the member has caught up. Raises `OSError` on
-    failure.
+    """Record on disk whether the member is still catching up after it lost entries. The marker file is removed if
+    `over` is set, and written otherwise. Raises `OSError` on failure.
     """
     if over:
         unmark(directory)
@@ -79,8 +82,8 @@ async def until_kept(act: Callable[[], Awaitable[None]]) -> None:
 
 
 def begin_anew(directory: files.Files, identity: journal.Identity, random: effects.Random) -> None:
-    """Recreate the member with an empty log and the marker file, so that it catches up from the other members.
-    Raises `OSError` on failure.
+    """Recreate a Raft member with an empty log. The member is marked as catching up, so it does not vote until it
+    has fetched the log from the other members. Raises `OSError` on failure.
     """
     mark(directory)  # first: without it an empty member would vote
     journal.create(directory, identity, random).close()

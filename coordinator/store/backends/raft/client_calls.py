@@ -1,8 +1,11 @@
-"""Executes a caller's commands: directly in a single-member group, and with retries and deduplication in a larger
-group.
+"""Executes the commands of the store's callers. A single-member group executes commands directly. A larger group
+adds retries and deduplication.
 
-Invariants: `carry` applies a transaction at most once, however often it is resent. If an error reports that
-nothing was done, the command had no effect. An unknown result raises `UnknownOutcomeError`.
+Invariants:
+
+- `carry` applies a transaction at most once, however often the transaction is resent.
+- If an error reports that nothing was done, the command had no effect.
+- If the result is unknown, `UnknownOutcomeError` is raised.
 """
 
 import asyncio
@@ -21,14 +24,14 @@ RETRY_S: Final = 0.05
 
 class Calls(Protocol):
     async def carry(self, command: commands.Command) -> mvcc.Result:
-        """Execute a command. Raises `NoQuorumError` or `NoSpaceError` if nothing was done, or
-        `UnknownOutcomeError`.
+        """Execute a store command and return its result. Raises `NoQuorumError` or `NoSpaceError` if the command
+        was not applied, and `UnknownOutcomeError` if it may have been applied.
         """
         ...
 
     async def barrier(self) -> None:
-        """Return once the local state contains everything that was acknowledged before the call. Raises
-        `NoQuorumError` if no leader can confirm that.
+        """Wait until the local state contains every write that was acknowledged before this call. Raises
+        `NoQuorumError` if no leader can confirm that the state is current.
         """
         ...
 
@@ -54,7 +57,9 @@ class AloneCalls:
             ) from error
 
     async def barrier(self) -> None:
-        """Return immediately, because the only member applies every command before it acknowledges it."""
+        """Return immediately. A read in a single-member group never has to wait, because the member applies every
+        command before acknowledging it.
+        """
         self._member.check()
 
 
@@ -156,8 +161,11 @@ class _Session:
 
 
 def _made_good(command: commands.Command, result: mvcc.Result) -> mvcc.Result:
-    """Return success instead of a rejection if the rejection proves that an earlier attempt succeeded. Raises
-    `UnknownOutcomeError` if the outcome of the earlier attempt is unclear.
+    """Correct the result of a command that was retried after an attempt with an unknown outcome.
+
+    Some rejections prove that the earlier attempt succeeded, for example when a lease that was to be revoked no
+    longer exists. Such a rejection is converted to success. Raises `UnknownOutcomeError` if the outcome of the
+    earlier attempt remains unclear.
     """
     if result == mvcc.OVERRULED:
         raise errors.UnknownOutcomeError(

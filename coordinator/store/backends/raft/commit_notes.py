@@ -1,10 +1,13 @@
-"""Decides when a member records its commit index in its journal. This module does no I/O.
+"""Decides when a Raft member records its commit index in its journal. This module does no I/O.
 
-The commit note is written with the next entries, or separately soon after the last ones. A restarted member then
-knows which entries were committed, and does not give them up to members whose disks have lost them.
+The record is called a *commit note*. It is written together with the next log entries or, if none follow,
+separately after a short delay. A restarted member thus knows which entries were committed, and does not discard
+them in favour of members whose disks have lost them.
 
-Invariants: an idle store writes nothing. A single-member store writes no notes, because no other member can
-contradict it.
+Invariants:
+
+- An idle store writes nothing.
+- A single-member store writes no commit notes, because no other member can contradict it.
 """
 
 from typing import Final
@@ -16,7 +19,7 @@ NEVER: Final = float("inf")
 
 
 class Notes:
-    """Tracks when one running member must write its next commit note."""
+    """Tracks when a running Raft member must next write its commit index to its journal."""
 
     def __init__(self, noted: int, *, alone: bool) -> None:
         self._noted = noted
@@ -26,10 +29,10 @@ class Notes:
         """When a separate commit note is due."""
 
     def plan(self, committed: int, revision: int, now: float) -> None:
-        """Schedule a write of the commit index to the journal, if the store has reached `revision` through
-        commits that the journal does not record yet.
+        """Schedule a write of the commit index to the journal. The write is scheduled only if entries have been
+        committed since the last recorded index, and the store's revision has increased.
 
-        Call this method when nothing is being written.
+        Call this method only while no journal write is in progress.
         """
         if not self._alone and self.at == NEVER and committed > self._noted and revision > self._revision:
             self.at = now + NOTE_S

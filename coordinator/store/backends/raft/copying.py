@@ -1,13 +1,15 @@
 """Copies the store to a server that will be a member of the next Raft group: first the state, and then the log as
 it grows.
 
-This module does no I/O. A `Giver` (the sender) produces frames from one member's log and state, and a `Taker`
-(the receiver) rebuilds the state from the frames. An interrupted copy can resume from any member that still has
-the entries that the copy lacks.
+This module does no I/O. A `Giver` (the sender) produces frames from one member's log and state, and a `Taker` (the
+receiver) rebuilds the state from the frames. An interrupted copy can resume from any member that still has the
+entries that the copy lacks.
 
-Invariants: a receiver that has received every frame has the sender's state. The next group's initial state
-depends only on the old group's final (sealed) state, so all new members start from the same state, whichever
-member they copied from.
+Invariants:
+
+- A receiver that has received every frame has the sender's state.
+- The next group's initial state depends only on the old group's final (sealed) state, so all new members start from
+  the same state, whichever member they copied from.
 """
 
 from collections.abc import Iterator
@@ -34,7 +36,9 @@ class Have(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Begin(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Starts the transfer of a full state, which replaces anything received before."""
+    """The frame that starts the transfer of the store's full state. The new state replaces anything that the
+    receiver got before.
+    """
 
     members: tuple[str, ...]
     end: log.Position
@@ -42,13 +46,13 @@ class Begin(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 class Part(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """A part of the state. An empty part marks the end."""
+    """A frame with one chunk of the store's encoded state. An empty chunk marks the end of the state."""
 
     data: bytes
 
 
 class Entries(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """The log entries that follow those already copied."""
+    """A frame with the log entries that follow the entries that the receiver has already copied."""
 
     entries: tuple[log.Entry, ...]
     last: int
@@ -59,7 +63,7 @@ Frame = Begin | Part | Entries
 
 
 class Source(msgspec.Struct, frozen=True):
-    """One member's log and state at one moment."""
+    """A store member's log and state at one moment, from which another server can copy the store."""
 
     members: tuple[str, ...]
     held: log.Log
@@ -67,12 +71,14 @@ class Source(msgspec.Struct, frozen=True):
     state: mvcc.State
 
     def holds(self, end: log.Position) -> bool:
-        """Return whether a copy that ends at `end` can be continued from this member's log."""
+        """Return whether this member's log has the entries that are needed to continue a partial copy of the store.
+        `end` is the position of the copy's last entry.
+        """
         return end.index <= self.applied and self.held.term_at(end.index) == end.term
 
 
 class Giver:
-    """The sending side of one copy."""
+    """Produces the frames that send a copy of the store to one server."""
 
     def __init__(self, have: Have) -> None:
         self._have = have
@@ -84,7 +90,8 @@ class Giver:
         return self._have.end
 
     def next(self, source: Source) -> Frame | None:
-        """Return the next frame, or None if the copy is up to date."""
+        """Return the next frame to send to the server that is copying the store, or None if its copy is up to date.
+        """
         if self._parts is not None:
             data = next(self._parts, b"")
             if not data:
@@ -108,7 +115,7 @@ class Giver:
 
 
 class Taker:
-    """The receiving side of one copy."""
+    """Rebuilds a copy of the store from the frames that another server sends."""
 
     def __init__(self) -> None:
         self.state: mvcc.State | None = None
@@ -120,8 +127,8 @@ class Taker:
 
     @property
     def next_members(self) -> tuple[str, ...]:
-        """Return the members of the next Raft group. They are known once the copy includes the `Seal` entry that
-        closed the old group.
+        """Return the members of the next Raft group. The result is empty until the copy includes the `Seal` entry,
+        which closes the old group and lists the new members.
         """
         return () if self.state is None else self.state.sealed
 
@@ -159,10 +166,11 @@ class Taker:
 
 
 def first(cluster: names.ClusterId, sealed: mvcc.State) -> snapshot.Loaded:
-    """Return the snapshot from which every member of the next Raft group starts.
+    """Return the snapshot from which every member of the next Raft group starts. `sealed` is the old group's final
+    state.
 
-    The snapshot's position does not come from the old log, because no-op entries may follow the `Seal` entry that
-    closed the old group, and not every member has those entries.
+    The snapshot's log position is derived from the store's revision. The end of the old log cannot be used, because
+    no-op entries may follow the `Seal` entry that closed the old group, and not every member has those entries.
     """
     assert sealed.sealed, "only a sealed group has a successor"
     end = log.Position(max(sealed.revision, 1), _FIRST_TERM)

@@ -1,17 +1,19 @@
-"""Raft for one member, as a pure state machine: elections with pre-vote, log replication, and read barriers.
+"""Implements Raft for one member as a pure state machine: elections with pre-vote, log replication, and read
+barriers (Raft's ReadIndex).
 
-It uses no clock, I/O or randomness; the caller provides `jitter`. `messages` describes its inputs and outputs.
-The member's journal lists the group's members, which never change while it runs.
+The state machine uses no clock, I/O or randomness, so the caller provides the time and `jitter`. The `messages`
+module describes the inputs and outputs. The member's journal lists the group's members, which never change while
+the group runs.
 
 The simulation checks these invariants:
 
 - There is at most one leader per term, and a leader never rewrites its own log.
-- Two logs that agree at one position agree on everything before it.
+- Two logs that agree at one position agree on everything before that position.
 - A committed entry is in the log of every later leader, and is never truncated.
 
-These invariants assume that disks keep what they acknowledged. If a disk was restored to an older state, its
-member neither votes nor stands for election until it has caught up. A member also never gives up an entry that it
-knows to be committed, whichever member is the leader.
+These invariants assume that disks keep what they acknowledged. If a disk was restored to an older state, its member
+neither votes nor stands for election until it has caught up. A member also never discards an entry that it knows to
+be committed, whichever member is the leader.
 """
 
 import enum
@@ -73,10 +75,10 @@ class Core:
         lead.
         """
         self.greeted: set[str] = set()
-        """The members that have reported on their log (`Claim`) when they connected."""
+        """The members that sent a summary of their log (`Claim`) when they connected."""
         self.apart: dict[str, log.Position] = {}
-        """The members whose log contradicts an entry committed here, each with the conflicting position. Their
-        messages are ignored.
+        """The members whose log conflicts with an entry that this member has committed, each with the position of
+        the conflict. Messages from these members are ignored.
         """
         self.lead: leadership.Leading | None = None
         self._granted: dict[str, bool] = {}
@@ -85,13 +87,13 @@ class Core:
         """The time at which the next `Tick` is due. The first `Tick` starts the timers."""
 
     def start(self, now: float) -> None:
-        """Start the timers."""
+        """Start the election timer."""
         if self._others:
             # Earlier than later elections: an existing leader's followers refuse, and without a leader the group starts at once.
             self.deadline = now + HEARTBEAT_S * (2 + 2 * self._jitter())
 
     def handle(self, given: messages.Input, now: float) -> tuple[messages.Output, ...]:
-        """Handle one input and return the outputs."""
+        """Pass one input to the Raft state machine, and return the outputs that the caller must carry out."""
         return tuple(_HANDLERS[type(given)](self, given, now))
 
     # Time.
@@ -125,7 +127,9 @@ class Core:
         return self.lead.roomier(now - QUORUM_S) if self.lead is not None and self.full else None
 
     def without_room(self, now: float) -> bool:
-        """Return whether this leader cannot commit anything because too many disks are full."""
+        """Return whether this member is the leader and cannot commit anything because too many members have a full
+        disk.
+        """
         return self.lead is not None and self.lead.without_room(now - QUORUM_S, own=self.full)
 
     # Elections.
@@ -239,7 +243,9 @@ class Core:
         return _MESSAGES[type(given.message)](self, given.sender, given.message, now)
 
     def _heed(self, sender: str, term: int, now: float) -> list[messages.Output] | None:
-        """Accept the sender as the leader of `term`. Return None instead if this member knows a newer term."""
+        """Accept the sender as the leader of `term`, and return the resulting outputs. If this member knows a newer
+        term, reject the sender and return None.
+        """
         if term < self.term:
             return None
         assert not (term == self.term and self.lead), "a term must not have two leaders"
@@ -276,8 +282,8 @@ class Core:
         return messages.Send(sender, messages.Appended(self.term, success, index, asked, self.full))
 
     def _contradicts(self, sender: str, prev: log.Position, entries: Sequence[log.Entry]) -> bool:
-        """Return whether the leader's log conflicts with an entry committed here. If so, that leader is ignored
-        from now on.
+        """Return whether the sender's log conflicts with an entry that this member knows to be committed. If there
+        is a conflict, the sender's messages are ignored from now on.
         """
         shown = (prev, *(entry.position for entry in entries[: max(self._floor - prev.index, 0)]))
         differs = next((one for one in shown if self._differs(one)), None)
@@ -296,23 +302,25 @@ class Core:
 
     @property
     def outvoted(self) -> bool:
-        """Return whether this member has committed entries that other members have lost, and no leader has those
-        entries.
+        """Return whether this member is cut off from the group because it has committed entries that other members
+        have lost. The result is False if the current leader has those entries.
         """
         return bool(self.apart) and (self.leader is None or self.leader in self.apart)
 
     def lacks(self, committed: log.Position) -> bool:
         """Return whether the entry at the position `committed` is missing from this member's committed log.
 
-        True proves that the group has lost the entry only if a read barrier was requested after the entry was
-        seen, and that barrier has completed. The result is False for an entry that is older than the terms that
-        the log remembers.
+        A missing entry may only mean that this member is behind. To prove that the group has lost the entry, the
+        caller must complete a read barrier that it requested after it saw the entry. If the entry is older than the
+        terms that the log remembers, the result is False.
         """
         held = self.log.past_term(committed.index)
         return committed.index > self.commit or (held is not None and held != committed.term)
 
     def claim(self) -> messages.Claim:
-        """Return this member's report on its own log, which it sends when it connects."""
+        """Return the summary of this member's log that is sent to each peer on connecting: the term, the last index
+        and the last committed position.
+        """
         term = self.log.term_at(self._floor)
         committed = self.log.prev if term is None else log.Position(self._floor, term)
         return messages.Claim(self.term, self.log.last.index, committed)
@@ -330,8 +338,8 @@ class Core:
         return []
 
     def _take(self, entries: Sequence[log.Entry]) -> list[messages.Output]:
-        """Append new entries. The log is truncated only at a real conflict, because an old message may arrive
-        again.
+        """Append the leader's entries that this member does not have yet. The log is truncated only if an entry
+        really conflicts, because an old message may be delivered again.
         """
         fresh = next(
             (position for position, e in enumerate(entries) if self.log.term_at(e.index) != e.term),
@@ -359,8 +367,8 @@ class Core:
         return [*outputs, messages.KeepPiece(sender, piece)]
 
     def gives_up(self, sender: str, end: log.Position, terms: Sequence[log.Position]) -> bool:
-        """Return whether a leader's snapshot lacks an entry committed here. If so, the snapshot and that leader
-        are ignored.
+        """Return whether installing a leader's snapshot would discard an entry that this member knows to be
+        committed. If so, the snapshot is not installed and that leader is ignored.
         """
         place = min(self._floor, end.index)
         term = log.term_in(terms, place)

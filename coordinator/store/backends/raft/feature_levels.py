@@ -1,11 +1,14 @@
 """Decides when a Raft group may be raised to a higher feature level. This module does no I/O.
 
-Every released version supports the levels up to `commands.RELEASED`, so the group is raised to such a level as
-soon as all members report support. A newer level locks out older versions. The group is raised to it when an
-administrator requests that, or automatically `RISE_AFTER_S` after all members first supported it.
+Every released version supports the levels up to `commands.RELEASED`, so the group is raised to such a level as soon
+as all members report support. A higher level locks out older versions. The group is raised to a higher level when
+an administrator requests it, or automatically after all members have supported the level for `RISE_AFTER_S`.
 
-Invariants: a level is proposed only while every member has reported support for it on its current connection. An
-offline member blocks the upgrade, and one that returns with an older version restarts the wait.
+Invariants:
+
+- A level is proposed only while every member has reported support for that level on its current connection.
+- An offline member blocks the upgrade.
+- If a member returns with an older version, the waiting period starts again.
 """
 
 from collections.abc import Iterable
@@ -26,12 +29,14 @@ class Levels:
         self._last: dict[str, int] = {}
         """The level that each member reported most recently, even if it has disconnected since."""
         self._since = {commands.LEVEL: now} if not self._others else {}
-        """For the highest feature level that all members support, the time since which they have all supported
+        """Maps the highest feature level that all members support to the time since which they have all supported
         it.
         """
 
     def understands(self, member: str, level: int | None, now: float) -> None:
-        """Record the level that a member reported. None means that the member has disconnected."""
+        """Record the highest feature level that a member supports. A `level` of None means that the member has
+        disconnected.
+        """
         if level is None:
             self._linked.pop(member, None)
             return
@@ -48,14 +53,16 @@ class Levels:
         return min((commands.LEVEL, *self._linked.values()))
 
     def rises_at(self, present: int) -> float | None:
-        """Return the time at which a group at level `present` will be raised automatically to a level that older
-        versions do not support. Return None if no such upgrade is pending.
+        """Return the time at which the Raft group will automatically be raised to a feature level that older
+        versions do not support. `present` is the group's current level. Return None if no such upgrade is pending.
         """
         common = self.common
         return self._since[common] + RISE_AFTER_S if common > max(present, commands.RELEASED) else None
 
     def due(self, present: int, now: float) -> commands.RaiseLevel | None:
-        """Return the command that the leader of a group at level `present` should propose now, if any."""
+        """Return the command that raises the Raft group's feature level if the leader should propose it now, and
+        None otherwise. `present` is the group's current level.
+        """
         common, now_s = self.common, self.rises_at(present)
         if now_s is not None and now < now_s:
             common = commands.RELEASED

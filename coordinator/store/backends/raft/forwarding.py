@@ -1,10 +1,10 @@
-"""Forwards commands and read barriers to the leader. While this member is the leader, the module handles the
+"""Forwards commands and read barriers to the Raft leader. While this member is the leader, the module handles the
 commands and read barriers that other members forward.
 
-It makes no Raft decisions and adds no guarantees of its own.
+The module makes no Raft decisions and adds no guarantees of its own.
 
-Invariant: when the leader changes or disconnects, every waiting caller immediately gets a result or learns that
-the outcome is unknown.
+Invariant: when the leader changes or disconnects, every waiting caller immediately gets a result or learns that the
+outcome is unknown.
 """
 
 import asyncio
@@ -30,8 +30,8 @@ SERVED: Final = (
 TICKET_BYTES: Final = 6  # random, and small enough that counting on never exceeds 64 bits
 LEAD_COMMANDS: Final = 200
 LEAD_S: Final = 2.0
-"""How long one member must be the only source of commands before it is made the leader. That member hosts the
-active coordinator, and making it the leader saves a round trip per command.
+"""How long one member must be the only source of commands before it is made the Raft leader. Such a member hosts
+the active coordinator, so making it the leader saves a round trip per command.
 """
 _NO_SPACE: Final = "no_space"
 _ROOM: Final = "free some disk space; the store will resume automatically"
@@ -40,7 +40,9 @@ T = TypeVar("T")
 
 
 class Forwarding:
-    """Connects one member with its transport and its callers. It implements `transport.Events`."""
+    """Routes a Raft member's commands and reads to the leader, and passes incoming frames to the member. The class
+    implements `transport.Events`.
+    """
 
     def __init__(self, running: member.Member, random: effects.Random) -> None:
         self._member = running
@@ -59,9 +61,10 @@ class Forwarding:
             self.catch_up()
 
     async def carry(self, data: bytes) -> mvcc.Result:
-        """Apply a command, locally or through the leader.
+        """Apply a command. If this member is not the leader, the command is forwarded to the leader.
 
-        Raises `NoQuorumError`, `NoSpaceError` or `OvertakenError` if nothing was done, or `InDoubtError`.
+        Raises `NoQuorumError`, `NoSpaceError` or `OvertakenError` if the command was not applied, and
+        `InDoubtError` if it may have been applied.
         """
         if self._member.core.lead is not None:
             self._origin.came("")
@@ -85,8 +88,8 @@ class Forwarding:
         return await self._member.result_at(answer.position)
 
     async def barrier(self) -> None:
-        """Wait until the local state contains everything acknowledged before the call. Raises `NoQuorumError` if
-        no leader with a majority can confirm that.
+        """Wait until the local state contains every write that was acknowledged before this call. Raises
+        `NoQuorumError` if no leader with a majority can confirm that the state is current.
         """
         if self._member.core.lead is not None:
             if not await self._member.barrier():
@@ -158,16 +161,19 @@ class Forwarding:
         await self._member.catching_up(over=True)
 
     def led_anew(self) -> None:
-        """Handle a leader change: reset the record of where commands come from, and fail the pending requests.
+        """Handle a change of the Raft leader: fail the pending requests, and reset the count of commands from each
+        member.
 
-        Without the reset, a member that keeps losing leadership would regain it with its next command, and all
-        leases would restart each time.
+        The leader hands leadership to a member that has sent all recent commands. Without the reset, a member that
+        keeps losing leadership would regain it with its next command, and all lease timers would restart each time.
         """
         self._origin = _Origin()
         self.doubt()
 
     def doubt(self, other: str | None = None) -> None:
-        """Fail the pending requests to `other`, or to all members if it is None, with an unknown outcome."""
+        """Fail the requests that were forwarded to the member `other` with `InDoubtError`, because their outcome is
+        unknown. If `other` is None, fail all forwarded requests.
+        """
         waiting: list[tuple[str, asyncio.Future[Any]]] = [*self._proposed.values(), *self._requests.values()]
         for leader, future in waiting:
             if other in (None, leader) and not future.done():
@@ -234,7 +240,9 @@ class Forwarding:
 
 
 class _Origin:
-    """Tracks which member the leader's commands come from."""
+    """Tracks which member sends commands to the leader, so that leadership can move to a member that sends all of
+    them.
+    """
 
     def __init__(self) -> None:
         self._member = ""
@@ -242,8 +250,8 @@ class _Origin:
         self._since = 0.0
 
     def came(self, member: str) -> bool:
-        """Count a command from `member` (empty for this one), and return whether that member has been the only
-        source for long enough.
+        """Count a command that the leader received from `member`. An empty name stands for the leader itself.
+        Return whether `member` has been the only source of commands for long enough to be made the leader.
         """
         now = asyncio.get_running_loop().time()
         if member != self._member:

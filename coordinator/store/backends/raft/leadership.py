@@ -1,12 +1,15 @@
-"""Tracks the leader's view of the other members, and builds the messages that it sends to them. This module does
-no I/O.
+"""Tracks the Raft leader's view of the other members, and builds the messages that the leader sends to them. This
+module does no I/O.
 
-Heartbeats carry no entries and refer to a position that is already agreed, so one that overtakes a large entry
-does not look like a loss.
+Heartbeats carry no entries and refer to a log position that the follower has already confirmed. If a heartbeat
+overtakes a large entry, the follower therefore does not appear to have lost that entry.
 
-Invariants: a member counts as having an entry only after it has confirmed that in this term. Entries from older
-terms are committed only together with one from this term. A read barrier is confirmed only by a majority that
-responded to a message sent after the barrier was requested.
+Invariants:
+
+- A member counts as having an entry only after it has confirmed the entry in the current term.
+- Entries from older terms are committed only together with an entry from the current term.
+- A read barrier is confirmed only when a majority has responded to a message that was sent after the barrier was
+  requested.
 """
 
 import enum
@@ -54,7 +57,9 @@ class Progress(msgspec.Struct):
     Only responses to this round or a later one confirm the loss.
     """
     parted: int = 0
-    """The index at which the member's log conflicts with a committed entry here, or 0."""
+    """The index at which the follower's log conflicts with an entry that the leader has committed, or 0 if there is
+    no conflict.
+    """
     full: bool = False
     """Whether the member's last response reported a full disk."""
     piece_offset: int = -1
@@ -98,8 +103,8 @@ class Leading:
         self._own = max(self._own, index)
 
     def commit(self) -> int:
-        """Return the highest index that a majority has stored and whose entry is from this term, or 0 if there is
-        none.
+        """Return the index up to which the leader may commit: the highest index that a majority has stored. Return
+        0 if the entry at that index is not from the current term.
         """
         held = sorted([self._own, *(p.match for p in self.others.values())], reverse=True)
         index = held[self._majority - 1]
@@ -110,10 +115,11 @@ class Leading:
         return 1 + sum(p.heard >= since for p in self.others.values()) >= self._majority
 
     def heir(self, wanted: str | None) -> str | None:
-        """Choose the follower to hand leadership to, or return None if none is suitable.
+        """Choose the follower to hand leadership to, or return None if no follower is suitable.
 
-        `wanted` is chosen only if its log is complete and its disk is not full. Without `wanted`, the streaming
-        follower with the longest log is chosen, and free disk space breaks a tie.
+        If `wanted` names a follower, that follower is chosen only if its log is complete and its disk is not full.
+        Otherwise the choice is among the followers that are replicating normally. The longest log wins, and free
+        disk space breaks a tie.
         """
         close = {m: p for m, p in self.others.items() if p.mode is Mode.STREAM}
         if wanted is not None:
@@ -122,9 +128,11 @@ class Leading:
         return max(close, key=lambda m: (close[m].match, not close[m].full, m)) if close else None
 
     def roomier(self, since: float) -> str | None:
-        """Return a follower with a complete log to which a leader with a full disk can hand over.
+        """Choose the follower that should take over leadership because the leader's disk is full. The follower must
+        have a complete log.
 
-        Return None unless a majority of the group has free space without this member.
+        Return None unless the followers that have free space, and have responded since the time `since`, form a
+        majority of the group.
         """
         able = {m: p for m, p in self.others.items() if p.heard >= since and not p.full}
         if len(able) < self._majority:
@@ -132,7 +140,9 @@ class Leading:
         return max((m for m in able if self.heir(m)), default=None)
 
     def without_room(self, since: float, *, own: bool) -> bool:
-        """Return whether full disks prevent a commit. `own` says whether this member's disk is full."""
+        """Return whether so many members have a full disk that no majority can store new entries. `own` says
+        whether the leader's own disk is full.
+        """
         full = own + sum(p.full for p in self.others.values())
         if not full or not self.others:
             return False
@@ -140,8 +150,9 @@ class Leading:
         return able < self._majority
 
     def wanted(self, since: float, index: int) -> int:
-        """Return the highest index, at most `index`, up to which the log may be compacted. A member that is
-        receiving a snapshot still needs the entries after that snapshot.
+        """Return the highest index, at most `index`, up to which the leader may compact its log. The result is
+        lower than `index` if a follower is receiving an older snapshot and still needs the entries after that
+        snapshot.
         """
         ends = (
             p.piece_end.index for p in self.others.values() if p.piece_end is not None and p.heard >= since
@@ -149,7 +160,9 @@ class Leading:
         return min((index, *ends))
 
     def heartbeat(self, commit: int) -> list[messages.Output]:
-        """Send a heartbeat to every member, and probe again those that have stalled."""
+        """Return a heartbeat message for every follower. If replication to a follower has stalled, also probe that
+        follower's log again.
+        """
         if self._barriers and self._round == self._confirmed:
             self._round += 1
         outputs: list[messages.Output] = []
@@ -163,7 +176,9 @@ class Leading:
         return outputs
 
     def replicate(self, commit: int) -> list[messages.Output]:
-        """Send entries to every follower that can take more."""
+        """Return the messages that send new entries to each follower, up to the limit on unacknowledged messages
+        per follower.
+        """
         outputs: list[messages.Output] = []
         for member, progress in self.others.items():
             while (
@@ -175,8 +190,8 @@ class Leading:
         return outputs
 
     def announce(self, commit: int) -> list[messages.Output]:
-        """Send the commit index to the followers that have not received it, because their callers may be waiting
-        for it.
+        """Return messages that send the current commit index to the followers that do not know it yet. Callers on
+        those followers may be waiting for their commands to be committed.
         """
         return [
             self._beat(member, progress, commit)
@@ -185,8 +200,8 @@ class Leading:
         ]
 
     def lost(self, member: str, commit: int) -> list[messages.Output]:
-        """Assume that the messages in flight to the member were lost, and probe its log or resend the snapshot
-        chunk.
+        """Restart replication to a follower on the assumption that the messages in flight were lost. The leader
+        probes the follower's log again or, during a snapshot transfer, resends the current chunk.
         """
         progress = self.others[member]
         progress.under_way = progress.beats = 0
@@ -197,8 +212,8 @@ class Leading:
         return [self._beat(member, progress, commit)]
 
     def claimed(self, member: str, last: int, commit: int) -> list[messages.Output]:
-        """Handle a member's report that its log ends at `last`. Anything that it acknowledged beyond that has
-        been lost.
+        """Handle a follower's report that its log ends at the index `last`. If the follower had acknowledged later
+        entries, it is treated as having lost them.
         """
         progress = self.others[member]
         progress.parted = 0
@@ -217,8 +232,8 @@ class Leading:
         return [self._outdated(member, progress), *self.lost(member, commit)]
 
     def parted(self, member: str, place: int) -> None:
-        """Probe the member at the index where its log conflicts with the leader's log. The member cannot find
-        that index itself, because its responses are ignored.
+        """Make the leader probe a follower at the index `place`, where the two logs are known to conflict. The
+        normal search for the conflict cannot be used, because the leader ignores that follower's responses.
         """
         progress = self.others[member]
         progress.match, progress.parted, progress.mode, progress.beats = 0, place, Mode.PROBE, 0
@@ -231,7 +246,7 @@ class Leading:
     def appended(
         self, member: str, answer: messages.Appended, now: float, commit: int
     ) -> list[messages.Output]:
-        """Handle a member's response to an append in this term."""
+        """Update a follower's replication progress from its response to an `Append` message of the current term."""
         progress = self.others[member]
         progress.heard, progress.full = now, answer.full
         progress.round = max(progress.round, answer.round)
@@ -258,7 +273,9 @@ class Leading:
         return self._disagreed(member, progress, answer.index, commit)
 
     def installed(self, member: str, answer: messages.Installed, now: float) -> list[messages.Output]:
-        """Request the next snapshot chunk for the member. A duplicate response is ignored."""
+        """Handle a follower's acknowledgement of a snapshot chunk, and return the output that sends the next chunk.
+        A duplicate acknowledgement is ignored.
+        """
         progress = self.others[member]
         progress.heard = now
         if progress.mode is not Mode.SNAPSHOT:
@@ -269,16 +286,16 @@ class Leading:
         return [messages.SendPiece(member, self._term, answer.offset, answer.end)]
 
     def ask(self, ticket: int, commit: int) -> list[messages.Output]:
-        """Start a read barrier with its own round of heartbeats. If a round is already in flight, the next round
-        serves all waiting barriers instead.
+        """Start a read barrier, which confirms with a round of heartbeats that this member is still the leader. If
+        a round is already in progress, the barrier waits for the next round, which serves all waiting barriers.
         """
         idle = self._round == self._confirmed
         self._barriers.append(_Barrier(ticket, self._round + 1))
         return self.heartbeat(commit) if idle and self.others else []
 
     def confirmed(self, commit: int) -> list[messages.Output]:
-        """Release the read barriers that a majority has confirmed, and start the next round for those still
-        waiting.
+        """Complete the read barriers for which a majority has confirmed this member's leadership. If other barriers
+        are still waiting, start the next round of heartbeats.
         """
         if self._log.term_at(commit) != self._term:
             return []  # entries that earlier leaders acknowledged may be after `commit` until an entry of this term is committed
@@ -309,8 +326,8 @@ class Leading:
         return self._relapsed(member, progress, commit) if asked >= progress.denied else []
 
     def _disagreed(self, member: str, progress: Progress, index: int, commit: int) -> list[messages.Output]:
-        """Handle a member whose log differs from the leader's or is shorter, by retrying from `index`, where the
-        logs may match.
+        """Handle a follower that rejected an `Append` because its log is shorter than the leader's log or differs
+        from it. The leader retries from `index`, where the two logs may match.
         """
         if progress.mode is Mode.SNAPSHOT and index < self._log.prev.index:
             return []

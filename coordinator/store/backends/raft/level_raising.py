@@ -1,8 +1,8 @@
-"""Raises a running group's feature level, and saves a snapshot that older versions can read. `feature_levels`
-decides when.
+"""Raises the feature level of a running Raft group, and saves a snapshot that older versions can read. The
+`feature_levels` module decides when the level may be raised.
 
-Invariant: before a member proposes a level that a released version does not support, a copy of the state is
-durable on its disk. Every other member saves a copy when it applies that command.
+Invariant: before a member proposes a level that some released version does not support, a copy of the state is
+durable on that member's disk. Every other member saves a copy when it applies the command that raises the level.
 """
 
 import asyncio
@@ -30,18 +30,20 @@ class Raising:
         self._header_at = header_at
         self._propose = propose
         self._proposed = 0
-        """The level last proposed since the leader or the connections changed."""
+        """The feature level that this member last proposed, or 0 if the leader or a connection has changed since."""
         self._tasks: set[asyncio.Task[None]] = set()
 
     def changed(self) -> None:
-        """Allow a new proposal, because an earlier one may have been lost when the leader or a connection
-        changed.
+        """Allow the feature-level upgrade to be proposed again. Call this method when the leader or a connection
+        has changed, because the earlier proposal may have been lost.
         """
         self._proposed = 0
 
     def consider(self, *, leads: bool) -> None:
-        """Save the pre-upgrade copy of the state if one is pending. On the leader, also propose a higher level if
-        one is due. Call this method periodically and after applying entries.
+        """Do any pending work for a feature-level upgrade. If the level has just been raised, save a snapshot of
+        the earlier state. If this member is the leader and an upgrade is due, propose the upgrade.
+
+        Call this method periodically and after applying entries.
         """
         if self._machine.before_rise is not None:
             before, self._machine.before_rise = self._machine.before_rise, None
@@ -58,8 +60,9 @@ class Raising:
             self._begin(self._rise_quietly())
 
     async def now(self) -> commands.RaiseLevel:
-        """Save a copy of the state, and return the command that raises the level. Raises `RefusedError` if the
-        level cannot be raised now, and `OSError` if the copy cannot be written.
+        """Save a snapshot that older versions can read, and return the command that raises the store's feature
+        level. Raises `RefusedError` if the level cannot be raised now, and `OSError` if the snapshot cannot be
+        written.
         """
         common, present = self._machine.levels.common, self._machine.replica.state
         if present.level >= commands.LEVEL:
@@ -84,13 +87,15 @@ class Raising:
         task.add_done_callback(self._tasks.discard)
 
     async def _rise_quietly(self) -> None:
-        """Try to raise the level. If the attempt fails because a disk is full or a member was lost, it is
-        repeated at the next change.
+        """Try to raise the store's feature level, and ignore a failure that is caused by a full disk or a
+        disconnected member. The attempt is repeated when the leader or a connection next changes.
         """
         with contextlib.suppress(OSError, errors.RefusedError):
             self._propose(commands.encode(await self.now()))
 
     async def _keep(self, level: int, index: int, state: mvcc.State) -> None:
-        """Save this member's copy of the state from before the upgrade, unless it already has one."""
+        """Save a snapshot of the state from before the feature level was raised, unless this member already has
+        such a snapshot.
+        """
         with contextlib.suppress(OSError):
             await self._keeper.keep_before(level, self._header_at(index), state)

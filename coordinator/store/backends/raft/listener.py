@@ -1,10 +1,13 @@
-"""Listens for connections from the other members. Each handshake uses the current certificate and CAs.
+"""Listens for connections from the other Raft members. Each TLS handshake uses the current certificate and CAs.
 
-This replaces asyncio's server, whose TLS context cannot be changed and which does not count connections during
-their handshake.
+The module does not use asyncio's server, because that server cannot change its TLS context and does not count
+connections during their handshake.
 
-Invariants: at most `ROOM` handshakes are pending, and none lasts longer than `HELLO_S`. No number of unknown
-peers can lock out a member whose address has few connections.
+Invariants:
+
+- At most `ROOM` handshakes are pending, and no handshake lasts longer than `HELLO_S`.
+- Unknown peers cannot lock out a member, however many there are, as long as few connections come from the member's
+  own address.
 """
 
 import asyncio

@@ -1,11 +1,14 @@
-"""Decides whether another member has failed, from the times at which its frames arrived. This module does no I/O.
+"""Decides whether another Raft member has failed, from the times at which its frames arrived. This module does no
+I/O.
 
-A coordinator runs in the same event loop as its store member, so a member that has failed has no working
-coordinator either. The verdict only decides when a standby takes over. A wrong verdict costs a takeover and never
-any data, because every write is conditional on the coordinator's term.
+A coordinator runs in the same event loop as its store member, so a failed member implies a failed coordinator. The
+result only determines when a standby coordinator takes over. A wrong result causes an unnecessary takeover but
+never loses data, because every write is conditional on the coordinator's term.
 
-Invariants: a member that is still connected is given more time than its own recent pauses took. No verdict is
-based on a period in which this member was itself paused or cut off.
+Invariants:
+
+- A member that is still connected may stay silent for longer than its longest recent pause.
+- Silence is not counted against a member while the observing member was itself paused or disconnected.
 """
 
 from collections import deque
@@ -36,7 +39,8 @@ class Liveness:
         self._last_frame = self._awake_since = float("-inf")
 
     def leader_changed(self, leader: str | None, now: float, *, leading: bool) -> None:
-        """After a leader change, start to observe the members from which frames are now expected.
+        """Update which members are monitored after the Raft leader has changed. A leader monitors all other
+        members, and a follower monitors only its leader.
 
         If the previous leader has failed, its silence is still measured from its last frame, even during the
         election that follows.
@@ -72,7 +76,9 @@ class Liveness:
                 pauses.popleft()
 
     def has_failed(self, member: str, now: float) -> bool:
-        """Return whether the member has failed. Only the leader returns True, so that one standby takes over."""
+        """Return whether `member` has been silent for long enough to count as failed. The result can be True only
+        on the Raft leader, so that only one standby coordinator takes over.
+        """
         if not self._leading or member not in self._heard or now - self._last_frame > PAUSE_S:
             return False
         silent_s = now - self._heard[member]

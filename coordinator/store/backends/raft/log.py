@@ -1,7 +1,10 @@
-"""The in-memory part of the replicated log: the entries that follow the snapshot. This module does no I/O.
+"""Holds the in-memory part of the replicated log: the entries that follow the snapshot. This module does no I/O.
 
-Invariants: indexes increase by one from `prev`, without gaps. The caller must check that an entry is not
-committed before it truncates the log there. The last `TERMS` terms of compacted entries stay known.
+Invariants:
+
+- Indexes increase by one from `prev`, without gaps.
+- The caller must not truncate the log at a committed entry.
+- After entries are compacted, the log still knows where each of their last `TERMS` terms began.
 """
 
 import bisect
@@ -27,8 +30,8 @@ NOTHING: Final = Position(0, 0)
 
 
 def term_in(beginnings: Sequence[Position], index: int) -> int | None:
-    """Return the term of the entry at `index`, given the first entry of each term. Return None if `index`
-    precedes them all.
+    """Return the term of the log entry at `index`. `beginnings` lists the position of the first entry of each term.
+    Return None if `index` is before the first listed position.
     """
     after = bisect.bisect_right(beginnings, index, key=lambda one: one.index)
     return beginnings[after - 1].term if after else None
@@ -46,7 +49,9 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Log:
-    """The entries after `prev`, which is the last entry that has been compacted away."""
+    """The Raft log entries that are in memory. They follow the position `prev`, which is the last entry that was
+    removed by compaction.
+    """
 
     def __init__(self, prev: Position, entries: Iterable[Entry] = ()) -> None:
         self.prev = prev
@@ -75,7 +80,9 @@ class Log:
         return self._entries[position].term if 0 <= position < len(self._entries) else None
 
     def past_term(self, index: int) -> int | None:
-        """Like `term_at`, but also for compacted entries. Return None if the term is no longer known."""
+        """Return the term of the entry at `index`, even if the entry has been compacted. Return None if the term is
+        no longer known.
+        """
         return self.term_at(index) if index >= self.prev.index else term_in(self._removed, index)
 
     def terms(self, index: int) -> tuple[Position, ...]:
@@ -92,7 +99,9 @@ class Log:
         return tuple(found[-TERMS:])
 
     def recall(self, terms: Sequence[Position]) -> None:
-        """Restore the term history from a snapshot that ends at `prev`. Snapshots from older versions have none."""
+        """Restore the positions at which recent terms began, from the header of a snapshot that ends at `prev`.
+        Snapshots from older versions do not contain those positions.
+        """
         if terms:
             self._removed = tuple(terms)
 
@@ -116,8 +125,8 @@ class Log:
         return tuple(chosen)
 
     def before(self, index: int, count: int, size_bytes: int) -> int:
-        """Return the index up to which to compact, so that at most `count` entries and about `size_bytes` remain
-        up to `index`.
+        """Return the index up to which the log should be compacted after a snapshot at `index`. The entries that
+        remain between the result and `index` are limited to `count` entries and about `size_bytes` bytes.
         """
         first, count = index, max(count, self.copied)
         while first > max(self.prev.index, index - count):
@@ -146,7 +155,9 @@ class Log:
             self.prev = Position(index, term)
 
     def replace(self, prev: Position, terms: Sequence[Position] = ()) -> None:
-        """Replace the log with the leader's snapshot that ends at `prev`. `terms` is the snapshot's term history."""
+        """Replace the log with the leader's snapshot that ends at `prev`. `terms` lists the positions at which the
+        snapshot's recent terms began.
+        """
         if self.term_at(prev.index) == prev.term:
             self.compact(prev.index)
         else:

@@ -1,11 +1,11 @@
 """Detects and reports that a Raft group has lost entries that it had acknowledged. This module does no I/O.
 
-That happens if the disks of a majority return to an older state, for example when machines are restored from old
-backups. The evidence is a member that returns with entries that the others lack, or a log position that was seen
-elsewhere.
+A group loses entries if the disks of a majority return to an older state, for example when machines are restored
+from old backups. The loss shows when a member reconnects with entries that the other members lack, or when a server
+has seen a log position that the group lacks.
 
-Invariant: a member that is merely behind never reports a loss. Only an entry that is still missing after a read
-barrier counts as lost.
+Invariant: a member that is merely behind never reports a loss. An entry counts as lost only if it is still missing
+after a read barrier.
 """
 
 import hashlib
@@ -20,8 +20,8 @@ GROUP_CHARACTERS = 12
 
 
 def refusal() -> errors.NeedsRecoveryError:
-    """Return the error with which a member rejects every request if it has committed entries that the other
-    members lost.
+    """Return the error for a member that has committed entries that the other members have lost. Such a member
+    rejects every request with this error.
     """
     return errors.NeedsRecoveryError(
         "this store member has acknowledged changes that the other members have lost, and it will "
@@ -34,10 +34,10 @@ def refusal() -> errors.NeedsRecoveryError:
 def missing(
     held: core.Core, claims: Mapping[str, messages.Claim], seen: Iterable[port.Point]
 ) -> tuple[str, ...]:
-    """Return messages about committed entries that are missing from this member's log.
+    """Return messages that describe committed entries that are missing from this member's log.
 
-    There is one message for each other member that knows of such entries. There is one more if the Tiercast
-    servers have seen a log position that is missing.
+    The result has one message for each other member that has reported such an entry in `claims`. It has one more
+    message if a position in `seen`, which Tiercast servers have recorded, is missing from the log.
     """
     found = [
         f"store member {other} has acknowledged changes that the other members have lost"
@@ -60,13 +60,15 @@ def alarms(held: core.Core, lost: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def group(identity: journal.Identity) -> str:
-    """Return an id for this group, which distinguishes its log positions from those after a handover or a
-    restore.
+    """Return an id for the Raft group, derived from its member list. The id distinguishes the group's log positions
+    from those of a group that a later handover or restore creates.
     """
     return hashlib.sha256("\n".join(identity.members).encode()).hexdigest()[:GROUP_CHARACTERS]
 
 
 def point(held: core.Core, of: str) -> port.Point:
-    """Return this member's commit position, which servers remember so that a later data loss can be detected."""
+    """Return this member's commit position in the Raft group with the id `of`. Servers remember the position, so
+    that a later loss of data can be detected.
+    """
     said = held.claim().committed
     return port.Point(of, said.index, said.term)

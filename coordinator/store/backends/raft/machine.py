@@ -1,10 +1,10 @@
-"""Applies one member's committed log: updates the state and watches, expires leases, and returns results to
-waiting callers.
+"""Applies a Raft member's committed log entries. The module updates the state and the watches, expires leases, and
+returns results to waiting callers. It uses neither the disk nor the network.
 
-It uses neither the disk nor the network.
+Invariants:
 
-Invariants: entries are applied once each, in log order. Only the leader times leases, starting from the beginning
-of its term.
+- Entries are applied once each, in log order.
+- Only the leader runs lease timers, and it starts them at the beginning of its term.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from coordinator.store.backends.raft.disk import recovery
 
 
 class Machine:
-    """The applied state of one member while its process runs."""
+    """The state machine of a running Raft member, to which committed entries are applied."""
 
     def __init__(self, opened: recovery.Opened, clock: effects.Clock) -> None:
         self.replica = replica.Replica(opened.state)
@@ -62,7 +62,9 @@ class Machine:
         self.pending.skipped(end.index)
 
     def took_office(self, output: messages.Office) -> None:
-        """Handle a leader change: pending results become unknown, and a new leader restarts every lease's timer."""
+        """Handle a change of the Raft leader. Callers that are waiting for a command are told that its outcome is
+        unknown. If this member is the new leader, it restarts the timer of every lease.
+        """
         leading = output.leading
         self._leases = leases.LeaseClock(self.replica.state, self._clock.monotonic()) if leading else None
         self.pending.doubt()
@@ -76,7 +78,7 @@ class Machine:
 
     @property
     def deadline(self) -> float:
-        """Return the time at which the next lease expires, which is when `due` next returns a command."""
+        """Return the time at which the next lease expires, or infinity if this member is not timing any lease."""
         lease_deadline = self._leases.deadline if self._leases is not None else None
         return float("inf") if lease_deadline is None else lease_deadline
 

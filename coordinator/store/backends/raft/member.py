@@ -1,11 +1,14 @@
-"""Runs one Raft member, by connecting the pure core to the disk and the network.
+"""Runs one Raft member, by connecting the pure Raft state machine (the core) to the disk and the network.
 
-The module makes no Raft decisions; `messages` describes its contract with the core. All entries that arrive
-during one disk sync are written together with the next sync. The outputs of one batch are carried out while the
-next batch is being written.
+This module makes no Raft decisions. The `messages` module describes the interface to the core. All entries that
+arrive during one disk sync are written together with the next sync. The outputs of one batch are carried out while
+the next batch is being written.
 
-Invariants: outputs are carried out in the core's order, and those after a `Persist` wait until it is durable. A
-disk error that could hide data loss stops the process and is never retried.
+Invariants:
+
+- Outputs are carried out in the order in which the core returned them.
+- Outputs that follow a `Persist` wait until the data of that `Persist` is durable.
+- A disk error that could hide data loss stops the process, and the operation is never retried.
 """
 
 import asyncio
@@ -43,7 +46,7 @@ RESIGN_S: Final = 0.5  # two messages and two syncs; without an answer by then, 
 
 
 class Links(Protocol):
-    """Sends frames to the other members; any of them may be lost."""
+    """The interface through which a Raft member sends frames to the other members. Any frame may be lost."""
 
     def send(self, to: str, frame: messages.Frame) -> None: ...
 
@@ -59,7 +62,7 @@ class _Batch(msgspec.Struct, eq=False):
 
 
 class Member:
-    """One member of a group while its process runs."""
+    """A running member of a Raft group."""
 
     def __init__(
         self,
@@ -120,8 +123,9 @@ class Member:
     # Called by other parts.
 
     def attach(self, links: Links, doubt: Callable[[], None], catch_up: Callable[[], None]) -> None:
-        """Send frames through `links`. `doubt` is called when the leader changes, and `catch_up` when this member
-        turns out to have lost entries.
+        """Connect the member to the network, so that it sends its frames through `links`. The callback `doubt` is
+        called when the leader changes. The callback `catch_up` is called when this member turns out to have lost
+        entries.
         """
         self._links, self._doubt, self._catch_up = links, doubt, catch_up
 
@@ -134,15 +138,16 @@ class Member:
         return self._queue(data)
 
     async def result_at(self, position: log.Position) -> mvcc.Result:
-        """Wait for the entry that another member put at this position, and return its result. Raises
-        `OvertakenError` if another entry has taken the position, and `InDoubtError` if the result is unknown.
+        """Wait until a command that was forwarded to the leader is applied locally, and return its result.
+        `position` is where the leader put the command in the log. Raises `OvertakenError` if another entry has
+        taken that position, and `InDoubtError` if the result is unknown.
         """
         self.check()
         return await self.machine.pending.result_at(position, self.applied)
 
     async def barrier(self) -> bool:
-        """Wait until the state contains everything acknowledged before this call. Return False if this member
-        cannot confirm that as the leader.
+        """Wait until the local state contains every write that was acknowledged before this call, and return True.
+        Return False if this member is not the leader or cannot confirm its leadership.
         """
         self.check()
         ticket, confirmed = self.machine.pending.ask()
@@ -158,8 +163,8 @@ class Member:
         return True
 
     async def barrier_with_leader(self) -> None:
-        """Like `barrier`, but wait until this member is the leader. If the member stops first, its error is
-        raised.
+        """Wait until this member is the leader and its state contains every acknowledged write. If the member stops
+        before that, the error that stopped it is raised.
         """
         while not await self.barrier():
             await self.machine.moved()
@@ -171,7 +176,7 @@ class Member:
             self.check()
 
     def give(self, given: messages.Input) -> None:
-        """Queue an input for the core."""
+        """Queue an input for the Raft state machine."""
         self._inputs.append(given)
         self._wake.set()
 
@@ -257,7 +262,9 @@ class Member:
             self._fail(error)
 
     async def _step(self, batch: "_Batch | None") -> "_Batch | None":
-        """Perform a batch's outputs, and return the next batch if one is already being written."""
+        """Run one step of the member's main loop: wait until a batch is durable, and carry out the batch's outputs.
+        Return the next batch if its disk write has already started, and None otherwise.
+        """
         if batch is None:
             batch = await self._begin()
         if batch is None:
@@ -282,8 +289,8 @@ class Member:
         return following
 
     async def _begin(self) -> "_Batch | None":
-        """Pass the waiting inputs to the core and start writing its outputs. Return None if there is nothing to
-        do.
+        """Pass the queued inputs to the Raft state machine, and start writing the resulting changes to disk. Return
+        the new batch, or None if there is nothing to do.
         """
         self._wake.clear()
         given = await self._take()
@@ -343,7 +350,7 @@ class Member:
         return self._proposals.put(data)
 
     async def _propose_batch(self) -> list[messages.Output]:
-        """Pass queued commands to the core, once disk space is reserved for them."""
+        """Reserve disk space for the queued commands, and then propose them to the Raft state machine."""
         batch, size = self._proposals.batch()
         if not batch:
             return []
@@ -357,14 +364,18 @@ class Member:
         return [*outputs, *self.core.handle(messages.Propose(items), now)]
 
     async def _make_room(self, size_bytes: int) -> list[messages.Input]:
-        """Try to reserve disk space. Return an input for the core if the disk has become full or has space again."""
+        """Try to reserve disk space for `size_bytes` bytes. If the disk has become full or has free space again,
+        return an input that reports the change to the Raft state machine.
+        """
         now = self._clock.monotonic()
         if self.room.asks(size_bytes, now):
             await self._disk.run(lambda: self.room.ask(size_bytes, now))
         return [] if self.room.full == self.core.full else [messages.Space(self.room.full)]
 
     def _write(self, written: list[messages.Persist]) -> "asyncio.Future[None]":
-        """Start making these outputs durable, together with the commit index."""
+        """Start writing the `Persist` outputs and the commit index to the journal. Return a future that completes
+        when the data is durable.
+        """
         committed = self._notes.take(self.core.commit, self.state.revision)
 
         def act() -> None:
@@ -416,7 +427,9 @@ class Member:
         self._to_keep.append((output.sender, output.piece))
 
     def _persisted(self, output: messages.Persist) -> None:
-        """Do nothing, because `_write` has already made this output durable."""
+        """Handle a `Persist` output. Nothing remains to be done, because `_write` has already made the data
+        durable.
+        """
 
     # Snapshots.
 
@@ -451,7 +464,7 @@ class Member:
         return snapshot.Header(snapshot.FORMAT, identity.cluster, end, identity.members, terms)
 
     async def _move_pieces(self) -> None:
-        """Send and receive the snapshot chunks that the core requested."""
+        """Send the queued snapshot chunks to other members, and save the chunks that have arrived from the leader."""
         while self._to_send:
             wanted = self._to_send.popleft()
             piece = await self.keeper.piece(wanted)

@@ -1,10 +1,12 @@
-"""Defines the messages between the members of a group, and the inputs and outputs of the Raft core.
+"""Defines the messages between the members of a Raft group, and the inputs and outputs of the Raft state machine
+(the core).
 
 Messages are msgpack arrays with numbered tags. Never renumber a tag, and add new fields last, with a default. A
-message does not name its sender, because the transport authenticates it.
+message does not name its sender, because the transport authenticates the sender.
 
-The caller must perform the outputs of a batch of inputs in order, and everything after a `Persist` must wait
-until that is durable. The only exception is a `Send` marked `early`, which may be sent immediately.
+The caller must carry out the core's outputs in order. Every output that follows a `Persist` must wait until the
+data of that `Persist` is durable. The only exception is a `Send` that is marked `early`, which may be sent
+immediately.
 """
 
 import msgspec
@@ -15,9 +17,10 @@ from coordinator.store.backends.raft import log
 
 
 class Vote(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Requests a vote in `term`. With `pre`, it only asks whether the vote would be granted and changes nothing.
+    """A message that requests a vote in `term`. If `pre` is set, the message is a pre-vote: it only asks whether
+    the vote would be granted, and changes nothing.
 
-    `bidden` means that the leader itself requested this election, so a member may grant the vote even though it
+    `bidden` means that the leader itself requested this election. A member may then grant its vote even though it
     still receives the leader's heartbeats.
     """
 
@@ -28,8 +31,8 @@ class Vote(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 class Voted(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """The response to `Vote`. `term` is the requested term if the vote is granted, and otherwise the sender's
-    own.
+    """The response to a `Vote` message. If the vote is granted, `term` is the requested term. Otherwise it is the
+    responding member's own term.
     """
 
     term: int
@@ -38,8 +41,8 @@ class Voted(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
 
 class Append(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """Appends the entries that follow `prev`; without entries, it is a heartbeat. `round` is used to confirm read
-    barriers.
+    """Raft's AppendEntries message, which carries the entries that follow the position `prev`. A message without
+    entries is a heartbeat. `round` numbers the heartbeat rounds with which the leader confirms read barriers.
     """
 
     term: int
@@ -63,7 +66,9 @@ class Appended(msgspec.Struct, frozen=True, array_like=True, tag=4):
 
 
 class Install(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """A chunk of the snapshot that ends at `end`."""
+    """A message that carries one chunk of the leader's snapshot. `end` is the position of the last entry that the
+    snapshot covers.
+    """
 
     term: int
     end: log.Position
@@ -81,16 +86,18 @@ class Installed(msgspec.Struct, frozen=True, array_like=True, tag=6):
 
 
 class Succeed(msgspec.Struct, frozen=True, array_like=True, tag=11):
-    """The leader of `term` is handing over, so the receiver should start an election immediately."""
+    """A message with which the leader of `term` hands over leadership. The receiver should start an election
+    immediately.
+    """
 
     term: int
 
 
 class Outdated(msgspec.Struct, frozen=True, array_like=True, tag=12):
-    """Tells a member that it has lost entries: it had acknowledged everything up to `index` to the leader of
-    `term`.
+    """A message that tells a member that it has lost entries. The member had acknowledged all entries up to `index`
+    to the leader of `term`.
 
-    It is sent only to a member that has sent a `Claim`, because older versions do not know this message.
+    Older versions do not know this message, so the leader sends it only to members that have sent a `Claim`.
     """
 
     term: int
@@ -103,7 +110,7 @@ Message = Vote | Voted | Append | Appended | Install | Installed | Succeed | Out
 
 
 class Claim(msgspec.Struct, frozen=True, array_like=True):
-    """A member's report on its own log, which it sends when it connects to another member."""
+    """A summary of a member's own log, which the member sends when it connects to another member."""
 
     term: int
     last: int
@@ -123,7 +130,9 @@ class Forward(msgspec.Struct, frozen=True, array_like=True, tag=7):
 
 
 class Forwarded(msgspec.Struct, frozen=True, array_like=True, tag=8):
-    """The response to `Forward`: the command's position in the log, or None if it was rejected for `reason`."""
+    """The leader's response to a `Forward` message. `position` is the command's position in the log. If the leader
+    rejected the command, `position` is None and `reason` gives the cause.
+    """
 
     ticket: int
     position: log.Position | None
@@ -133,7 +142,9 @@ class Forwarded(msgspec.Struct, frozen=True, array_like=True, tag=8):
 
 
 class Ask(msgspec.Struct, frozen=True, array_like=True, tag=9):
-    """Asks the leader for a read barrier."""
+    """A message that asks the leader for a read barrier: the log index that the sender must apply before it can
+    serve a linearizable read.
+    """
 
     ticket: int
 
@@ -152,7 +163,7 @@ Frame = Message | Request
 
 
 class Tick(msgspec.Struct, frozen=True):
-    """Tells the core that its deadline may have passed."""
+    """An input that tells the Raft state machine to check whether its election or heartbeat deadline has passed."""
 
 
 class Received(msgspec.Struct, frozen=True):
@@ -161,67 +172,76 @@ class Received(msgspec.Struct, frozen=True):
 
 
 class Propose(msgspec.Struct, frozen=True):
-    """Asks the core to append commands to the log. Each command comes with a ticket that identifies its caller."""
+    """An input that asks the Raft state machine to append commands to the log. Each command comes with a ticket,
+    which is a number that identifies the waiting caller.
+    """
 
     items: tuple[tuple[int, bytes], ...]
 
 
 class Read(msgspec.Struct, frozen=True):
-    """Requests a read barrier: the index from which the state contains everything acknowledged so far."""
+    """An input that requests a read barrier. The Raft state machine responds with the log index that must be
+    applied before a read sees every acknowledged write.
+    """
 
     ticket: int
 
 
 class Persisted(msgspec.Struct, frozen=True):
-    """Everything up to this position of the local log is durable."""
+    """An input that reports that the local log is durable up to `position`."""
 
     position: log.Position
 
 
 class Snapshotted(msgspec.Struct, frozen=True):
-    """A snapshot is durable, so the entries up to `keep` may be removed."""
+    """An input that reports that a snapshot is durable, so the log entries up to the index `keep` may be removed."""
 
     keep: int
 
 
 class Replaced(msgspec.Struct, frozen=True):
-    """The snapshot from `leader` is durable and loaded."""
+    """An input that reports that the snapshot received from `leader` is durable and has been loaded."""
 
     leader: str
     end: log.Position
     terms: tuple[log.Position, ...] = ()
-    """The snapshot's term history."""
+    """The position of the first entry of each recent term in the snapshot."""
 
 
 class Reconnected(msgspec.Struct, frozen=True):
-    """There is a new connection to this member, so messages sent on the old one may have been lost."""
+    """An input that reports a new connection to `member`. Messages that were sent on the old connection may have
+    been lost.
+    """
 
     member: str
 
 
 class Resign(msgspec.Struct, frozen=True):
-    """If this member is the leader, hand over to `to`, provided that its log is complete. Without `to`, choose
-    the member with the longest log.
+    """An input that asks the leader to hand leadership to the member `to`, provided that the log of that member is
+    complete. If `to` is None, the member with the longest log is chosen. A member that is not the leader ignores
+    this input.
     """
 
     to: str | None = None
 
 
 class Claimed(msgspec.Struct, frozen=True):
-    """Another member has connected and reported on its log."""
+    """An input that reports that another member has connected and has sent a summary of its log."""
 
     member: str
     claim: Claim
 
 
 class Space(msgspec.Struct, frozen=True):
-    """The local disk has become full, or has free space again."""
+    """An input that reports that the local disk has become full, or has free space again."""
 
     full: bool
 
 
 class CaughtUp(msgspec.Struct, frozen=True):
-    """The local log again contains every entry that the group acknowledged, so this member may vote again."""
+    """An input that reports that the local log again contains every acknowledged entry, so this member may vote
+    again.
+    """
 
 
 Input = (
@@ -243,7 +263,9 @@ Input = (
 
 
 class Persist(msgspec.Struct, frozen=True):
-    """Make the term, the vote, the truncation after `cut` (if set) and the entries durable."""
+    """An output that tells the caller to write the term, the vote and the entries durably. If `cut` is set, the log
+    must first be truncated after that position.
+    """
 
     term: int
     vote: str | None
@@ -262,8 +284,8 @@ class Send(msgspec.Struct, frozen=True):
 
 
 class SendPiece(msgspec.Struct, frozen=True):
-    """Send a chunk of the newest snapshot, starting at `offset`, as an `Install` message of `term`. If a transfer
-    is in progress, `end` identifies its snapshot.
+    """An output that tells the caller to send the snapshot chunk at `offset` to the member `to`, in an `Install`
+    message. If a transfer is in progress, `end` identifies its snapshot. Otherwise the newest snapshot is used.
     """
 
     to: str
@@ -273,8 +295,8 @@ class SendPiece(msgspec.Struct, frozen=True):
 
 
 class KeepPiece(msgspec.Struct, frozen=True):
-    """Save a snapshot chunk and respond with `Installed`. When the snapshot is complete and loaded, pass
-    `Replaced` to the core.
+    """An output that tells the caller to save a snapshot chunk and to respond with `Installed`. Once the snapshot
+    is complete and loaded, the caller must pass `Replaced` to the Raft state machine.
     """
 
     sender: str
@@ -282,33 +304,43 @@ class KeepPiece(msgspec.Struct, frozen=True):
 
 
 class Commit(msgspec.Struct, frozen=True):
-    """Apply these entries; they follow the last committed one."""
+    """An output that tells the caller to apply newly committed entries. The entries directly follow the previously
+    committed entry.
+    """
 
     entries: tuple[log.Entry, ...]
 
 
 class Accepted(msgspec.Struct, frozen=True):
-    """The command is at this position of the leader's log; it is not committed yet."""
+    """An output that reports the position at which the leader has appended a proposed command. The command is not
+    committed yet.
+    """
 
     ticket: int
     position: log.Position
 
 
 class Declined(msgspec.Struct, frozen=True):
-    """The request was not accepted, for example because this member is not the leader. Nothing was done."""
+    """An output that reports that a proposal or read was rejected without any effect, for example because this
+    member is not the leader.
+    """
 
     ticket: int
 
 
 class Readable(msgspec.Struct, frozen=True):
-    """The state may be read once everything up to `index` is applied."""
+    """An output that completes a read barrier. The caller may read the state once all entries up to `index` are
+    applied.
+    """
 
     ticket: int
     index: int
 
 
 class Office(msgspec.Struct, frozen=True):
-    """The leader and its term, as far as this member knows."""
+    """An output that reports a leader change. It gives the term and the leader that this member now knows, and says
+    whether this member is itself the leader.
+    """
 
     term: int
     leader: str | None
@@ -316,8 +348,8 @@ class Office(msgspec.Struct, frozen=True):
 
 
 class CatchUp(msgspec.Struct, frozen=True):
-    """The local disk has lost acknowledged entries. Record the loss durably, and pass `CaughtUp` to the core when
-    the log has those entries again.
+    """An output that reports that the local disk has lost acknowledged entries. The caller must record the loss
+    durably, and must pass `CaughtUp` to the Raft state machine once the log has those entries again.
     """
 
 

@@ -1,11 +1,13 @@
-"""Receives data on an incoming connection from another member or an unknown peer. Nothing is sent on such a
-connection.
+"""Receives data on an incoming connection from another Raft member or from an unknown peer. Nothing is sent on an
+incoming connection.
 
-It makes no Raft decisions. Large messages are decrypted straight into their final buffer, because copying costs
-more than decrypting.
+The module makes no Raft decisions. Large messages are decrypted directly into their final buffer, because copying
+costs more than decrypting.
 
-Invariants: a peer must send a greeting that matches its certificate within `limits.HELLO_S`. Malformed data
-closes the connection and has no other effect.
+Invariants:
+
+- Within `limits.HELLO_S`, a peer must send a greeting that matches its certificate.
+- Malformed data closes the connection and has no other effect.
 """
 
 import asyncio
@@ -34,7 +36,7 @@ class Host(Protocol):
     """The callbacks of the transport that owns the connections. They must not block."""
 
     def admit(self, connection: "Incoming") -> bool:
-        """Return whether another connection may be accepted."""
+        """Register a new incoming connection, and return whether it is within the connection limit."""
         ...
 
     def identify(self, certificate: bytes | None) -> str:
@@ -50,7 +52,9 @@ class Host(Protocol):
     def received(self, sender: str, frame: messages.Frame) -> None: ...
 
     def ended(self, connection: "Incoming", sender: str | None) -> None:
-        """Handle a closed connection. `sender` is set if the peer had sent its greeting."""
+        """Handle the closing of an incoming connection. `sender` is the peer's member id, or None if the peer had
+        not identified itself yet.
+        """
         ...
 
 
@@ -125,8 +129,8 @@ class Incoming(asyncio.BufferedProtocol):
     # Fragments and messages.
 
     def _unstage(self) -> None:
-        """Handle the complete fragments in the staging buffer. If a large fragment is incomplete, move it to its
-        own buffer.
+        """Process the complete message fragments in the connection's receive buffer. If an incomplete fragment is
+        too large for that buffer, move the fragment to a buffer of its own.
         """
         position = 0
         while self._staged - position >= HEAD.size and not self._transport.is_closing():

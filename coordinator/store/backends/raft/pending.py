@@ -1,8 +1,9 @@
 """Tracks the callers that are waiting for a proposal to enter the log, for an entry to be applied, or for a read
 barrier.
 
-Invariant: every caller gets exactly one response. It is the result, the reason why nothing was done (for example,
-another entry took the position), or that the outcome is unknown.
+Invariant: every caller gets exactly one response. The response is the command's result, or an error that says why
+nothing was done (for example, another entry took the log position), or an error that says that the outcome is
+unknown.
 """
 
 import asyncio
@@ -26,16 +27,18 @@ class Proposal(msgspec.Struct, frozen=True, eq=False):
 
 
 class InDoubtError(Exception):
-    """The leader has changed or cannot be reached: the command may have been applied, or may yet be."""
+    """The outcome of a command is unknown, because the leader has changed or cannot be reached. The command may
+    have been applied, or may still be applied later.
+    """
 
 
 class OvertakenError(Exception):
-    """Another entry is at this position: the command was not applied and never will be."""
+    """Another entry has taken the command's position in the log, so the command was not applied and never will be."""
 
 
 class _Waiting(msgspec.Struct, frozen=True):
-    """A caller that waits for the result of the entry at an index. The result is the caller's only if the entry
-    has this `term`.
+    """A caller that is waiting for its command to be applied. The entry at the command's log index is the caller's
+    command only if the entry has the term `term`.
     """
 
     term: int
@@ -43,7 +46,7 @@ class _Waiting(msgspec.Struct, frozen=True):
 
 
 class Pending:
-    """The waiting callers of one member."""
+    """Tracks the callers that are waiting for a Raft member to complete their commands or reads."""
 
     def __init__(self) -> None:
         self._tickets = 0
@@ -53,14 +56,16 @@ class Pending:
         self._recent: dict[int, tuple[int, mvcc.Result]] = {}
 
     def propose(self, proposal: Proposal) -> int:
-        """Register a proposal and return its ticket."""
+        """Register a proposed command, and return the ticket number that identifies it in the outputs of the Raft
+        state machine.
+        """
         self._tickets += 1
         self._proposed[self._tickets] = proposal
         return self._tickets
 
     def ask(self) -> tuple[int, "asyncio.Future[int]"]:
-        """Register a read barrier. Return its ticket and a future for its index. The future may raise
-        `NoQuorumError`.
+        """Register a read barrier. Return its ticket number, and a future for the log index that must be applied
+        before the read. The future fails with `NoQuorumError` if the barrier cannot be confirmed.
         """
         self._tickets += 1
         future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
@@ -106,7 +111,9 @@ class Pending:
             refuse(waiting.result, OvertakenError())
 
     def result_at(self, position: log.Position, applied: int) -> "asyncio.Future[mvcc.Result]":
-        """Return a future for the result of the entry that another member put at this position."""
+        """Return a future for the result of a command that was forwarded to the leader. `position` is where the
+        leader put the command in the log, and `applied` is the last index that this member has applied.
+        """
         future: asyncio.Future[mvcc.Result] = asyncio.get_running_loop().create_future()
         if position.index > applied:
             self._wait_at(position, future)
@@ -119,14 +126,16 @@ class Pending:
         return future
 
     def skipped(self, index: int) -> None:
-        """Fail the callers waiting for entries up to `index`, whose results are unknown because a snapshot
-        replaced them.
+        """Fail the callers that are waiting for entries up to `index`. A snapshot has replaced those entries, so
+        their results are unknown.
         """
         for position in [offset for offset in self._waiting if offset <= index]:
             refuse(self._waiting.pop(position).result, InDoubtError())
 
     def doubt(self) -> None:
-        """Fail the callers of accepted commands, whose outcome is unknown after a leader change."""
+        """After a leader change, fail the callers whose commands are in the log but not applied yet, because the
+        outcome of those commands is unknown.
+        """
         for waiting in self._waiting.values():
             refuse(waiting.result, InDoubtError())
         self._waiting.clear()

@@ -1,6 +1,7 @@
-"""A bounded queue of commands for the log, which hands them on in batches that one sync can write.
+"""Implements a bounded queue of commands for the Raft log. The queue releases the commands in batches, each of
+which is written with one disk sync.
 
-Invariant: commands are handed on in the order in which they arrived.
+Invariant: commands leave the queue in the order in which they arrived.
 """
 
 import asyncio
@@ -61,7 +62,7 @@ def entries_bytes(given: messages.Input) -> int:
 
 
 def entry_bytes(entry: log.Entry) -> int:
-    """Return the journal space that an entry needs. A leader's initial no-op counts as 0, because it uses the
-    journal's safety margin.
+    """Return the journal space that must be reserved for an entry. The no-op entry that starts a leader's term
+    counts as 0, because it is written to the journal's safety margin.
     """
     return 0 if entry.kind == log.NOOP else len(entry.data) + ENTRY_BYTES

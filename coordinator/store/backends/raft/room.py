@@ -1,11 +1,14 @@
-"""Tracks the free space on one member's disk and decides what still fits. It makes no Raft decisions.
+"""Tracks the free space on a Raft member's disk, and decides which entries still fit. The module makes no Raft
+decisions.
 
-Space for entries is reserved before they are accepted. Terms, votes and each leader's initial no-op use a margin
-that is kept for them.
+Space for entries is reserved before they are accepted. A separate safety margin is kept for terms, votes and the
+no-op entry that starts each leader's term.
 
-Invariants: a member reports a full disk early enough to still store what the leader has already sent, and to keep
-renewing leases for a while. A member that has used up its margin keeps running, but takes no part in elections
-until space is free.
+Invariants:
+
+- A member reports a full disk early, while it can still store what the leader has already sent and can keep
+  renewing leases for a while.
+- A member that has used up its safety margin keeps running, but takes no part in elections until space is free.
 """
 
 from collections.abc import Iterable, Sequence
@@ -28,7 +31,7 @@ in the message's term.
 
 
 class Room:
-    """The disk space of one running member."""
+    """Tracks and reserves disk space for one running Raft member."""
 
     def __init__(self, writer: journal.Journal, *, alone: bool) -> None:
         self._writer = writer
@@ -40,8 +43,8 @@ class Room:
 
     @property
     def alarms(self) -> tuple[str, ...]:
-        """Return the disk alarm for `tiercast store status`, if any. It starts with `NOSPACE`, as etcd's alarm
-        does.
+        """Return the alarm for `tiercast store status` if the disk is full. The alarm starts with `NOSPACE`, like
+        the corresponding alarm of etcd.
         """
         return (f"NOSPACE: {self._cause.message}",) if self.full else ()
 
@@ -70,17 +73,18 @@ class Room:
             self.full, self.at = False, float("inf")
 
     def fitting(self, given: Sequence[messages.Input], size_bytes: int, term: int) -> list[messages.Input]:
-        """Return the inputs that fit on the disk. The others are dropped as if the network had lost them.
+        """Return the Raft inputs whose entries fit on the disk. The other inputs are dropped as if the network had
+        lost them.
 
-        `size_bytes` is the space that their entries need, and `term` is this member's term.
+        `size_bytes` is the space that the entries of all inputs need, and `term` is this member's term.
         """
         if self.full and not self._writer.spare(VITAL_BYTES):
             given = [one for one in given if not _writes_office(one, term)]
         return list(given) if self._writer.room(size_bytes) or not size_bytes else self._shortened(given)
 
     def _shortened(self, given: Iterable[messages.Input]) -> list[messages.Input]:
-        """Shorten the `Append` messages to the entries that fit on the disk. Even a shortened message may let a
-        leader commit an entry of its own term.
+        """Shorten incoming `Append` messages to the entries that fit on the disk. A shortened message is still
+        useful, because it may let the leader commit an entry of its own term.
         """
         result: list[messages.Input] = []
         size = 0
@@ -104,7 +108,9 @@ class Room:
     def admitted(
         self, batch: Sequence[pending.Proposal], held: core.Core, now: float
     ) -> list[pending.Proposal]:
-        """Return the commands that may enter the log, and fail the others with the reason."""
+        """Return the commands in `batch` for which there is enough disk space. Each of the other commands fails
+        with an error that gives the reason.
+        """
         size, passed = 0, []
         for one in batch:
             size += len(one.data) + proposal_queue.ENTRY_BYTES
@@ -119,8 +125,8 @@ class Room:
     def refusal(
         self, data: bytes, size_bytes: int, held: core.Core, now: float
     ) -> errors.TiercastError | None:
-        """Return why the leader cannot accept a command, or None. `size_bytes` includes the commands before it in
-        the batch.
+        """Return the error with which the leader must reject a command for lack of disk space, or None if the
+        command fits. `size_bytes` is the size of the command plus the commands before it in the batch.
         """
         if held.without_room(now) and not _keeps(data):
             return errors.NoSpaceError(
@@ -144,7 +150,9 @@ def _keeps(data: bytes) -> bool:
 
 
 def _writes_office(given: messages.Input, term: int) -> bool:
-    """Return whether this input may make a member in `term` write a term or a vote."""
+    """Return whether a Raft input could force a member whose current term is `term` to write a new term or vote to
+    disk.
+    """
     if not isinstance(given, messages.Received):
         return False
     return given.message.term > term or not isinstance(given.message, _IN_TERM)

@@ -1,10 +1,11 @@
-"""Implements `port.Store` on the Raft backend, by turning calls into log commands and their results into
-responses.
+"""Implements `port.Store` on the Raft backend, by turning calls into log commands and their results into responses.
 
 `member` does the disk access and drives the core.
 
-Invariants: if an error reports that nothing was done, the call had no effect. An unknown result raises
-`UnknownOutcomeError`.
+Invariants:
+
+- If an error reports that nothing was done, the call had no effect.
+- An unknown result raises `UnknownOutcomeError`.
 """
 
 import asyncio
@@ -62,7 +63,7 @@ class RaftStore:
         return self._member.opened.identity.members
 
     def local(self, key: bytes) -> port.KeyValue | None:
-        """Read a key from this member's own state, without a read barrier. The value may be stale."""
+        """Read a key from this member's own state, without checking with the leader. The value may be stale."""
         return self._state.keys.get(key)
 
     def has_failed(self, server: names.ServerId) -> bool:
@@ -130,8 +131,9 @@ class RaftStore:
         await self._done(commands.LeaseRevoke(lease, self._bound(guard)))
 
     def _bound(self, guard: commands.Guard) -> commands.Guard:
-        """Return `guard`, or no conditions if the store's feature level does not support conditional lease
-        commands yet. Sending conditions earlier would make renewals fail, and leases would expire.
+        """Return the conditions to send with a lease command: `guard` if the store's feature level supports
+        conditional lease commands, and no conditions otherwise. At a lower level, conditions would make renewals
+        fail, so leases would expire.
         """
         return guard if self._state.level >= commands.GUARDED else ()
 
@@ -170,7 +172,7 @@ class RaftStore:
         )
 
     async def members(self) -> tuple[port.MemberStatus, ...]:
-        """Return the status of each member. It includes replication progress only if this member is the leader."""
+        """Return the status of each member. Replication progress is included only if this member is the leader."""
         lead, now = self._member.core.lead, self._clock.monotonic()
         others = lead.others if lead is not None else {}
         return tuple(
@@ -208,13 +210,13 @@ class RaftStore:
         return self._state.revision
 
     def source(self) -> copying.Source:
-        """Return this member's current log and state, as the source for a copy."""
+        """Return this member's current log and state, from which another server can copy the store."""
         held = self._member
         held.core.log.copied = member.KEEP_ENTRIES
         return copying.Source(held.opened.identity.members, held.core.log, held.applied, held.state)
 
     async def moved(self) -> None:
-        """Wait until more of the log may have been applied."""
+        """Wait until this member may have applied more log entries."""
         await self._member.machine.moved()
 
     async def snapshot(self, target: Path) -> int:
@@ -286,13 +288,13 @@ async def open_store(  # noqa: PLR0913 everything a store is given of its world
     group: transport.Group | None = None,
     halt: Callable[[BaseException], None] = stop_process,
 ) -> RaftStore:
-    """Open the store in `directory`. With `create`, create a single-member store if there is none.
+    """Open the store in `directory`. If there is no store and `create` is set, create a single-member store.
 
-    A single-member store is returned once everything acknowledged has been loaded. A store with several members
-    needs `group`; it is returned immediately and may have no quorum yet. `halt` is called if the disk fails, and
-    should not return.
+    For a single-member store, the call returns once all acknowledged writes have been loaded. A store with several
+    members requires `group`. For such a store, the call returns immediately, possibly before there is a quorum.
+    `halt` is called if the disk fails, and should not return.
 
-    Raises `InUseError` if another process has the store open, and the errors of `recovery.resume`.
+    Raises `InUseError` if another process has the store open. The errors of `recovery.resume` are propagated.
     """
     held = await asyncio.to_thread(files.DiskFiles, directory)
     try:

@@ -1,13 +1,15 @@
 """Connects the members of a Raft group with mutual TLS, msgpack frames, and bounded queues on both sides.
 
-Each member dials every other member and sends only on its own connections; accepted connections are only read.
-The transport makes no Raft decisions. It may lose frames, but it reports every new connection.
+Each member dials every other member. It sends only on the connections that it dialled, and only reads from the
+connections that it accepted. The transport makes no Raft decisions. It may lose frames, but it reports every new
+connection.
 
 Invariants:
 
 - The certificate identifies the sender of every frame.
-- An unauthenticated peer can use only a few KiB for a few seconds, and a member one message and one fragment.
-- A small message waits for at most one fragment of a large one.
+- An unauthenticated peer can occupy only a few KiB of memory, for a few seconds. A member can occupy the memory for
+  one message and one fragment.
+- A small message waits for at most one fragment of a large message.
 - A member that is revoked, or whose CA or key is retired, is disconnected within `LOOK_S`.
 """
 
@@ -44,7 +46,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     level: int = 1
     """The highest feature level that the sender supports."""
     claim: messages.Claim | None = None
-    """The sender's report on its log. Older versions send none."""
+    """A summary of the sender's log. Older versions do not send this field."""
 
 
 class Group(msgspec.Struct, frozen=True):
@@ -75,16 +77,16 @@ class Events(Protocol):
     def unlinked(self, member: str) -> None: ...
 
     def understands(self, member: str, level: int | None) -> None:
-        """Record the feature level that a member supports. None means that it has disconnected and may return
-        with another version.
+        """Record the highest feature level that a member supports. A `level` of None means that the member has
+        disconnected, and may return with another version of Tiercast.
         """
 
     def claim(self) -> messages.Claim:
-        """Return this member's report on its log, to send in a greeting."""
+        """Return the summary of this member's log that is sent in the first frame of each connection."""
         ...
 
     def claimed(self, member: str, claim: messages.Claim) -> None:
-        """Handle another member's report on its log."""
+        """Handle the log summary that another member sent when it connected."""
 
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -101,7 +103,7 @@ _SMALL: Final = (
 
 
 class Transport:
-    """All connections of one member."""
+    """Manages all connections between one Raft member and the other members."""
 
     def __init__(
         self, member: str, cluster: names.ClusterId, group: Group, events: Events, random: effects.Random
@@ -130,7 +132,7 @@ class Transport:
             self._spawn(self._dial(other, outgoing))
 
     def send(self, to: str, frame: messages.Frame) -> None:
-        """Queue a frame. It is dropped if the member is not connected."""
+        """Queue a frame for the member `to`. The frame is dropped if that member is not connected."""
         outgoing = self._outgoing.get(to)
         if outgoing is not None and outgoing.linked:
             bulk = not isinstance(frame, _SMALL) and not (
@@ -292,8 +294,8 @@ class Outgoing:
         self._wake.set()
 
     def put(self, data: bytes, *, bulk: bool, again: bool = False) -> None:
-        """Queue a message. `again` means that the sender retries until it gets a response, so the message may be
-        dropped.
+        """Queue a message for sending. `bulk` marks a large message, which is sent in fragments. `again` means that
+        the sender retries until it gets a response, so the message may be dropped if the queue is long.
         """
         if again and self._bulk and self._bytes + len(data) > peer_connection.MESSAGE_BYTES:
             return  # otherwise a slow link that keeps breaking would restart a large entry each time

@@ -1,7 +1,11 @@
-"""Compacts a member's journal, and transfers snapshots to and from other members. It makes no Raft decisions.
+"""Compacts a Raft member's journal, and transfers snapshots to and from other members. The module makes no Raft
+decisions.
 
-Invariants: only one operation runs at a time, from the first byte written to the last file removed, and it runs
-outside the event loop. The files that a snapshot replaces are removed only after the snapshot is durable.
+Invariants:
+
+- Only one snapshot operation runs at a time, from the first byte written to the last file removed.
+- Snapshot operations run outside the event loop.
+- The files that a snapshot replaces are removed only after the snapshot is durable.
 """
 
 import asyncio
@@ -40,14 +44,16 @@ class Keeper:
             await self._disk.run(lambda: self._let_go(header.end.index))
 
     async def keep_before(self, level: int, header: snapshot.Header, state: mvcc.State) -> None:
-        """Save a snapshot that older versions can read, when the group is raised to `level`. Raises `OSError` on
-        failure.
+        """Save a snapshot that older versions of Tiercast can read, because the Raft group is being raised to
+        feature level `level`. Raises `OSError` on failure.
         """
         async with self._moving:
             await asyncio.to_thread(snapshot.keep, self._opened.directory, level, header, state)
 
     async def undisturbed(self, act: Callable[[], T]) -> T:
-        """Run `act` on the files in a thread. No snapshot operation changes the files until `act` returns."""
+        """Run `act` in a thread, and prevent snapshot operations from changing the member's files until `act`
+        returns.
+        """
         async with self._moving:
             return await asyncio.to_thread(act)
 
@@ -56,8 +62,8 @@ class Keeper:
         return await self._disk.run(lambda: self._outgoing.piece(wanted))
 
     async def keep(self, term: int, piece: messages.Install) -> messages.Installed | snapshot.Loaded | None:
-        """Save a received chunk. Return the progress, the loaded snapshot once it is complete, or None if the
-        disk is full.
+        """Save a received chunk of a snapshot. Return the transfer's progress or, after the last chunk, the loaded
+        snapshot. Return None if the disk is full.
         """
         return await self._disk.run(lambda: self._incoming.keep(term, piece))
 

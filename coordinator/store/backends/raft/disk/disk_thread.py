@@ -1,6 +1,8 @@
 """Runs blocking disk operations on one thread, outside the event loop.
 
-Invariants: operations run in the order in which they were submitted, and an exception is passed to the caller.
+Invariants:
+
+- Operations run in the order in which they were submitted, and an exception is passed to the caller.
 """
 
 import asyncio
@@ -13,8 +15,8 @@ T = TypeVar("T")
 
 
 class Worker:
-    """A thread with a work queue. It replaces an executor, which costs twice as much for operations that take a
-    tenth of a millisecond.
+    """A thread with a queue of disk operations. It is used instead of an executor, because an executor costs twice
+    as much for operations that take a tenth of a millisecond.
     """
 
     def __init__(self, name: str) -> None:
@@ -36,7 +38,7 @@ class Worker:
         return await self.begin(act)
 
     async def close(self) -> None:
-        """Return once all operations are done."""
+        """Wait until all queued operations are done, and then stop the thread."""
         await self.run(lambda: None)
         self._acts.put(None)
         self._thread.join()

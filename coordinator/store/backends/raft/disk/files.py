@@ -1,9 +1,12 @@
-"""Abstracts the file operations that durability depends on, so that tests can lose, tear or fail each of them.
+"""Abstracts the file operations on which durability depends, so that tests can simulate lost writes, torn writes
+and failures.
 
-`journal` and `snapshot` decide what is synced and when.
+The `journal` and `snapshot` modules decide what is synced and when.
 
-Invariants: a file name is durable after `sync_directory`, and its bytes are durable after `sync`. A failed sync
-is never retried, because the kernel may have dropped the pages that it could not write.
+Invariants:
+
+- A file's name is durable after `sync_directory`, and its content is durable after `sync`.
+- A failed sync is never retried, because the kernel may have dropped the pages that it could not write.
 """
 
 import errno
@@ -41,7 +44,9 @@ class Appender(Protocol):
         ...
 
     def write(self, parts: Sequence[bytes]) -> None:
-        """Append the parts. Raises `OSError`, possibly after writing some of them."""
+        """Append the byte strings in `parts` to the file. If the call raises `OSError`, some of the data may
+        already have been written.
+        """
         ...
 
     def sync(self) -> None: ...
@@ -102,7 +107,7 @@ def forget(directory: Files, name: str) -> None:
 
 
 class DiskAppender:
-    """A real file on disk."""
+    """A file on the real disk that is open for appending."""
 
     def __init__(self, path: Path, offset: int) -> None:
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -153,8 +158,8 @@ class DiskAppender:
 
 
 def _gathered(parts: Sequence[bytes]) -> list[bytes | memoryview]:
-    """Join the small parts, so that the same bytes can be written in fewer parts. Large parts are left as they
-    are.
+    """Concatenate adjacent small buffers, so that a vectored write needs fewer buffers. Large buffers are not
+    copied.
     """
     result: list[bytes | memoryview] = []
     small: list[bytes] = []
@@ -168,7 +173,7 @@ def _gathered(parts: Sequence[bytes]) -> list[bytes | memoryview]:
 
 
 def _behind(parts: list[bytes | memoryview], written: int) -> list[bytes | memoryview]:
-    """Return the parts that remain after the first `written` bytes."""
+    """Return the buffers that remain to be written after a partial write of `written` bytes."""
     for position, part in enumerate(parts):
         if written < len(part):
             return [memoryview(part)[written:], *parts[position + 1 :]]
@@ -177,7 +182,7 @@ def _behind(parts: list[bytes | memoryview], written: int) -> list[bytes | memor
 
 
 class DiskReader:
-    """A real file on disk."""
+    """A file on the real disk that is open for reading."""
 
     def __init__(self, path: Path) -> None:
         self._fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)

@@ -1,14 +1,15 @@
-"""A member's write-ahead log: entries, truncations, term and vote as one sequence of records, in files of limited
-size.
+"""Implements a Raft member's write-ahead log (the journal). Entries, truncations, the term and the vote form one
+sequence of records, which is stored in files of limited size.
 
-The journal does not interpret entries. Term and vote are in the same sequence as the entries, so their relative
-order is certain. The first record of every file repeats the identity, term and vote, so that older files can be
-removed.
+The journal does not interpret entries. The term and the vote are in the same sequence as the entries, so their
+relative order is certain. The first record of every file repeats the member's identity, term and vote, so that
+older files can be removed.
 
-On opening, a torn tail is cut off, and any damage before it is an error. Damage to the last batch before a crash
-looks like a torn tail, so nothing may be acknowledged before its sync has returned.
+When the journal is opened, an incomplete write at its end (a torn tail) is cut off, and any earlier damage is an
+error. Damage to the last batch before a crash looks like a torn tail, so a batch must not be acknowledged before
+its sync has returned.
 
-Invariant: everything that a completed `sync` covered is read back on opening, or opening fails.
+Invariant: opening the journal either reads back everything that a completed `sync` covered, or fails.
 """
 
 import contextlib
@@ -36,7 +37,9 @@ UNFINISHED: Final = ".new"
 
 
 class Identity(msgspec.Struct, frozen=True, array_like=True):
-    """The member that owns this journal, and its group. The journal is the only source of this information."""
+    """The cluster, the id of the member that owns a journal, and the ids of all members of its Raft group. This
+    information is stored only in the journal.
+    """
 
     cluster: names.ClusterId
     member: str
@@ -120,14 +123,14 @@ class Journal:
         return self._appender.offset
 
     def room(self, size_bytes: int) -> bool:
-        """Return whether another `size_bytes` bytes fit into the reserved disk space without using the safety
-        margin.
+        """Return whether another `size_bytes` bytes fit into the journal's reserved disk space. The safety margin,
+        which is kept for terms and votes, does not count as available.
         """
         return self._appender.offset + size_bytes + MARGIN_BYTES <= self._appender.reserved
 
     def spare(self, size_bytes: int) -> bool:
-        """Return whether another `size_bytes` bytes fit into the reserved disk space if the safety margin is used
-        too.
+        """Return whether another `size_bytes` bytes fit into the journal's reserved disk space, including the
+        safety margin that is kept for terms and votes.
         """
         return self._appender.offset + size_bytes <= self._appender.reserved
 
@@ -164,8 +167,8 @@ class Journal:
     def append(
         self, term: int, vote: str | None, cut: log.Position | None, entries: Sequence[log.Entry]
     ) -> None:
-        """Write a changed term or vote, the truncation after `cut` (if given), and the entries. They are durable
-        only after `sync`.
+        """Write Raft state to the journal: the term and vote if they have changed, a truncation of the log after
+        the position `cut` if given, and the new entries. The records are durable only after `sync`.
         """
         parts: list[bytes] = []
         if (term, vote) != (self._term, self._vote):
@@ -182,10 +185,10 @@ class Journal:
             self._last = entries[-1].position
 
     def note(self, committed: int) -> None:
-        """Write the commit index. It is durable only after `sync`.
+        """Write the commit index to the journal. The record is durable only after `sync`.
 
-        The note is encoded as a truncation after the last entry, so versions that do not know notes read it as a
-        no-op.
+        The record is encoded as a truncation after the last entry, so older versions that do not record the commit
+        index read it as a no-op.
         """
         self._appender.write(
             [self._encode(records.CUT, self._last.index, self._last.term, _ENCODER.encode(committed))]
@@ -199,8 +202,8 @@ class Journal:
             self.roll()
 
     def roll(self) -> None:
-        """Start a new file. Everything written before must be synced. If the disk is full, the old file stays in
-        use.
+        """Start a new journal file. The caller must have synced all earlier writes. If the disk is full, the old
+        file stays in use.
         """
         header = msgspec.structs.replace(
             self._header,
@@ -219,8 +222,8 @@ class Journal:
         self.sync()
 
     def drop_before(self, index: int) -> None:
-        """Remove the files that have no entry after `index`. The oldest goes first, because a gap would look like
-        data loss.
+        """Remove the journal files that have no entry after `index`. The oldest file is removed first, because a
+        gap between files would look like data loss.
         """
         while len(self._starts) > 1 and self._starts[1][1].index <= index:
             self._files.remove(self._starts.pop(0)[0])
@@ -288,8 +291,8 @@ class Journal:
         self._base = end
 
     def _forget_after(self, end: int) -> None:
-        """Erase the partly written data after `end`. Keep its disk space reserved if possible, because terms and
-        votes must still be written when the disk is full.
+        """Erase the partly written data after the file offset `end`. The disk space stays reserved if possible,
+        because terms and votes must still be written when the disk is full.
         """
         try:
             self._appender.clear(end)
@@ -339,8 +342,8 @@ class _Reader:
         self.starts: list[tuple[str, log.Position]] = []
         self.held = log.Log(log.NOTHING)
         self.floor = 0
-        """The index up to which a snapshot covered the log when the records were written. No truncation can go
-        below it.
+        """The index up to which a snapshot covered the log when the records were written. The log cannot have been
+        truncated below this index.
         """
         self.term = 0
         self.vote: str | None = None
@@ -416,8 +419,8 @@ class _Reader:
                 )
 
     def _replace(self, prev: log.Position, last: log.Position) -> None:
-        """Replay the installation of a snapshot that ends at `prev`. The entries after it were either all kept or
-        all removed.
+        """Replay a journal record that says that a snapshot ending at `prev` was installed. `last` is the end of
+        the log after the installation, and shows whether the entries after `prev` were all kept or all removed.
         """
         self.floor = max(self.floor, prev.index)
         if last.index > prev.index:

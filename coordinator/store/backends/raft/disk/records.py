@@ -1,13 +1,14 @@
-"""Defines the format of a record in the store's files: framing, checksum and damage detection. This module does
-no I/O.
+"""Defines the format of a record in the store's files: framing, checksum and damage detection. This module does no
+I/O.
 
-A record consists of a magic number, the crc32 of all that follows, length, kind, number (usually an index), term,
-base and payload. `base` is the file offset up to which everything had been synced when the record was written.
-Every journal file has its own checksum salt, so a value that contains a copy of a journal is never mistaken for
-records.
+A record consists of these fields: a magic number, the CRC-32 of the remaining fields, length, kind, number (usually
+a log index), term, base and payload. `base` is the file offset up to which everything had been synced when the
+record was written. Every journal file has its own checksum salt, so a value that contains a copy of a journal is
+never mistaken for records.
 
-Invariant: a bad record is a torn tail, which was never acknowledged, unless a later good record has a `base`
-beyond it. In that case acknowledged data is damaged, and the file must not be used.
+Invariant: an invalid record normally counts as an incomplete write that was never acknowledged. However, if a later
+valid record has a `base` beyond the invalid record, then acknowledged data is damaged and the file must not be
+used.
 """
 
 import struct
@@ -44,7 +45,9 @@ class Found(NamedTuple):
 
 
 class Damage(NamedTuple):
-    """The place where reading stopped, and whether acknowledged data was lost there."""
+    """The file offset of an invalid record. `promised` says whether the damage affects data that had been
+    acknowledged.
+    """
 
     offset: int
     promised: bool
@@ -72,8 +75,8 @@ def read(data: bytes, offset: int, salt: int) -> Found | None:
 
 
 def damage(data: bytes, offset: int, salt: int) -> Damage | None:
-    """Classify the damage at `offset`, where there is no valid record. Return None if only zeros, or nothing,
-    follow.
+    """Determine whether the invalid record at `offset` is an incomplete last write or damage to acknowledged data.
+    Return None if the rest of the file is empty or contains only zeros.
     """
     if not data[offset:].strip(b"\0"):
         return None

@@ -1,8 +1,8 @@
-"""Opens a member's directory: loads its state and log from the files, and reopens the journal. All functions
-block.
+"""Opens a Raft member's directory. The module loads the member's state and log from the files, and reopens the
+journal. All functions block.
 
-Invariant: everything that was acknowledged is loaded, or opening fails with the location and the reason. Missing
-data is never invented.
+Invariant: opening either loads everything that was acknowledged, or fails with an error that gives the location and
+the cause of the damage. Missing data is never invented.
 """
 
 from pathlib import Path
@@ -16,7 +16,7 @@ from coordinator.store.backends.raft.disk import files, journal, snapshot, trans
 
 
 class Opened(msgspec.Struct, frozen=True):
-    """A member as loaded from its directory."""
+    """A Raft member's identity, log and state as loaded from its directory, together with its open journal."""
 
     directory: files.Files
     writer: journal.Journal
@@ -110,8 +110,8 @@ def load(directory: files.Files) -> snapshot.Loaded | None:
 
 
 def join(recovered: journal.Recovered, end: log.Position) -> log.Log:
-    """Return the log that follows the snapshot ending at `end`. Raises `DamagedError` if the journal and the
-    snapshot do not line up.
+    """Return the part of the journal's log that follows the snapshot ending at `end`. Raises `DamagedError` if the
+    journal does not continue from that snapshot.
     """
     held = recovered.held
     if held.term_at(end.index) != end.term:

@@ -2,8 +2,10 @@
 
 The functions block and run in a thread, which is safe because a `State` is immutable.
 
-Invariants: a file gets its final name only after all of it is durable. A file is either read completely, with
-every checksum and the overall digest verified, or rejected.
+Invariants:
+
+- A file gets its final name only after all of it is durable.
+- A file is either read completely, with every checksum and the overall digest verified, or rejected.
 """
 
 import hashlib
@@ -73,8 +75,8 @@ def decode(name: str, data: bytes) -> Loaded:
 
 
 def keep(directory: files.Files, level: int, header: Header, state: mvcc.State) -> None:
-    """Save a copy of the state from before the Raft group was raised to feature level `level`. The copy is never
-    loaded automatically. Raises `OSError` on failure.
+    """Save a snapshot of the state from before the Raft group was raised to feature level `level`, so that the
+    store can be downgraded. This snapshot is never loaded automatically. Raises `OSError` on failure.
     """
     name = f"{BEFORE_LEVEL}{level}"
     if name in directory.names():
@@ -119,7 +121,9 @@ def newest(directory: files.Files) -> str | None:
 
 
 def drop_before(directory: files.Files, index: int) -> None:
-    """Remove the snapshots older than the one at `index`, and any unfinished ones left by a crash."""
+    """Remove the snapshots that end before the log index `index`, and any unfinished snapshots that a crash has
+    left.
+    """
     for name in directory.names():
         if name.startswith(PREFIX) and (name.endswith(UNFINISHED) or name < name_of(index)):
             directory.remove(name)
@@ -127,7 +131,7 @@ def drop_before(directory: files.Files, index: int) -> None:
 
 
 def _header(name: str, data: bytes) -> tuple[Header, int]:
-    """Return the header and the offset at which it ends."""
+    """Decode the header of a snapshot file. Return the header and the offset at which it ends."""
     text = records.read(data, 0, 0)
     if text is None or text.record.kind != records.HEADER:
         raise _damaged(name, "the file header is invalid")

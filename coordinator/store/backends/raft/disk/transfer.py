@@ -2,8 +2,10 @@
 
 The functions block and run in the disk thread.
 
-Invariants: a received snapshot is durable and fully verified before it replaces the log. A crash at any point
-leaves either the old state or the new one.
+Invariants:
+
+- A received snapshot is durable and fully verified before it replaces the log.
+- A crash at any point leaves either the old state or the new one.
 """
 
 import contextlib
@@ -23,8 +25,8 @@ class _Open(NamedTuple):
 
 
 class Outgoing:
-    """Reads chunks of the snapshot that is being sent to each member. A transfer in progress continues with its
-    snapshot even if a newer one is taken.
+    """Reads the snapshot chunks that the leader sends to other members. If a newer snapshot is taken during a
+    transfer, the transfer continues with the older snapshot.
     """
 
     def __init__(self, directory: files.Files, piece_bytes: int = PIECE_BYTES) -> None:
@@ -33,8 +35,8 @@ class Outgoing:
         self._open: dict[str, _Open] = {}
 
     def piece(self, wanted: messages.SendPiece) -> messages.Install | None:
-        """Return the requested chunk, or the first chunk of the newest snapshot. Return None if there is no
-        snapshot or no free file descriptor.
+        """Return the requested snapshot chunk. If the requested snapshot is not being transferred, return the first
+        chunk of the newest snapshot. Return None if there is no snapshot or no free file descriptor.
         """
         try:
             return self._piece(wanted)
@@ -73,7 +75,7 @@ class Outgoing:
 
 
 class Incoming:
-    """Collects received chunks in a file. It receives one snapshot at a time."""
+    """Collects the chunks of a snapshot from the leader in a file. Only one snapshot is received at a time."""
 
     def __init__(self, directory: files.Files) -> None:
         self._files = directory
@@ -81,10 +83,12 @@ class Incoming:
         self._file: files.Appender | None = None
 
     def keep(self, term: int, piece: messages.Install) -> messages.Installed | snapshot.Loaded | None:
-        """Save a chunk, and return the progress or the complete snapshot.
+        """Save a snapshot chunk from the leader. Return the transfer's progress or, after the last chunk, the
+        loaded snapshot.
 
-        Return None if disk space or file descriptors are exhausted. Reporting no progress would make the sender
-        resend the chunk in a tight loop, whereas without a response it waits before it retries.
+        If disk space or file descriptors are exhausted, return None, so that the leader gets no response and waits
+        before it retries. A response that reported no progress would make the leader resend the chunk in a tight
+        loop.
         """
         try:
             return self._keep(term, piece)
@@ -140,8 +144,8 @@ def install(directory: files.Files, writer: journal.Journal, end: log.Position, 
 
 
 def finish(directory: files.Files, end: log.Position) -> bool:
-    """Give the received snapshot its final name. Return False if no received snapshot ends at `end`. The function
-    is also called at start-up after a crash.
+    """Rename the received snapshot that ends at `end` to its final name. Return False if there is no such snapshot.
+    The function is also called at start-up, to complete an installation that a crash interrupted.
     """
     name = _name(end)
     if name not in directory.names():
@@ -153,7 +157,7 @@ def finish(directory: files.Files, end: log.Position) -> bool:
 
 
 def drop(directory: files.Files) -> None:
-    """Remove an incomplete transfer."""
+    """Remove the files of any snapshot that was only partly received or installed."""
     for name in directory.names():
         if name.startswith(PREFIX):
             directory.remove(name)
