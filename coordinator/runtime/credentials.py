@@ -5,7 +5,8 @@ those files and rereads them when they change.
 
 Invariants:
 
-- Newer authority keys are durable on this machine before they are used, and older ones never replace them.
+- Newer authority keys are durable on this machine before they are used.
+- Older authority keys never replace newer ones.
 """
 
 import contextlib
@@ -48,37 +49,37 @@ class Papers(msgspec.Struct, frozen=True):
     """
 
 
-def _nobody(_held: Papers) -> None:
+def _ignore_change(_held: Papers) -> None:
     """Do nothing. This function is the default callback for changed credentials. Most roles need no callback,
     because they receive a new trust bundle over their own connection.
     """
 
 
 async def follow(
-    here: server_state.Home, layout: settings.Layout, on_change: Callable[[Papers], None] = _nobody
+    here: server_state.Home, layout: settings.Layout, on_change: Callable[[Papers], None] = _ignore_change
 ) -> None:
     """Poll the server's credential files until cancelled. Changed credentials are used from the next TLS handshake
     on, and are passed to `on_change`.
     """
     seen: object = None
     while True:
-        marks = await anyio.to_thread.run_sync(_marks, layout)
+        marks = await anyio.to_thread.run_sync(_file_stamps, layout)
         if marks != seen:
             with contextlib.suppress(
                 OSError, errors.TiercastError
             ):  # the files are being written: read again at the next poll
-                held = await anyio.to_thread.run_sync(read, layout)
+                current = await anyio.to_thread.run_sync(read, layout)
                 seen = marks
-                if here.own.identity != held.identity:
-                    returned = here.own.expired or here.own.identity.ca_pem != held.identity.ca_pem
-                    held = msgspec.structs.replace(held, returned=returned)
-                    here.own.renew(held.identity)
-                here.own.trust(held.trust.content.roots, held.trust.content.revoked)
-                on_change(held)
+                if here.own.identity != current.identity:
+                    returned = here.own.expired or here.own.identity.ca_pem != current.identity.ca_pem
+                    current = msgspec.structs.replace(current, returned=returned)
+                    here.own.renew(current.identity)
+                here.own.trust(current.trust.content.roots, current.trust.content.revoked)
+                on_change(current)
         await anyio.sleep(LOOK_S)
 
 
-def _marks(layout: settings.Layout) -> object:
+def _file_stamps(layout: settings.Layout) -> object:
     places = (layout.root / authority.CURRENT_FILE, layout.ledger / ledger.HEAD)
     result: list[tuple[int, int, int] | None] = []
     for place in places:

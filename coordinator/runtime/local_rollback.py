@@ -34,9 +34,11 @@ async def rollback(ctx: context.RequestContext, request: base.Rollback) -> Undon
     caller = context.Caller(
         NAME, f"{ctx.deps.server}, this machine", VERB, "", entry=document_pair.Entry(local=True)
     )
-    meant = msgspec.structs.replace(request, to=request.to or request_rollout.back(ctx), replace=True)
+    resolved_request = msgspec.structs.replace(
+        request, to=request.to or request_rollout.back(ctx), replace=True
+    )
     try:
-        return Undone(await submit.rollback(ctx, caller, meant), meant.to)
+        return Undone(await submit.rollback(ctx, caller, resolved_request), resolved_request.to)
     except errors.TiercastError as refused:
         if not request.dry_run and ctx.step_down_reason is None and not ctx.recovery:
             await ctx.audit_refusal(caller, refused.code, refused.message)

@@ -101,13 +101,13 @@ def load(layout: settings.Layout, clock: effects.Clock) -> Home:
     trust = root.read(authority.TRUST_FILE)
     if trust is None:
         raise errors.DamagedError(f"{authority.TRUST_FILE} is missing", hint="enroll this server again")
-    content, body = _accepted(layout, root, identity, trust)
+    content, body = _load_accepted(layout, root, identity, trust)
     roots = content.trust.content.roots
     own = credentials.Credentials(identity, clock, roots)
     return Home(root, identity, trust, content, body, own)
 
 
-def _accepted(
+def _load_accepted(
     layout: settings.Layout, root: disk.DirectoryDisk, identity: authority.Identity, trust: bytes
 ) -> tuple[mirror.Content, bytes | None]:
     keyring = signing.Keyring.trusting(trust, identity.cluster)
@@ -152,10 +152,10 @@ def check(body: bytes) -> intake.Refusal | None:
 
 def shelf_of(digest: names.Digest, body: bytes | None) -> encoding.BodyCache:
     """Return a document cache that contains the document `body`, or an empty cache if `body` is None."""
-    shelf = encoding.BodyCache()
+    body_cache = encoding.BodyCache()
     if body is not None:
-        shelf.add(digest, body)
-    return shelf
+        body_cache.add(digest, body)
+    return body_cache
 
 
 def farewell(below: publisher.Publisher, reason: str) -> tuple[publisher.Output, ...]:

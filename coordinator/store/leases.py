@@ -33,7 +33,7 @@ class LeaseClock:
     @property
     def deadline(self) -> float | None:
         """Return the time at which the next lease is due to expire, or None if there are no leases."""
-        while self._order and not self._counts(*self._order[0]):
+        while self._order and not self._is_current(*self._order[0]):
             heapq.heappop(self._order)
         return self._order[0][0] if self._order else None
 
@@ -58,19 +58,19 @@ class LeaseClock:
         """
         result: list[commands.LeaseExpire] = []
         while self._order and self._order[0][0] <= now:
-            now_s, lease = heapq.heappop(self._order)
-            if self._counts(now_s, lease):
+            expiry_s, lease = heapq.heappop(self._order)
+            if self._is_current(expiry_s, lease):
                 count = self._ends[lease][1]
                 result.append(commands.LeaseExpire(lease, count))
                 self._set(lease, now + RETRY_S, count)
         return tuple(result)
 
-    def _counts(self, now: float, lease: int) -> bool:
-        """Return whether an expiry time from the heap (`now`) is still current. It is outdated if the lease has
+    def _is_current(self, expiry_s: float, lease: int) -> bool:
+        """Return whether an expiry time from the heap (`expiry_s`) is still current. It is outdated if the lease has
         been renewed or removed since.
         """
-        held = self._ends.get(lease)
-        return held is not None and held[0] == now
+        expiry = self._ends.get(lease)
+        return expiry is not None and expiry[0] == expiry_s
 
     def _renew(self, number: int, state: mvcc.State, now: float) -> None:
         lease = state.leases.get(mvcc.id_key(number))
@@ -79,12 +79,12 @@ class LeaseClock:
         elif self._ends.get(number, (0.0, -1))[1] != lease.keepalives:
             self._set(number, now + lease.ttl_s, lease.keepalives)
 
-    def _set(self, number: int, now: float, keepalives: int) -> None:
-        self._ends[number] = (now, keepalives)
-        heapq.heappush(self._order, (now, number))
+    def _set(self, number: int, expiry_s: float, keepalives: int) -> None:
+        self._ends[number] = (expiry_s, keepalives)
+        heapq.heappush(self._order, (expiry_s, number))
         if len(self._order) > 2 * len(self._ends) + SPARE:
             self._sweep()
 
     def _sweep(self) -> None:
-        self._order = [(now, lease) for lease, (now, _count) in self._ends.items()]
+        self._order = [(expiry_s, lease) for lease, (expiry_s, _count) in self._ends.items()]
         heapq.heapify(self._order)

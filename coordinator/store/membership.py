@@ -42,10 +42,10 @@ def seat(member: str) -> Seat | None:
 def seats(members: Iterable[str]) -> tuple[Seat, ...]:
     """Parse the ids of a group's members. Raises `DamagedError` if an id has no server and address."""
     result = {member: seat(member) for member in members}
-    dumb = [member for member, seat in result.items() if seat is None]
-    if dumb:
+    invalid = [member for member, seat in result.items() if seat is None]
+    if invalid:
         raise errors.DamagedError(
-            f"the id of the store member {dumb[0]} does not include a server id and an address"
+            f"the id of the store member {invalid[0]} does not include a server id and an address"
         )
     return tuple(seat for seat in result.values() if seat is not None)
 

@@ -145,8 +145,8 @@ class _Draft:
         self.keys = self.keys.remove(item.key)
         self._attach(item.key, item.lease, 0)
         self.size_bytes -= len(item.key) + len(item.value)
-        gone = port.KeyValue(item.key, b"", 0, self.revision, 0)
-        self.events.append(port.Event(gone, deleted=True))
+        tombstone = port.KeyValue(item.key, b"", 0, self.revision, 0)
+        self.events.append(port.Event(tombstone, deleted=True))
 
     def perform(self, operation: commands.Operation) -> port.Response:
         match operation:
@@ -180,10 +180,10 @@ class _Draft:
 
 
 def _txn(state: State, txn: commands.Txn) -> tuple[State, Result]:
-    known = _known(state, txn.request)
+    known = _recorded_result(state, txn.request)
     if known is not None:
         return state, known
-    succeeded = not _overruled(state, txn.compare)
+    succeeded = not _any_condition_fails(state, txn.compare)
     operations = txn.success if succeeded else txn.failure
     refusal = _refusal(state, operations)
     if refusal is not None:
@@ -195,7 +195,7 @@ def _txn(state: State, txn: commands.Txn) -> tuple[State, Result]:
     return _remember(after, txn.request, result), Applied(result, tuple(draft.events))
 
 
-def _known(state: State, request: commands.RequestId | None) -> Result | None:
+def _recorded_result(state: State, request: commands.RequestId | None) -> Result | None:
     """Return the recorded result of a request that was already applied, or a rejection if the store no longer
     remembers the outcome. Return None for a new request.
     """
@@ -239,8 +239,8 @@ def _remember(state: State, request: commands.RequestId | None, result: port.Txn
     if len(outcomes) > limits.STORE_REQUESTS:
         settled = max(settled, outcomes[-limits.STORE_REQUESTS].number)
     counter = state.counter + 1
-    kept = Session(counter, settled, outcomes[-limits.STORE_REQUESTS :])
-    return msgspec.structs.replace(state, counter=counter, sessions=state.sessions.put(key, kept))
+    updated = Session(counter, settled, outcomes[-limits.STORE_REQUESTS :])
+    return msgspec.structs.replace(state, counter=counter, sessions=state.sessions.put(key, updated))
 
 
 _RELATIONS: Final[dict[commands.Relation, Callable[[int], bool]]] = {
@@ -306,7 +306,7 @@ OVERRULED: Final = Rejected(
 )
 
 
-def _overruled(state: State, guard: Iterable[commands.Compare]) -> bool:
+def _any_condition_fails(state: State, guard: Iterable[commands.Compare]) -> bool:
     for compare in guard:  # noqa: SIM110 a generator would cost as much as the condition itself
         if not holds(state.keys.get(compare.key), compare):
             return True
@@ -314,7 +314,7 @@ def _overruled(state: State, guard: Iterable[commands.Compare]) -> bool:
 
 
 def _grant(state: State, command: commands.LeaseGrant) -> tuple[State, Result]:
-    if _overruled(state, command.guard):
+    if _any_condition_fails(state, command.guard):
         return state, OVERRULED
     if not 0 < command.ttl_s < float("inf"):
         return state, Rejected("malformed", "the time to live of a lease must be positive and finite")
@@ -324,7 +324,7 @@ def _grant(state: State, command: commands.LeaseGrant) -> tuple[State, Result]:
 
 
 def _keep_alive(state: State, command: commands.LeaseKeepalive) -> tuple[State, Result]:
-    if _overruled(state, command.guard):
+    if _any_condition_fails(state, command.guard):
         return state, OVERRULED
     key = id_key(command.lease)
     lease = state.leases.get(key)
@@ -335,7 +335,7 @@ def _keep_alive(state: State, command: commands.LeaseKeepalive) -> tuple[State, 
 
 
 def _revoke(state: State, command: commands.LeaseRevoke) -> tuple[State, Result]:
-    if _overruled(state, command.guard):
+    if _any_condition_fails(state, command.guard):
         return state, OVERRULED
     return _end_lease(state, command)
 

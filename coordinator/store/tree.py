@@ -5,7 +5,7 @@ Every change returns a new tree and leaves the old one unchanged, so keeping a r
 Invariants:
 
 - `put` and `remove` copy only one path of nodes.
-- Iteration is in byte order, and a tree never changes during it.
+- Iteration is in byte order, and a tree never changes during an iteration.
 """
 
 import itertools

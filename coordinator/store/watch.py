@@ -137,12 +137,12 @@ class Hub:
                 prefix = event.item.key[:length]
                 if len(prefix) == length and prefix in self._watchers:
                     woken.setdefault(prefix, []).append(event)
-        lines: list[Watcher] = []
+        watchers: list[Watcher] = []
         for prefix, changes in woken.items():
             for watcher in self._watchers[prefix]:
                 watcher.offer(changes)
-                lines.append(watcher)
-        return lines
+                watchers.append(watcher)
+        return watchers
 
     def restart(self, state: mvcc.State) -> list[Watcher]:
         """Make every watcher's next batch a reset with all current keys of its prefix, because a snapshot has

@@ -84,8 +84,8 @@ class AtRelay:
         while True:
             await anyio.sleep(TIDY_S)
             await self._depot.tidy(
-                lambda held: retention.unused_at_relay(
-                    held, _pinned(self._context, self._context.site), self._context.clock.wall()
+                lambda cached: retention.unused_at_relay(
+                    cached, _pinned(self._context, self._context.site), self._context.clock.wall()
                 )
             )
 
@@ -170,12 +170,14 @@ class AtCoordinator:
             stored = sorted((one for one in records.values() if not one.removed), key=lambda one: one.created)
             await replication.pull(self.depot, [(one.digest, one.name) for one in stored])
 
-    def _unused(self, records: Mapping[str, catalogue.Record], held: tuple[store.Held, ...]) -> list[str]:
+    def _unused(
+        self, records: Mapping[str, catalogue.Record], local_artifacts: tuple[store.Held, ...]
+    ) -> list[str]:
         needed = {one.digest for one in records.values() if not one.removed}
         removed, now = {one.digest for one in records.values()}, self._context.clock.wall()
         unused = [
             one.digest
-            for one in held
+            for one in local_artifacts
             if one.digest not in needed
             and now - one.used_at > (REMOVED_S if one.digest in removed else UNNAMED_S)
         ]

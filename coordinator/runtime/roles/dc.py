@@ -7,7 +7,7 @@ is down.
 
 Invariants:
 
-- The copy grants no access.
+- The saved roster grants no access.
 - If a request fails, the last roster is kept, together with its age.
 """
 
@@ -67,18 +67,18 @@ class DcRole:
         disk. A failed attempt is retried.
         """
         assert self._link is not None
-        kept, held = disk.DirectoryDisk(self._context.state_directory), b""
+        state_disk, saved_roster = disk.DirectoryDisk(self._context.state_directory), b""
         while True:
             asked_again_s = AGAIN_S
             try:
                 code, data = await self._link.ask(people.ROSTER, b"")
                 if code:
                     _LOG.info("cannot fetch the domain roster", code=code)
-                elif _same(data, held):
+                elif _is_unchanged(data, saved_roster):
                     asked_again_s = COPY_S
                 else:
-                    await anyio.to_thread.run_sync(kept.write, FILE, data)
-                    held, asked_again_s = data, COPY_S
+                    await anyio.to_thread.run_sync(state_disk.write, FILE, data)
+                    saved_roster, asked_again_s = data, COPY_S
             except errors.NoCoordinatorError:
                 pass
             except (OSError, msgspec.MsgspecError) as problem:
@@ -110,13 +110,13 @@ class DcRole:
         return role.Report(health, "no_coordinator", "no coordinator is responding")
 
 
-def _same(data: bytes, held: bytes) -> bool:
+def _is_unchanged(data: bytes, saved_roster: bytes) -> bool:
     """Return whether the fetched roster (the list of domains and accounts) need not be saved. That is the case if
     the roster differs from the saved one only in its timestamp, and by less than `AGED_S`. Raises
     `msgspec.MsgspecError` if the data cannot be decoded.
     """
     new = msgspec.json.decode(data, type=people.Roster)
-    if not held:
+    if not saved_roster:
         return False
-    old = msgspec.json.decode(held, type=people.Roster)
+    old = msgspec.json.decode(saved_roster, type=people.Roster)
     return new.at - old.at < AGED_S and msgspec.structs.replace(new, at=old.at) == old

@@ -57,23 +57,27 @@ async def listen(served: service.Mic, context: role.Context, params: core_params
         """Return the TLS settings: the trusted CAs, and a certificate from the newest CA that covers every
         coordinator's address.
         """
-        held, wall = served.ctx.deps.authority, context.clock.wall()
+        authority_keys, wall = served.ctx.deps.authority, context.clock.wall()
         members = etcd_relay.served(served.ctx.state.expanded)
         addresses = sorted({context.address, *(one.host for one in members.values())})
         names = sorted({context.server, "localhost", *members})
-        if not issued or issued[0][0] != (held.number, addresses, names) or wall - issued[0][1] > RENEWED_S:
+        if (
+            not issued
+            or issued[0][0] != (authority_keys.number, addresses, names)
+            or wall - issued[0][1] > RENEWED_S
+        ):
             key = certificates.new_key()
-            cert = authority.issue_https(held, certificates.public_pem(key), addresses, names, wall)
-            issued[:] = [((held.number, addresses, names), wall, cert, key)]
+            cert = authority.issue_https(authority_keys, certificates.public_pem(key), addresses, names, wall)
+            issued[:] = [((authority_keys.number, addresses, names), wall, cert, key)]
         _, _, cert, key = issued[0]
         return listener.Tls(cert, key, b"".join(served.ctx.state.content.trust.content.roots))
 
-    made = listener.Listener(served, certificates=params.etcd_certificates)
+    etcd_server = listener.Listener(served, certificates=params.etcd_certificates)
     try:
-        await made.listen(context.address, params.etcd_port, shown)
+        await etcd_server.listen(context.address, params.etcd_port, shown)
     except errors.InUseError as problem:
         _LOG.error("cannot serve the etcd API", reason=problem.message)
-        await made.close()
+        await etcd_server.close()
         return None
     _LOG.info("serving the etcd API", address=context.address, port=params.etcd_port)
-    return made
+    return etcd_server

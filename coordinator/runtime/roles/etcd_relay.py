@@ -51,12 +51,12 @@ class Active:
         if holder is None or target is None:
             return None
         if self._known is None or self._known[:2] != (holder, target.mod_revision):
-            past = await state.load(self._store, self._cluster)
-            admission = None if past is None else past.content.admissions.get(holder)
-            found = None
-            if past is not None and admission is not None:
-                found = served(past.expanded).get(admission.content.name)
-            self._known = holder, target.mod_revision, found
+            stored_state = await state.load(self._store, self._cluster)
+            admission = None if stored_state is None else stored_state.content.admissions.get(holder)
+            endpoint = None
+            if stored_state is not None and admission is not None:
+                endpoint = served(stored_state.expanded).get(admission.content.name)
+            self._known = holder, target.mod_revision, endpoint
         return self._known[2]
 
     async def wait(self, timeout_s: float) -> None:
@@ -103,11 +103,11 @@ class Relay:
                     listener = await anyio.create_tcp_listener(local_host=address, local_port=number)
                     async with listener, anyio.create_task_group() as tasks:
                         tasks.start_soon(self._follow_leader)
-                        await listener.serve(self._taken, connections)
+                        await listener.serve(self._handle_client, connections)
                 self._successor = endpoints.Endpoint(address, number)
                 self._over.set()
                 await anyio.sleep(AGAIN_S)  # so that the clients find the port open when they reconnect
-                _cut(self._forwarded, except_to=self._successor)
+                _close_connections(self._forwarded, except_to=self._successor)
         except* OSError as problems:
             _LOG.error(
                 "cannot forward the etcd API to the active coordinator",
@@ -137,16 +137,16 @@ class Relay:
                 leader = await self._find()
             except errors.TiercastError:
                 leader = None  # without a quorum, this member cannot know that its leader is still alive
-            _cut(forwarded, except_to=leader)
+            _close_connections(forwarded, except_to=leader)
 
-    async def _taken(self, client: anyio.abc.SocketStream) -> None:
+    async def _handle_client(self, client: anyio.abc.SocketStream) -> None:
         async with client:
             try:
                 self._room.acquire_on_behalf_of_nowait(client)
             except anyio.WouldBlock:
                 return
             try:
-                await self._passed_on(_Client(client))
+                await self._forward_with_retries(_Client(client))
             except (OSError, TimeoutError, errors.TiercastError) as problem:
                 _LOG.info(
                     "cannot forward an etcd connection to the active coordinator",
@@ -155,7 +155,7 @@ class Relay:
             finally:
                 self._room.release_on_behalf_of(client)
 
-    async def _passed_on(self, client: "_Client") -> None:
+    async def _forward_with_retries(self, client: "_Client") -> None:
         """Forward a client's connection to the leader. During a takeover, keep retrying until a leader responds or
         `TAKEOVER_S` has passed.
 
@@ -194,7 +194,7 @@ class Relay:
                 del self._forwarded[scope]
 
 
-def _cut(
+def _close_connections(
     forwarded: Mapping[anyio.CancelScope, endpoints.Endpoint], *, except_to: endpoints.Endpoint | None
 ) -> None:
     for connection, target in forwarded.items():

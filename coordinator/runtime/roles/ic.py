@@ -76,7 +76,7 @@ class IcRole:
         )
         self._artifacts = artifact_services.AtRelay(context, self._home, self._content)
         receiver = courier.Receiver(
-            context.role, self._home.identity.server_id, lambda: self._machine.intake, self._imported,
+            context.role, self._home.identity.server_id, lambda: self._machine.intake, self._on_import,
             self._rows, self._keys.follower.adopt,
         )  # fmt: skip
         self._courier = courier.Courier(settings.Layout(context.server_directory).root, receiver)
@@ -87,7 +87,7 @@ class IcRole:
             self._etcd = relay_etcd.RelayEtcd(context, self._home, self._content, lambda: self._params)
             context.background(functools.partial(self._etcd.run, self._keys, self._upward, params.etcd_port))
         layout = settings.Layout(context.server_directory)
-        context.background(functools.partial(credentials.follow, self._home, layout, self._learned))
+        context.background(functools.partial(credentials.follow, self._home, layout, self._on_credentials))
 
     async def _begin(self) -> None:
         """Load the relay's cached configuration and start the relay. Raises `RoleRefusedError` if the relay cannot
@@ -96,16 +96,16 @@ class IcRole:
         context = self._context
         try:
             book = ledger.Ledger(disk.DirectoryDisk(context.state_directory, ledger.OFTEN))
-            content, shelf = _mirror(self._home, book)
+            content, body_cache = _load_mirror(self._home, book)
         except errors.TiercastError as problem:
             raise server_state.refused(problem, "") from problem
         me = self._home.me(messages.ChildKind.IC, context)
-        self._relay = relay.Relay(me, content, shelf, _any_document, floor=book.load().accepted)
+        self._relay = relay.Relay(me, content, body_cache, _any_document, floor=book.load().accepted)
         self._relay.from_bundle = self._courier.answer
         self._timed = timed_relay.TimedRelay(self._relay)
         self._driver = driver.Driver(self._timed, self._home.ground(context), self._perform, book)
         view = context.view()
-        self._follow(view.body if self._heeds(view) else self._body() or view.body)
+        self._follow(view.body if self._prefers_server_document(view) else self._body() or view.body)
         self._driver.start()
         if content.target is not None:
             await self._listen()
@@ -123,12 +123,12 @@ class IcRole:
     def _rows(self) -> list[messages.Row]:
         return list(self._machine.table.rows.values())
 
-    def _imported(self, outputs: list[intake.Output]) -> None:
+    def _on_import(self, outputs: list[intake.Output]) -> None:
         assert self._driver is not None
         self._driver.act(self._machine.imported(outputs, self._context.clock.monotonic()))
 
-    def _learned(self, held: credentials.Papers) -> None:
-        if held.returned and self._relay is not None and self._driver is not None:
+    def _on_credentials(self, current: credentials.Papers) -> None:
+        if current.returned and self._relay is not None and self._driver is not None:
             self._driver.act(self._relay.redial(self._context.clock.monotonic()))
 
     async def _watch(self) -> None:
@@ -141,11 +141,11 @@ class IcRole:
             code = errors.lacking(problem)
             if not code:
                 raise problem
-            why = (
+            detail = (
                 "the relay cannot store revisions, so its servers are using another parent: "
                 f"{redaction.reason(problem)}"
             )
-            self._without, self._listening = role.Report(role.Health.DEGRADED, code, why), False
+            self._without, self._listening = role.Report(role.Health.DEGRADED, code, detail), False
             _LOG.warning("stopped serving", code=code, reason=redaction.reason(problem))
             self._context.changed()
             self._artifacts.service.cut()
@@ -165,7 +165,7 @@ class IcRole:
         place = f"{self._context.address}:{self._params.port}"
         try:
             await self._driver.listen(
-                self._context.address, self._params.port, self._keys.service.beside(self._door())
+                self._context.address, self._params.port, self._keys.service.beside(self._join_handler())
             )
         except errors.TiercastError as problem:
             raise server_state.refused(problem, place) from problem
@@ -175,9 +175,11 @@ class IcRole:
 
     async def _listen_at(self, address: str) -> former_addresses.Listener:
         assert self._driver is not None
-        return await self._driver.listen(address, self._params.port, self._keys.service.beside(self._door()))
+        return await self._driver.listen(
+            address, self._params.port, self._keys.service.beside(self._join_handler())
+        )
 
-    def _door(self) -> serve.Strangers:
+    def _join_handler(self) -> serve.Strangers:
         """Return the handler that serves artifacts and the join endpoint. The join endpoint forwards new
         machines' requests to the coordinator.
         """
@@ -262,12 +264,12 @@ class IcRole:
         precedence over the relay's cached document if it is at least as new, or if the server has reverted an
         unconfirmed revision.
         """
-        if self._relay is not None and self._heeds(view):
+        if self._relay is not None and self._prefers_server_document(view):
             self._follow(view.body)
         if self._listening:
             await self._former.follow(runtime_former.of(self._context, view.body))
 
-    def _heeds(self, view: role.View) -> bool:
+    def _prefers_server_document(self, view: role.View) -> bool:
         """Return whether the relay should take the coordinator's address from the local server's document instead
         of from the document in its own cache.
         """
@@ -302,9 +304,9 @@ class IcRole:
 
 def _has_room(directory: str) -> bool:
     try:
-        there = disk.DirectoryDisk(directory)
-        there.write(PROBE, bytes(PROBE_BYTES))
-        there.remove(PROBE)
+        probe_disk = disk.DirectoryDisk(directory)
+        probe_disk.write(PROBE, bytes(PROBE_BYTES))
+        probe_disk.remove(PROBE)
     except OSError:
         return False
     return True
@@ -317,28 +319,28 @@ def _any_document(_body: bytes) -> intake.Refusal | None:
     return None
 
 
-def _mirror(here: server_state.Home, book: ledger.Ledger) -> tuple[mirror.Content, encoding.BodyCache]:
+def _load_mirror(home: server_state.Home, cache: ledger.Ledger) -> tuple[mirror.Content, encoding.BodyCache]:
     """Load and verify the relay's cached configuration. If the local server has accepted newer signed objects, add
     them to the cache durably. Raises `DamagedError` if the stored configuration is corrupt.
     """
-    content, body = _own(here, book)
-    added = _newer(here, content, book.load())
-    moved = any(isinstance(admission, mirror.SignedTarget) for admission in added)
+    content, body = _load_cache(home, cache)
+    added = _newer_objects(home, content, cache.load())
+    moved = any(isinstance(signed, mirror.SignedTarget) for signed in added)
     content = content.take_all(added)
-    body = here.body if moved else body
-    raws = {mirror.ledger_key(admission): admission.raw for admission in added if admission.raw}
+    body = home.body if moved else body
+    raws = {mirror.ledger_key(signed): signed.raw for signed in added if signed.raw}
     if raws:
         known = (content.digest, body) if moved and body is not None else None
-        book.store(raws, known, (content.digest, *book.load().bodies))
-    shelf = server_state.shelf_of(content.digest, body)
+        cache.store(raws, known, (content.digest, *cache.load().bodies))
+    body_cache = server_state.shelf_of(content.digest, body)
     for pointer in () if content.target is None else effective.others(content.target.content):
-        if (held := book.body(pointer.digest)) is not None:
-            shelf.add(pointer.digest, held)
-    return content, shelf
+        if (cached_body := cache.body(pointer.digest)) is not None:
+            body_cache.add(pointer.digest, cached_body)
+    return content, body_cache
 
 
-def _newer(
-    here: server_state.Home, content: mirror.Content, stored: ledger.Contents
+def _newer_objects(
+    home: server_state.Home, content: mirror.Content, stored: ledger.Contents
 ) -> tuple[mirror.AnySigned, ...]:
     """Return the signed objects of which the local server has a newer version than the relay's cache. The
     candidates are the trust bundle, this server's membership record and the configuration.
@@ -347,12 +349,12 @@ def _newer(
     (`stored.accepted`), even if the relay has lost the document of that version. An unconfirmed revision is used
     only if the cache has the previous document, because servers may request the previous document.
     """
-    server, me = here.content, here.identity.server_id
+    server, me = home.content, home.identity.server_id
     added: list[mirror.AnySigned] = []
     if server.trust.content.serial > content.trust.content.serial or not content.trust.raw:
         added.append(server.trust)
-    own, held = server.admissions.get(me), content.admissions.get(me)
-    if own is not None and (held is None or own.content.serial > held.content.serial):
+    own, cached = server.admissions.get(me), content.admissions.get(me)
+    if own is not None and (cached is None or own.content.serial > cached.content.serial):
         added.append(own)
     ahead = server.numbers.target > content.numbers.target and server.version >= stored.accepted
     if server.target is not None and ahead and set(next_target.previous(server.target)) <= set(stored.bodies):
@@ -361,16 +363,16 @@ def _newer(
     return tuple(added)
 
 
-def _own(here: server_state.Home, book: ledger.Ledger) -> tuple[mirror.Content, bytes | None]:
+def _load_cache(home: server_state.Home, book: ledger.Ledger) -> tuple[mirror.Content, bytes | None]:
     """Load the relay's own cache. Anything that cannot be read or verified counts as missing and is fetched
     again.
     """
-    keyring = signing.Keyring.trusting(here.first_trust, here.identity.cluster)
+    keyring = signing.Keyring.trusting(home.first_trust, home.identity.cluster)
     try:
-        content = mirror.from_ledger({mirror.TRUST_KEY: here.first_trust, **book.load().objects}, keyring)
+        content = mirror.from_ledger({mirror.TRUST_KEY: home.first_trust, **book.load().objects}, keyring)
     except errors.SignatureError as problem:
         _LOG.error("the relay's configuration cache failed verification", reason=problem.message)
-        return mirror.Content(here.content.trust), None
+        return mirror.Content(home.content.trust), None
     body = None if content.target is None else book.body(names.Digest(content.digest))
     if body is None or content.record is None:
         return msgspec.structs.replace(content, target=None, record=None), None

@@ -114,24 +114,24 @@ class MicRole:
         self._office = office_seen.OfficeSeen(noted, context.clock)
         place = f"{context.address}:{params.port}"
         try:
-            here = server_state.find(context)
-            self._authority = authority.Authority.load(here.root)
-            self._home = here
+            home = server_state.find(context)
+            self._authority = authority.Authority.load(home.root)
+            self._home = home
             layout = settings.Layout(context.server_directory)
-            self._move = store_move.StoreMove(here, layout, context.clock)
+            self._move = store_move.StoreMove(home, layout, context.clock)
             self._artifacts = artifact_services.AtCoordinator(
-                context, here, self._request_context, self._move.copies
+                context, home, self._request_context, self._move.copies
             )
-            context.background(functools.partial(credentials.follow, here, layout))
+            context.background(functools.partial(credentials.follow, home, layout))
             etcd_listener.preload(params)
             with anyio.fail_after(limits.READY_TIMEOUT_S / 2):
                 await self._open()
             await self._stand()
         except errors.TiercastError as problem:
             raise server_state.refused(problem, place) from problem
-        context.background(self._go_on)
-        context.background(self._note_office)
-        context.background(self._tend)
+        context.background(self._run_leadership_loop)
+        context.background(self._record_leadership)
+        context.background(self._run_store_tasks)
 
     async def _open(self) -> None:
         """Open the local store. Raises the same errors as `engine.open_store`."""
@@ -140,7 +140,7 @@ class MicRole:
         self._store = await engine.open_store(layout, self._home, context.clock, context.random)
         await anyio.to_thread.run_sync(self._move.opened, self._store)
 
-    async def _tend(self) -> None:
+    async def _run_store_tasks(self) -> None:
         """Run the store's background tasks, such as snapshots, on both the leader and the standbys. The tasks
         restart when the store is reopened.
         """
@@ -151,7 +151,7 @@ class MicRole:
             reopened, shared = self._reopened, (await store.status()).shared
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(credentials.pin, self._home, store)
-                tasks.start_soon(self._answer_here, store)
+                tasks.start_soon(self._serve_control_socket, store)
                 tasks.start_soon(snapshots.keep_saving, store, root)
                 tasks.start_soon(self._move.tidy)
                 tasks.start_soon(self._artifacts.keep, store)
@@ -192,9 +192,9 @@ class MicRole:
         if self._passing is not None:
             await self._passing.drain()
         with anyio.CancelScope(shield=True):
-            await self._silence("the coordinator is stopping")
+            await self._stop_listening("the coordinator is stopping")
             if running is not None and running.mic.ctx.office is not None:
-                await _released(running.mic.ctx.office)
+                await _release_leadership(running.mic.ctx.office)
             if self._store is not None:
                 await self._store.close()
 
@@ -221,29 +221,31 @@ class MicRole:
             elif await self._move.end_group() and self._move.stays():
                 await self._begin_next()
             await self._pass_on()
-            why = await self._looked(self._store)
-            if why is None:
+            standby_report = await self._looked(self._store)
+            if standby_report is None:
                 if await self._move.end_group():  # the office is free because the store moves
                     await self._stand()
                 else:
                     await self._serve(self._store)
                 return
         except _ELSEWHERE as problem:
-            why = self._without(problem)
-        if why != self._waits:
-            self._waits = why
-            _LOG.info("standing by", code=why.code, reason=why.detail)
+            standby_report = self._failure_report(problem)
+        if standby_report != self._waits:
+            self._waits = standby_report
+            _LOG.info("standing by", code=standby_report.code, reason=standby_report.detail)
             self._context.changed()
-        if why.code == "standby":
+        if standby_report.code == "standby":
             self._move.over()
         await self._stand_by(self._store)
 
     async def _stand_by(self, store: engine.MicStore) -> None:
         if self._driver is None:
-            made = driver.Driver(standby.Standby(self._mics.known), self._home.ground(self._context), _none)
-            await self._listen(made, _elsewhere)
-            made.start()
-            self._etcd = self._relayed(store)
+            standby_driver = driver.Driver(
+                standby.Standby(self._mics.known), self._home.ground(self._context), _reject_output
+            )
+            await self._listen(standby_driver, _reject_join)
+            standby_driver.start()
+            self._etcd = self._start_etcd_proxy(store)
 
     async def _looked(self, store: engine.MicStore) -> role.Report | None:
         """Return a health report that explains why this coordinator cannot become the leader now, or None if it
@@ -253,11 +255,11 @@ class MicRole:
         members can copy the store.
         """
         if not self._move.waits and self._passing is None:
-            return await self._occupied(store)
+            return await self._check_current_leader(store)
         await self._stand_by(store)
         with anyio.move_on_after(MOVES_LOOK_S):
-            return await self._occupied(store)
-        return self._without(errors.NoQuorumError("the store's new members have not started yet"))
+            return await self._check_current_leader(store)
+        return self._failure_report(errors.NoQuorumError("the store's new members have not started yet"))
 
     async def _begin_next(self, *, late: bool = False) -> None:
         """Switch from the old store to this server's member of the new Raft group, as part of a store move. `late`
@@ -298,27 +300,27 @@ class MicRole:
         wanted = await self._move.last_document(self._passing)
         if wanted is self._passing:
             return
-        await self._silence("the store has moved")
+        await self._stop_listening("the store has moved")
         if wanted is not None:
-            made = driver.Driver(wanted.machine, self._home.ground(self._context), wanted.perform)
-            await self._listen(made, _elsewhere)
+            move_driver = driver.Driver(wanted.machine, self._home.ground(self._context), wanted.perform)
+            await self._listen(move_driver, _reject_join)
             wanted.expected = self._relays
-            wanted.attach(made.act)
-            made.start()
+            wanted.attach(move_driver.act)
+            move_driver.start()
             self._passing = wanted
 
-    def _relayed(self, store: engine.MicStore) -> etcd_listener.Closing | None:
+    def _start_etcd_proxy(self, store: engine.MicStore) -> etcd_listener.Closing | None:
         """Start the proxy that forwards etcd clients to the leader, if the role has an `etcd_port`."""
         if self._params.etcd_port is None:
             return None
         own = self._home.identity
         active = etcd_relay.Active(store, own.cluster, own.server_id)
-        made = etcd_relay.Relay(active.find, self._home.ground(self._context).local_address, active.wait)
+        proxy = etcd_relay.Relay(active.find, self._home.ground(self._context).local_address, active.wait)
         place = self._context.address, self._params.etcd_port
-        self._context.background(functools.partial(made.run, *place))
-        return made
+        self._context.background(functools.partial(proxy.run, *place))
+        return proxy
 
-    async def _occupied(self, store: engine.MicStore) -> role.Report | None:
+    async def _check_current_leader(self, store: engine.MicStore) -> role.Report | None:
         """Check who is the leader. Return a health report that explains why this coordinator cannot become the
         leader now, or None if it can. Raises `NoQuorumError` if the store has no quorum.
         """
@@ -345,7 +347,7 @@ class MicRole:
             else role.Report(role.Health.HEALTHY, "standby", f"server {self._other[1]} is active")
         )
 
-    def _without(self, problem: errors.TiercastError) -> role.Report:
+    def _failure_report(self, problem: errors.TiercastError) -> role.Report:
         """Return the health report after a failed attempt to become the leader. A missing quorum counts as
         degraded only if the store has had a quorum since it was opened.
         """
@@ -357,12 +359,12 @@ class MicRole:
     async def _serve(self, store: engine.MicStore) -> None:
         """Acquire leadership and serve. Raises `HeldError` or the errors of `startup.open_mic`."""
         context = self._context
-        here = msgspec.structs.replace(server_state.find(context), own=self._home.own)
-        identity = here.own.identity
-        self._authority = await credentials.newest(store, here.root, identity, self._authority)
+        home = msgspec.structs.replace(server_state.find(context), own=self._home.own)
+        identity = home.own.identity
+        self._authority = await credentials.newest(store, home.root, identity, self._authority)
         # A server agent of 0.1.0 records no mode, and may restart this role after a newer version was installed.
-        from_0_1 = here.content.target is not None and here.content.target.content.published_mode is None
-        means = request_context.Dependencies(
+        from_0_1 = home.content.target is not None and home.content.target.content.published_mode is None
+        deps = request_context.Dependencies(
             identity.cluster,
             identity.server_id,
             context.server,
@@ -371,53 +373,53 @@ class MicRole:
             context.clock,
             context.random,
             server_compatible=lambda: compatibility.on_server(context.server_directory, default=from_0_1),
-            save_authority=functools.partial(authority.Authority.save, disk=here.root),
+            save_authority=functools.partial(authority.Authority.save, disk=home.root),
             lineage=store if isinstance(store, port.Lineage) else None,
             copies=self._move.copies,
             previous_leader_until=self._office.until,
         )
-        served = await startup.open_mic(means, store, _memory(here, context))
+        served = await startup.open_mic(deps, store, _load_local_state(home, context))
         assert self._artifacts is not None
         await catalogue.attach(served.ctx, self._artifacts.depot)
-        await self._silence("this coordinator is becoming the leader")
+        await self._stop_listening("this coordinator is becoming the leader")
         self._move.copies.active = True
-        made = driver.Driver(served.machine, here.ground(context), served.perform)
-        keys = publishing.Publisher(served.ctx, here.own)
+        leader_driver = driver.Driver(served.machine, home.ground(context), served.perform)
+        keys = publishing.Publisher(served.ctx, home.own)
         await self._listen(
-            made, functools.partial(served.answered, join_messages.JOIN, permissions.DOOR), keys
+            leader_driver, functools.partial(served.answered, join_messages.JOIN, permissions.DOOR), keys
         )
         self._etcd = await etcd_listener.listen(served, self._context, self._params)
-        self._running = _Running(served, made, keys)
+        self._running = _Running(served, leader_driver, keys)
         self._move.over()
-        served.attach(made.act)
-        made.start()
+        served.attach(leader_driver.act)
+        leader_driver.start()
 
     async def _listen(
-        self, made: driver.Driver, join: enrollment.Ask, keys: publishing.Publisher | None = None
+        self, new_driver: driver.Driver, join: enrollment.Ask, keys: publishing.Publisher | None = None
     ) -> None:
-        self._driver = made  # `stop` closes it from here on
-        door = enrollment.Door(self._shown, join, self._context.clock)
+        self._driver = new_driver  # `stop` closes it from here on
+        join_endpoint = enrollment.Door(self._join_credentials, join, self._context.clock)
         assert self._artifacts is not None
-        strangers = self._artifacts.service.beside(self._move.copies.beside(door))
+        strangers = self._artifacts.service.beside(self._move.copies.beside(join_endpoint))
         strangers = strangers if keys is None else keys.service.beside(strangers)
-        await made.listen(self._context.address, self._params.port, strangers)
+        await new_driver.listen(self._context.address, self._params.port, strangers)
         self._former = former_addresses.FormerAddresses(
-            lambda address: made.listen(address, self._params.port, strangers)
+            lambda address: new_driver.listen(address, self._params.port, strangers)
         )
         await self._former.follow(runtime_former.of(self._context, self._context.view().body))
 
-    def _shown(self) -> enrollment.Shown:
+    def _join_credentials(self) -> enrollment.Shown:
         """Return the certificate and CAs to present to joining machines."""
         content = self._home.content if self._running is None else self._running.mic.ctx.state.content
         return enrollment.Shown(self._home.own.identity, content.trust.content.roots)
 
-    async def _rotated(self, what: str) -> rotate_keys.Progress:
+    async def _rotate(self, verb: str) -> rotate_keys.Progress:
         """Start a CA or key rotation, or return its progress, for a control-socket request. Raises
         `NoCoordinatorError` if this coordinator is a standby.
         """
         ctx = self._active()
         assert self._store is not None
-        return await credentials.rotated(ctx, what, self._store, self._home.own.identity)
+        return await credentials.rotated(ctx, verb, self._store, self._home.own.identity)
 
     async def _reset(self, name: str, password: str) -> str:
         """Reset an administrator's password for a control-socket request. Raises `NoCoordinatorError` if this
@@ -463,7 +465,7 @@ class MicRole:
             )
         return self._running.mic.ctx
 
-    async def _silence(self, reason: str) -> None:
+    async def _stop_listening(self, reason: str) -> None:
         etcd, self._etcd = self._etcd, None
         if etcd is not None:
             await etcd.close()
@@ -476,7 +478,7 @@ class MicRole:
                 await self._driver.close(reason)
             self._driver, self._former = None, None
 
-    async def _go_on(self) -> None:
+    async def _run_leadership_loop(self) -> None:
         """Switch this coordinator between standby and leader as leadership changes, until cancelled. If the network
         driver fails because of a bug or a disk error, the driver's error is raised.
         """
@@ -496,27 +498,27 @@ class MicRole:
             self._context.changed()
             running = self._running
             try:
-                await _either(running)
+                await _run_until_stopped(running)
             except errors.TiercastError as problem:
                 ended = problem
                 _LOG.warning("no longer the leader", code=problem.code, reason=problem.message)
                 self._running, self._relays = None, running.mic.relays
                 self._waits = role.Report(role.Health.PROGRESSING, problem.code, problem.message)
                 self._context.changed()
-                await self._silence(problem.message)
+                await self._stop_listening(problem.message)
 
-    async def _note_office(self) -> None:
+    async def _record_leadership(self) -> None:
         while True:
             if self._running is not None:
                 self._office.serving()
             await anyio.sleep(office_seen.NOTED_S)
 
-    async def _answer_here(self, store: engine.MicStore) -> None:
+    async def _serve_control_socket(self, store: engine.MicStore) -> None:
         """Serve the local control socket. If the socket cannot be opened, the error is logged and the coordinator
         keeps running.
         """
         served = control_socket.Served(
-            store.member, lambda: self.report().code or "active", store.status, store.snapshot, self._rotated,
+            store.member, lambda: self.report().code or "active", store.status, store.snapshot, self._rotate,
             self._reset, self._rollback, self._rollout, functools.partial(self._raise_level, store), self._prepare,
         )  # fmt: skip
         path = settings.Layout(self._context.server_directory).socket(control_socket.NAME)
@@ -528,7 +530,7 @@ class MicRole:
             )
 
 
-async def _either(running: _Running) -> None:
+async def _run_until_stopped(running: _Running) -> None:
     """Run the active coordinator until it has to step down or its network driver fails. Then raise the error that
     caused the stop.
     """
@@ -548,31 +550,31 @@ async def _either(running: _Running) -> None:
         raise several.exceptions[0] from None
 
 
-async def _released(held: leadership.Office) -> None:
+async def _release_leadership(leader_lease: leadership.Office) -> None:
     """Try for up to one second to release leadership. A lease that is not released expires automatically."""
     with anyio.move_on_after(1.0):
         try:
-            await held.release()
+            await leader_lease.release()
         except errors.TiercastError as problem:
             _LOG.info("cannot release the leader lease", reason=problem.message)
 
 
-async def _elsewhere(_carried: bytes) -> tuple[str, bytes]:
+async def _reject_join(_carried: bytes) -> tuple[str, bytes]:
     """Reject a join request on a standby, which cannot issue identities."""
     return errors.NoCoordinatorError.code, b""
 
 
-def _none(output: object) -> None:
+def _reject_output(output: object) -> None:
     raise AssertionError(f"unexpected output from a standby coordinator: {output}")
 
 
-def _memory(here: server_state.Home, context: role.Context) -> startup.Memory:
+def _load_local_state(home: server_state.Home, context: role.Context) -> startup.Memory:
     """Load the part of the coordinator's state that is kept outside the store: the highest issued version, the
     initial configuration, and the configuration that this server has accepted. Raises `DamagedError` if that state
     is corrupt.
     """
-    data = here.root.read(bootstrap.FILE)
+    data = home.root.read(bootstrap.FILE)
     mark = high_water_mark.HighWater(disk.DirectoryDisk(context.state_directory))
     first = None if data is None else bootstrap.decode(data)
-    accepted = None if here.content.target is None else here.content
-    return startup.Memory(mark, first, accepted, here.body)
+    accepted = None if home.content.target is None else home.content
+    return startup.Memory(mark, first, accepted, home.body)

@@ -51,8 +51,8 @@ class OwnCertificate:
                     _names(pair[0]), certificates.validity(pair[0])[1], tls.https_context(*pair)
                 )
                 self._seen = pair
-        except _UNUSABLE as wrong:
-            return f"{params.certificate} with {params.certificate_key}: {redaction.reason(wrong)}"
+        except _UNUSABLE as error:
+            return f"{params.certificate} with {params.certificate_key}: {redaction.reason(error)}"
         return ""
 
     @property
@@ -65,12 +65,12 @@ class OwnCertificate:
         `SSLContext.sni_callback`. A client that connects by IP address sends no host name, and receives the
         cluster's certificate.
         """
-        held = self._read
-        if held is None or name is None:
+        certificate = self._read
+        if certificate is None or name is None:
             return
-        request = name.lower().rstrip(".")
-        if request in held.names or f"*.{request.partition('.')[2]}" in held.names:
-            connection.context = held.context
+        host_name = name.lower().rstrip(".")
+        if host_name in certificate.names or f"*.{host_name.partition('.')[2]}" in certificate.names:
+            connection.context = certificate.context
 
 
 def _names(pem: bytes) -> frozenset[str]:

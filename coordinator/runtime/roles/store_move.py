@@ -40,8 +40,8 @@ class StoreMove:
     """The state of a store move on this server. One instance exists for the lifetime of the role."""
 
     def __init__(self, home: server_state.Home, layout: settings.Layout, clock: effects.Clock) -> None:
-        self.copies = copies.Copies(home.identity.cluster, home.own, clock, self._gives)
-        self.copies.late = self._late
+        self.copies = copies.Copies(home.identity.cluster, home.own, clock, self._copy_source)
+        self.copies.late = self._late_join_data
         self._home = home
         self._layout = layout
         self._clock = clock
@@ -56,21 +56,21 @@ class StoreMove:
         """Whether the new group is still waiting for its members."""
         self._over = False
 
-    def _gives(self) -> copies.Gives | None:
+    def _copy_source(self) -> copies.Gives | None:
         """Return the state from which other servers copy the store. During a move, that is the old Raft group's
         final state, so that all new members start from the same state.
         """
         ended, store = self._ended, self._store
         if ended is None or store is None or store.sealed:
             return ended or store
-        return ended if self._began_by_a_move(store) else store
+        return ended if self._created_by_move(store) else store
 
-    def _late(self, server: names.ServerId) -> copies.Late | None:
+    def _late_join_data(self, server: names.ServerId) -> copies.Late | None:
         """Return what a server needs to join a new Raft group that has already started without it: the member list
         and its encrypted authority keys. Return None if no store move is in progress.
         """
         store = self._store
-        if store is None or not self._began_by_a_move(store):
+        if store is None or not self._created_by_move(store):
             return None
         box = store.local(keys.sealed(server))
         return copies.Late(store.group, b"" if box is None else box.value)
@@ -100,7 +100,7 @@ class StoreMove:
         next_group.place_late(self._layout)
 
     @staticmethod
-    def _began_by_a_move(store: raft.RaftStore) -> bool:
+    def _created_by_move(store: raft.RaftStore) -> bool:
         """Return whether the store's Raft group was created by a store move that is still in progress."""
         item = store.local(keys.MOVE)
         return item is not None and moves.MOVE.decode(item.value).begun(store.group)
@@ -136,7 +136,7 @@ class StoreMove:
         if store is None:
             return False
         if not store.sealed:
-            if self._began_by_a_move(store):
+            if self._created_by_move(store):
                 return False  # also while there is no majority that could be asked
             item = await store.get(keys.MOVE)
             move = None if item is None else moves.MOVE.decode(item.value)
@@ -190,7 +190,9 @@ class StoreMove:
         the new Raft group can start.
         """
         servers = [seat.server for seat in self._seats()]
-        missing = tuple(server for server in servers if server != self._me and not self._is_whole(server))
+        missing = tuple(
+            server for server in servers if server != self._me and not self._has_complete_copy(server)
+        )
         if 2 * (len(servers) - len(missing)) <= len(servers):
             self._since = 0.0
             return missing
@@ -200,9 +202,9 @@ class StoreMove:
     def _seats(self) -> tuple[membership.Seat, ...]:
         return () if self._ended is None else membership.seats(self._ended.members)
 
-    def _is_whole(self, server: names.ServerId) -> bool:
-        said = self.copies.taking(server)
-        return said is not None and said.whole
+    def _has_complete_copy(self, server: names.ServerId) -> bool:
+        progress = self.copies.taking(server)
+        return progress is not None and progress.whole
 
     def over(self) -> None:
         """Record that the store move has finished: the new Raft group has a leader, which distributes the
@@ -224,9 +226,9 @@ class StoreMove:
         if self._over or alone or self.waits:
             return None
         reads = typing.cast("port.Store", self._ended)  # `load` only reads
-        past = await state.load(reads, self._home.identity.cluster)
-        assert past is not None, "a store cannot be moved before it has a document"
-        return passing_on.PassingOn(self._home.identity.cluster, self._me, past, self._clock)
+        stored_state = await state.load(reads, self._home.identity.cluster)
+        assert stored_state is not None, "a store cannot be moved before it has a document"
+        return passing_on.PassingOn(self._home.identity.cluster, self._me, stored_state, self._clock)
 
     def report(self) -> role.Report:
         """Return the health report for a coordinator that cannot serve, because a store move has closed its Raft
@@ -235,14 +237,14 @@ class StoreMove:
         detail = "the store was handed over to other members, and the old Raft group has been shut down"
         missing = self.waits_for()
         if missing:
-            found = ", ".join(self._name(server) for server in missing)
-            detail = f"the store is moving; the copy of the store is not complete yet on {found}"
+            server_names = ", ".join(self._name(server) for server in missing)
+            detail = f"the store is moving; the copy of the store is not complete yet on {server_names}"
         return role.Report(role.Health.DEGRADED, "handed_over", detail)
 
     def _name(self, server: names.ServerId) -> str:
         assert self._ended is not None
-        held = self._ended.source().state.keys
-        item, trust = held.get(keys.admission(server)), held.get(keys.TRUST)
+        final_keys = self._ended.source().state.keys
+        item, trust = final_keys.get(keys.admission(server)), final_keys.get(keys.TRUST)
         if item is None or trust is None:
             return server
         signed = mirror.verify(item.value, signing.Keyring.trusting(trust.value, self._home.identity.cluster))

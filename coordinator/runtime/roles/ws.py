@@ -75,13 +75,13 @@ class WsRole:
         if pair is not None:
             await self._listen(pair)
         context.background(self._watch)
-        context.background(self._certified)
+        context.background(self._keep_certificate_current)
         layout = settings.Layout(context.server_directory)
-        context.background(functools.partial(credentials.follow, self._home, layout, self._learned))
+        context.background(functools.partial(credentials.follow, self._home, layout, self._on_credentials))
 
-    def _learned(self, held: credentials.Papers) -> None:
+    def _on_credentials(self, current: credentials.Papers) -> None:
         assert self._link is not None
-        credentials.pass_on(self._link, held)
+        credentials.pass_on(self._link, current)
         self._look.set()
 
     async def _listen(self, pair: ws_certificate.Pair) -> None:
@@ -97,9 +97,9 @@ class WsRole:
             own=self._own,
             admin=self._params.admin or _on_master_site(context),
         )
-        app.on_response_prepare.append(self._tell_present_address)
+        app.on_response_prepare.append(self._add_moved_header)
         app.on_response_prepare.append(self._add_compatibility_header)
-        self._look_at_own()
+        self._reload_own_certificate()
         self._tls = tls.https_context(pair.certificate, pair.key)
         self._ends.labels("cluster").set(pair.span[1])
         self._tls.sni_callback = self._own_certificate.choose
@@ -118,7 +118,7 @@ class WsRole:
         if compatibility.on_server(self._context.server_directory):
             response.headers[compatibility.HEADER] = compatibility.MODE
 
-    async def _tell_present_address(self, request: web.Request, response: web.StreamResponse) -> None:
+    async def _add_moved_header(self, request: web.Request, response: web.StreamResponse) -> None:
         """If a request arrived on one of the role's previous addresses, add a response header that gives the role's
         current address.
         """
@@ -139,7 +139,7 @@ class WsRole:
         assert self._link is not None
         raise await self._link.driver.failed
 
-    async def _certified(self) -> None:
+    async def _keep_certificate_current(self) -> None:
         """Obtain the role's HTTPS certificate and keep renewing it, until cancelled."""
         pair = self._certificate.kept()
         while True:
@@ -148,33 +148,33 @@ class WsRole:
                 try:
                     pair = self._certificate.here() or await self._certificate.request()
                 except errors.TiercastError as problem:
-                    self._without(problem)
+                    self._report_no_certificate(problem)
                 else:
-                    await self._shown(pair)
+                    await self._use_certificate(pair)
             with anyio.move_on_after(AGAIN_S if pair is None else LOOK_S):
                 await self._look.wait()
-            self._look_at_own()
+            self._reload_own_certificate()
 
-    def _look_at_own(self) -> None:
-        wrong = self._own_certificate.look(self._params)
+    def _reload_own_certificate(self) -> None:
+        reason = self._own_certificate.look(self._params)
         if self._own_certificate.until is None:
             self._ends.remove("own")
         else:
             self._ends.labels("own").set(self._own_certificate.until)
-        if wrong != self._unusable:
-            self._unusable = wrong
-            if wrong:
-                _LOG.warning("cannot use the operator-supplied HTTPS certificate", reason=wrong)
+        if reason != self._unusable:
+            self._unusable = reason
+            if reason:
+                _LOG.warning("cannot use the operator-supplied HTTPS certificate", reason=reason)
             self._context.changed()
 
-    def _without(self, problem: errors.TiercastError) -> None:
+    def _report_no_certificate(self, problem: errors.TiercastError) -> None:
         waits = role.Report(role.Health.PROGRESSING, "no_certificate", problem.message)
         if waits != self._waits:
             self._waits = waits
             _LOG.warning("cannot obtain an HTTPS certificate yet", code=problem.code, reason=problem.message)
             self._context.changed()
 
-    async def _shown(self, pair: ws_certificate.Pair) -> None:
+    async def _use_certificate(self, pair: ws_certificate.Pair) -> None:
         if self._tls is not None:
             tls.renew_https(self._tls, pair.certificate, pair.key)
             self._ends.labels("cluster").set(pair.span[1])
@@ -188,7 +188,7 @@ class WsRole:
         if old.admin != new.admin:
             return role.RestartNeeded("changing `admin` requires a restart")
         self._params = new
-        self._look_at_own()
+        self._reload_own_certificate()
         return role.AppliedHot()
 
     async def configured(self, view: role.View) -> None:

@@ -52,9 +52,9 @@ class Pair(msgspec.Struct, frozen=True):
     def covers(self, addresses: Sequence[str]) -> bool:
         """Return whether the certificate is valid for all these addresses."""
         read = x509.load_pem_x509_certificate(self.certificate)
-        named = read.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        alt_names = read.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         return {ipaddress.ip_address(item) for item in addresses} <= set(
-            named.get_values_for_type(x509.IPAddress)
+            alt_names.get_values_for_type(x509.IPAddress)
         )
 
     def fresh(self, wall: float) -> bool:
@@ -96,14 +96,18 @@ class Certificate:
             return None
         pair = Pair(certificate, key)
         try:
-            mine = certificates.public_pem(key) == _public(certificate)
-            good = mine and self._of_a_trusted_ca(certificate) and pair.holds(self._context.clock.wall())
+            key_matches = certificates.public_pem(key) == _public(certificate)
+            good = (
+                key_matches
+                and self._has_trusted_issuer(certificate)
+                and pair.holds(self._context.clock.wall())
+            )
             return pair if good and pair.covers(self.addresses) else None
-        except (ValueError, x509.ExtensionNotFound, errors.TiercastError) as wrong:
-            _LOG.warning("cannot use the saved HTTPS certificate", reason=redaction.reason(wrong))
+        except (ValueError, x509.ExtensionNotFound, errors.TiercastError) as error:
+            _LOG.warning("cannot use the saved HTTPS certificate", reason=redaction.reason(error))
             return None
 
-    def _of_a_trusted_ca(self, certificate: bytes) -> bool:
+    def _has_trusted_issuer(self, certificate: bytes) -> bool:
         """Return whether a currently trusted CA issued the certificate. The check is needed because the
         certificate may have been copied from another system. Parsing errors are propagated.
         """
@@ -112,15 +116,17 @@ class Certificate:
     def here(self) -> Pair | None:
         """Issue a certificate locally, or return None if this server's authority keys are missing or out of date."""
         try:
-            held = authority.Authority.load(self._home.root)
+            authority_keys = authority.Authority.load(self._home.root)
         except errors.NotFoundError:
             return None
-        if held.ca_pem.strip() != self._home.own.roots[-1].strip():
+        if authority_keys.ca_pem.strip() != self._home.own.roots[-1].strip():
             return None
         key = certificates.new_key()
-        wall, named = self._context.clock.wall(), [self._context.server, "localhost"]
-        made = authority.issue_https(held, certificates.public_pem(key), self.addresses, named, wall)
-        return self._keep(Pair(made, key))
+        wall, host_names = self._context.clock.wall(), [self._context.server, "localhost"]
+        certificate_pem = authority.issue_https(
+            authority_keys, certificates.public_pem(key), self.addresses, host_names, wall
+        )
+        return self._save(Pair(certificate_pem, key))
 
     async def request(self) -> Pair:
         """Request a certificate from the coordinator. Raises `TiercastError` if no valid certificate is issued."""
@@ -133,27 +139,27 @@ class Certificate:
             raise errors.NoCoordinatorError(f"the coordinator did not issue an HTTPS certificate: {code}")
         try:
             issued = msgspec.json.decode(data, type=ws_certificate.Issued)
-            made = issued.certificate_pem.encode()
-            if _public(made) != certificates.public_pem(key):
+            certificate_pem = issued.certificate_pem.encode()
+            if _public(certificate_pem) != certificates.public_pem(key):
                 raise errors.ProtocolError(
                     "the HTTPS certificate that the coordinator issued does not match this server's key"
                 )
-        except (msgspec.DecodeError, ValueError) as wrong:
+        except (msgspec.DecodeError, ValueError) as error:
             raise errors.ProtocolError(
-                f"the HTTPS certificate that the coordinator issued cannot be read: {redaction.reason(wrong)}"
-            ) from wrong
-        return self._keep(Pair(made, key))
+                f"the HTTPS certificate that the coordinator issued cannot be read: {redaction.reason(error)}"
+            ) from error
+        return self._save(Pair(certificate_pem, key))
 
-    def _keep(self, pair: Pair) -> Pair:
+    def _save(self, pair: Pair) -> Pair:
         """Save the private key and then the certificate to disk. If the process crashes between the two writes, the
         files do not match and are ignored at the next start.
         """
         try:
             self._disk.write(KEY_FILE, pair.key)
             self._disk.write(CERTIFICATE_FILE, pair.certificate)
-        except OSError as wrong:
+        except OSError as error:
             _LOG.warning(
-                "cannot save the HTTPS certificate", reason=redaction.reason(wrong)
+                "cannot save the HTTPS certificate", reason=redaction.reason(error)
             )  # after an error it is only lost at the next start
         return pair
 

@@ -71,21 +71,21 @@ def initialise(
         token = tokens.new_token(random)
         identity = authority.enrolled(keys, server_id, wall)
         first_server = bootstrap.First(server_id, names.ServerName(wanted.name), identity.key_digest)
-        made = bootstrap.first_objects(keys, first_server, document, token, wall)
+        seed = bootstrap.first_objects(keys, first_server, document, token, wall)
         keys.save(root)
-        root.write(authority.TRUST_FILE, made.trust)
+        root.write(authority.TRUST_FILE, seed.trust)
         root.write(authority.JOINED_FILE, b"[]")
-        root.write(bootstrap.FILE, bootstrap.encode(made))
+        root.write(bootstrap.FILE, bootstrap.encode(seed))
         engine.save(root, etcd)
-        _first_ledger(root, made, cluster)
+        _first_ledger(root, seed, cluster)
         identity.save(root)
     return Made(cluster, server_id, keys.ca_pem, token)
 
 
-def _first_ledger(root: disk.DirectoryDisk, made: bootstrap.Seed, cluster: names.ClusterId) -> None:
-    content = bootstrap.content(made, cluster)
+def _first_ledger(root: disk.DirectoryDisk, seed: bootstrap.Seed, cluster: names.ClusterId) -> None:
+    content = bootstrap.content(seed, cluster)
     book = ledger.Ledger(disk.DirectoryDisk(root.root / "ledger"))
-    book.store(mirror.to_ledger(content), (content.digest, made.body), ())
+    book.store(mirror.to_ledger(content), (content.digest, seed.body), ())
 
 
 def basic_document(wanted: First) -> model.Document:
@@ -108,10 +108,10 @@ def check_address(address: str) -> None:
             try:
                 probe.bind((address, port))
             except OSError as problem:
-                raise _explained(problem, address, port) from problem
+                raise _bind_error(problem, address, port) from problem
 
 
-def _explained(problem: OSError, address: str, port: int) -> errors.TiercastError:
+def _bind_error(problem: OSError, address: str, port: int) -> errors.TiercastError:
     if problem.errno == errno.EADDRINUSE:
         hint = f"run `ss -lptn 'sport = :{port}'` to see which process is using the port"
         return errors.InUseError(f"port {port} is already in use on {address}", hint=hint)
@@ -121,7 +121,7 @@ def _explained(problem: OSError, address: str, port: int) -> errors.TiercastErro
 
 def checked(document: model.Document) -> model.Document:
     """Validate the document and return it. Raises `UsageError` with the first validation error."""
-    wrong = [f for f in validation.validate(document, role_types.load()) if f.severity == "error"]
-    if wrong:
-        raise errors.UsageError(f"{wrong[0].rule}: {wrong[0].message}", hint=wrong[0].hint)
+    findings = [f for f in validation.validate(document, role_types.load()) if f.severity == "error"]
+    if findings:
+        raise errors.UsageError(f"{findings[0].rule}: {findings[0].message}", hint=findings[0].hint)
     return document

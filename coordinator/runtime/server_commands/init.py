@@ -104,14 +104,14 @@ def init(  # noqa: PLR0913 one parameter per option
     _check_writable(path)  # before anything is created: the token exists in this file alone
     used = engine.wanted(store, store_ca, store_user_file, store_cert, store_key)
     existed = layout.root.exists()
-    made = bootstrap.initialise(layout, wanted, document, clock.SystemClock(), clock.SystemRandom(), used)
+    result = bootstrap.initialise(layout, wanted, document, clock.SystemClock(), clock.SystemRandom(), used)
     url = f"https://{f'[{address}]' if ':' in address else address}:{limits.PORT_WS}"
     try:
-        contexts.write_context(path, context or name, url, made.ca_pem, made.token.text)
+        contexts.write_context(path, context or name, url, result.ca_pem, result.token.text)
     except BaseException:
         staging.emptied(layout.root, existed=existed)
         raise
-    click.echo(f"created cluster {made.cluster} in {layout.root}", err=True)
+    click.echo(f"created cluster {result.cluster} in {layout.root}", err=True)
     if used is not None:
         click.echo(f"the coordinator will keep its store in {used.address}", err=True)
     click.echo(f"saved the one-time secret and the CA in {path} (context {context or name})", err=True)

@@ -74,8 +74,8 @@ def restore(layout: settings.Layout, file: bytes, passphrase: str) -> Backup:
     with staging.filled(layout.root) as root:
         for name, data in backup.files.items():
             root.write(name, data)
-        held, identity = authority.Authority.load(root), authority.Identity.load(root)
-        if held.cluster != identity.cluster:
+        authority_keys, identity = authority.Authority.load(root), authority.Identity.load(root)
+        if authority_keys.cluster != identity.cluster:
             raise errors.DamagedError("the backup contains keys from two different systems")
     return backup
 
@@ -97,8 +97,8 @@ def _opened(data: bytes) -> Backup:
     format_number.check("the backup", format_number.of(data), FORMAT)
     try:
         backup = msgspec.msgpack.decode(data, type=Backup)
-    except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
-        raise errors.DamagedError(f"the backup cannot be read: {redaction.reason(wrong)}") from wrong
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise errors.DamagedError(f"the backup cannot be read: {redaction.reason(error)}") from error
     if backup.format != FORMAT:
         raise errors.DamagedError(
             f"the backup has an unsupported format: {backup.format} (expected {FORMAT})"

@@ -45,17 +45,17 @@ def _passphrases(file: str | None, *, new: bool) -> tuple[str, ...]:
                 "cannot prompt for the passphrase without a terminal",
                 hint="pass the passphrase in a file with --passphrase-file",
             )
-        request: str = click.prompt("passphrase", hide_input=True, confirmation_prompt=new, err=True)
-        given: tuple[str, ...] = (decoding.composed(request), request)
+        typed: str = click.prompt("passphrase", hide_input=True, confirmation_prompt=new, err=True)
+        variants: tuple[str, ...] = (decoding.composed(typed), typed)
     elif file == STDIN:
-        given = secret_input.piped(sys.stdin.buffer, new=new)
+        variants = secret_input.piped(sys.stdin.buffer, new=new)
     else:
-        given = secret_input.file(pathlib.Path(file), new=new)
+        variants = secret_input.file(pathlib.Path(file), new=new)
     if new:
-        return given[:1]
+        return variants[:1]
     from coordinator.trust import passphrases  # noqa: PLC0415 heavy, and only this needs it
 
-    return tuple(dict.fromkeys((*given, *passphrases.former(given[0]))))
+    return tuple(dict.fromkeys((*variants, *passphrases.former(variants[0]))))
 
 
 @click.command(name="export-keys")
@@ -79,9 +79,9 @@ def export_keys(output: pathlib.Path, passphrase_file: str | None, directory: st
     (passphrase,) = _passphrases(passphrase_file, new=True)
     if odd := secret_input.oddity(passphrase):
         click.echo(f"check the passphrase: {odd}", err=True)
-    made = key_backup.export(_layout(directory), output, passphrase, clock.SystemClock())
+    backup = key_backup.export(_layout(directory), output, passphrase, clock.SystemClock())
     click.echo(
-        f"exported  {output}  cluster {made.cluster}  server {made.server_id}  {len(made.files)} files"
+        f"exported  {output}  cluster {backup.cluster}  server {backup.server_id}  {len(backup.files)} files"
     )
     click.echo(
         "keep the backup file and the passphrase in separate places, and not on this machine", err=True
@@ -105,8 +105,8 @@ def import_keys(file: pathlib.Path, passphrase_file: str | None, directory: str 
     from coordinator.runtime.server_commands import key_backup  # noqa: PLC0415 as above
 
     layout = _layout(directory)
-    made = key_backup.restore_by(layout, file.read_bytes(), _passphrases(passphrase_file, new=False))
-    click.echo(f"restored  {layout.root}  cluster {made.cluster}  server {made.server_id}")
+    backup = key_backup.restore_by(layout, file.read_bytes(), _passphrases(passphrase_file, new=False))
+    click.echo(f"restored  {layout.root}  cluster {backup.cluster}  server {backup.server_id}")
     click.echo("next:", err=True)
     click.echo(f"  tiercast store recover --dir {layout.word} --ask ADDRESS   (any running server)", err=True)
     click.echo(f"  tiercast server run --dir {layout.word}", err=True)

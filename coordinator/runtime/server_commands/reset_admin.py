@@ -59,7 +59,7 @@ def _password(name: str, *, from_stdin: bool) -> str:
             "cannot prompt for the password without a terminal",
             hint="pass the password on standard input with --password-stdin",
         )
-    request: str = click.prompt(
+    password: str = click.prompt(
         f"new password for {name}", hide_input=True, confirmation_prompt="again", err=True
     )
-    return decoding.composed(request)
+    return decoding.composed(password)

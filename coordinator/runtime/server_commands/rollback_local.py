@@ -87,15 +87,15 @@ def rollback(  # noqa: PLR0913 one parameter per option
         )
     timeout_s = durations.seconds(timeout)
     layout = settings.Layout(settings.read(os.environ, {"dir": directory}).dir)
-    way = _Way(layout.socket(control_socket.NAME))
+    client = _ControlClient(layout.socket(control_socket.NAME))
     request = apitypes_base.Rollback(to=to or 0, message=message, dry_run=True)
-    planned = _planned(way, request)
+    planned = _show_plan(client, request)
     base = planned.applied.version
     if planned.applied.unchanged:
         click.echo(f"unchanged: revision {base.revision} already has this configuration")
         if dry_run or level == Level.NONE or not planned.applied.rollout:
             return 0
-        return _Waiter(way, planned.applied.rollout, clock.SystemClock()).wait(Level(level), timeout_s)
+        return _Waiter(client, planned.applied.rollout, clock.SystemClock()).wait(Level(level), timeout_s)
     if dry_run:
         click.echo("dry run: nothing was changed")
         return 0
@@ -105,7 +105,7 @@ def rollback(  # noqa: PLR0913 one parameter per option
     request = apitypes_base.Rollback(
         to=planned.to, if_revision=base.revision, if_generation=base.generation, message=message
     )
-    applied = way.rollback(request).applied
+    applied = client.rollback(request).applied
     new = applied.version.revision
     _message(
         f"revision {new} is active and restores revision {planned.to}; rollout "
@@ -114,14 +114,14 @@ def rollback(  # noqa: PLR0913 one parameter per option
     if level == Level.NONE:
         click.echo(f"started: rollout {applied.rollout}")
         return 0
-    return _Waiter(way, applied.rollout, clock.SystemClock()).wait(Level(level), timeout_s)
+    return _Waiter(client, applied.rollout, clock.SystemClock()).wait(Level(level), timeout_s)
 
 
-def _planned(way: "_Way", request: apitypes_base.Rollback) -> local_rollback.Undone:
+def _show_plan(client: "_ControlClient", request: apitypes_base.Rollback) -> local_rollback.Undone:
     """Request a dry run of the rollback, and print the resulting plan. Raises `TiercastError` if the coordinator
     rejects the rollback or does not respond.
     """
-    planned = way.rollback(request)
+    planned = client.rollback(request)
     _message(f"rollback to revision {planned.to}")
     _message(planned.applied.plan_text.rstrip())
     for warning in planned.applied.warnings:
@@ -129,7 +129,7 @@ def _planned(way: "_Way", request: apitypes_base.Rollback) -> local_rollback.Und
     return planned
 
 
-class _Way:
+class _ControlClient:
     """A client for the control socket of the coordinator on this machine."""
 
     def __init__(self, path: str) -> None:
@@ -165,7 +165,7 @@ class _Way:
 class _Waiter:
     """Waits for one rollout, and tolerates a restart of the coordinator while it waits."""
 
-    def __init__(self, way: _Way, rollout: str, measured: effects.Clock) -> None:
+    def __init__(self, way: _ControlClient, rollout: str, measured: effects.Clock) -> None:
         self._way = way
         self._rollout = rollout
         self._clock = measured

@@ -158,14 +158,14 @@ def members(wanted: str, output: pathlib.Path | None, directory: str | None) -> 
 
     ground = _store(directory)
     if isinstance(ground, etcd.EtcdAt):
-        for line in etcd.share(_ground(directory), ground.used, membership.wanted(wanted), output):
+        for line in etcd.share(_store_env(directory), ground.used, membership.wanted(wanted), output):
             click.echo(line)
         click.echo(
             "next: run `tiercast store join FILE` on each of the other servers, then apply a configuration",
             err=True,
         )
         return
-    for line in handover.hand_over(_ground(directory), membership.wanted(wanted), output):
+    for line in handover.hand_over(_store_env(directory), membership.wanted(wanted), output):
         click.echo(line)
     click.echo("next:", err=True)
     click.echo(
@@ -192,7 +192,7 @@ def join(file: pathlib.Path, directory: str | None) -> None:
 
     from coordinator.runtime.store import handover  # noqa: PLC0415
 
-    ground = _ground(directory)
+    ground = _store_env(directory)
     content = handover.decode(file.read_bytes())
     for line in handover.join(ground, content):
         click.echo(line)
@@ -224,7 +224,7 @@ def rejoin(file: pathlib.Path | None, directory: str | None) -> None:
         raise errors.UsageError(
             "cannot rejoin a store that is in etcd", hint="use etcd's own commands to replace an etcd member"
         )
-    for line in rejoin.rejoin(_ground(directory), file):
+    for line in rejoin.rejoin(_store_env(directory), file):
         click.echo(line)
     click.echo(
         f"next: tiercast server run{settings.given(directory)}; follow the progress with "
@@ -233,7 +233,7 @@ def rejoin(file: pathlib.Path | None, directory: str | None) -> None:
     )
 
 
-def _ground(directory: str | None) -> "handover.StoreEnv":
+def _store_env(directory: str | None) -> "handover.StoreEnv":
     from coordinator.host import clock  # noqa: PLC0415 as above
     from coordinator.runtime.store import handover  # noqa: PLC0415
 
@@ -294,13 +294,13 @@ def recover(  # noqa: PLR0913 one parameter per option
             hint = "give only the server's address, without a port"
             raise errors.UsageError(f"--ask: {address[:80]!r} is not an IP address or host name", hint=hint)
 
-    position = _store(directory)
-    used = position.used if isinstance(position, etcd.EtcdAt) else None
+    current_store = _store(directory)
+    used = current_store.used if isinstance(current_store, etcd.EtcdAt) else None
     if into is not None:
         used = engine.wanted(into, ca_file, user_file, cert_file, key_file)
     if used is not None:
-        etcd.check_ours(used, position.cluster)
-    ground = _ground(directory)
+        etcd.check_ours(used, current_store.cluster)
+    ground = _store_env(directory)
     if yes or sys.stdin.isatty():
         lock.DirectoryLock(
             ground.layout.root

@@ -85,10 +85,10 @@ def _show(progress: "servers_rotate_keys.Progress") -> None:
     if not progress.waiting:
         click.echo("every server is up to date; the old CA or key will be removed within seconds")
         return
-    named = wording.listing(
+    server_names = wording.listing(
         (item.name for item in progress.waits_for), len(progress.waits_for), total=progress.waiting
     )
-    click.echo(f"waiting for   {named}")
+    click.echo(f"waiting for   {server_names}")
     for waited in progress.waits_for:
         click.echo(f"  {waited.name}: {_why(waited)}")
     click.echo(

@@ -109,10 +109,10 @@ async def serve(path: str, served: Served) -> None:
     """Serve requests on the control socket at `path` until cancelled. A stale socket file is replaced. Raises
     `OSError` if the socket cannot be opened.
     """
-    await unix_socket.serve(path, functools.partial(_attend, served))
+    await unix_socket.serve(path, functools.partial(_serve_connection, served))
 
 
-async def _attend(served: Served, stream: anyio.abc.SocketStream) -> None:
+async def _serve_connection(served: Served, stream: anyio.abc.SocketStream) -> None:
     async with stream:
         try:
             link.unix_peer(stream.extra(anyio.abc.SocketAttribute.raw_socket))  # noqa: S610 anyio's, no query
@@ -127,7 +127,7 @@ async def _attend(served: Served, stream: anyio.abc.SocketStream) -> None:
 
 async def _answer(served: Served, line: bytes) -> Answer:
     try:
-        return await _done(served, msgspec.json.decode(line, type=Ask))
+        return await _execute(served, msgspec.json.decode(line, type=Ask))
     except errors.TiercastError as problem:
         return Answer(problem.code, problem.message, problem.hint)
     except OSError as problem:
@@ -147,7 +147,7 @@ async def _answer(served: Served, line: bytes) -> Answer:
         )
 
 
-async def _done(served: Served, ask: Ask) -> Answer:
+async def _execute(served: Served, ask: Ask) -> Answer:
     """Carry out a request from the control socket. Raises `TiercastError` if the request is invalid or fails."""
     member = served.member
     match ask.verb:
@@ -183,16 +183,16 @@ def ask(path: str, request: Ask, timeout_s: float = ANSWER_S) -> Answer | None:
             line = b"".join(iter(lambda: link.recv(LINE_BYTES), b""))
         except (FileNotFoundError, ConnectionRefusedError):
             return None
-        except OSError as wrong:
+        except OSError as error:
             raise errors.UnreachableError(
-                f"the coordinator does not respond on {path}: {redaction.reason(wrong)}"
-            ) from wrong
+                f"the coordinator does not respond on {path}: {redaction.reason(error)}"
+            ) from error
     try:
         answer = msgspec.json.decode(line, type=Answer)
-    except msgspec.DecodeError as wrong:
+    except msgspec.DecodeError as error:
         raise errors.ProtocolError(
             "the coordinator closed the connection before it responded", hint="try again"
-        ) from wrong
+        ) from error
     if answer.code:
         raise _error(answer)
     return answer

@@ -92,8 +92,7 @@ _SAID = msgspec.msgpack.Decoder(Said)
 
 
 class Taking(msgspec.Struct, frozen=True):
-    """The latest progress report from a server that is copying the store, and the time at which the report arrived.
-    """
+    """The latest progress report from a server that is copying the store, and the time at which the report arrived."""
 
     said: Said
     heard: float
@@ -125,11 +124,11 @@ class Copies:
         self._gives = gives
         self._knocked: knock.Listener | None = None
         self._open: set[anyio.CancelScope] = set()
-        self.late: Callable[[names.ServerId], Late | None] = _in_time
+        self.late: Callable[[names.ServerId], Late | None] = _never_late
         self.external: Callable[[names.ServerId], Awaitable[External]] | None = None
         self.artifacts: Callable[[], tuple[tuple[str, str], ...]] = tuple
         self.active = False
-        self.reads: Reads = _nothing
+        self.reads: Reads = _no_key
         """The function that reads keys from the external store."""
         self._cluster = cluster
         self._own = own
@@ -148,8 +147,8 @@ class Copies:
         needed for a single-member store, which does not listen on that port itself. Raises `UnreachableError` if
         the port cannot be opened.
         """
-        gives = self._gives()
-        if self._knocked is None and gives is not None and len(gives.source().members) == 1:
+        copy_source = self._gives()
+        if self._knocked is None and copy_source is not None and len(copy_source.source().members) == 1:
             self._knocked = await knock.listen(address, limits.PORT_RAFT, self._own)
 
     def deaf(self) -> None:
@@ -162,7 +161,7 @@ class Copies:
         """Return a connection handler that lets store copies share a port with the join endpoint `door`. The
         handler routes copy requests to this service, and all other connections to `door`.
         """
-        return _Both(self, door)
+        return _Router(self, door)
 
     async def attend(self, connected: socket.socket, until: float) -> None:
         """Send a copy of the store to one connected server, until the server disconnects. Errors are logged, not
@@ -186,33 +185,33 @@ class Copies:
             stream = await store_stream.accept(connected, until, self._own)
             server = stream.peer.server_id
             try:
-                await self._give(stream)
+                await self._send_copy(stream)
             finally:
                 stream.close()
         except (OSError, errors.TiercastError, msgspec.MsgspecError) as problem:
             _LOG.info("stopped sending a copy of the store", server=server, reason=redaction.reason(problem))
 
-    async def _give(self, stream: store_stream.Stream) -> None:
-        said = _SAID.decode(await stream.receive())
+    async def _send_copy(self, stream: store_stream.Stream) -> None:
+        progress = _SAID.decode(await stream.receive())
         problem = await self._refusal(stream.peer)
         if problem:
-            await stream.send(_encoded(Refused(problem)))
+            await stream.send(_encode(Refused(problem)))
             return
         announced = self.artifacts()
         if announced:
-            await stream.send(_encoded(Artifacts(announced)))
+            await stream.send(_encode(Artifacts(announced)))
         try:
             async with anyio.create_task_group() as tasks:
-                tasks.start_soon(self._listen, stream, said)
+                tasks.start_soon(self._listen, stream, progress)
                 tasks.start_soon(self._announce_artifacts, stream, announced)
                 if self.external is not None:
-                    await stream.send(_encoded(await self.external(stream.peer.server_id)))
+                    await stream.send(_encode(await self.external(stream.peer.server_id)))
                     await anyio.sleep_forever()
                 late = self.late(stream.peer.server_id) if self.active else None
                 if late is not None:
-                    await stream.send(_encoded(late))
+                    await stream.send(_encode(late))
                     await anyio.sleep_forever()
-                await self._feed(stream, copying.Giver(said.have))
+                await self._feed(stream, copying.Giver(progress.have))
         except BaseExceptionGroup as several:
             raise several.exceptions[0] from None
 
@@ -226,25 +225,25 @@ class Copies:
             await anyio.sleep(BEAT_S / 4)
             if self.active and (stored := self.artifacts()) != announced:
                 announced = stored
-                await stream.send(_encoded(Artifacts(stored)))
+                await stream.send(_encode(Artifacts(stored)))
 
-    async def _listen(self, stream: store_stream.Stream, said: Said) -> None:
+    async def _listen(self, stream: store_stream.Stream, progress: Said) -> None:
         server = stream.peer.server_id
         while True:
-            self._taking[server] = Taking(said, self._clock.monotonic())
-            said = _SAID.decode(await stream.receive())
+            self._taking[server] = Taking(progress, self._clock.monotonic())
+            progress = _SAID.decode(await stream.receive())
 
     async def _feed(self, stream: store_stream.Stream, giver: copying.Giver) -> None:
-        while (gives := self._gives()) is not None:
-            source = gives.source()
+        while (copy_source := self._gives()) is not None:
+            source = copy_source.source()
             frame = giver.next(source)
             if frame is not None:
-                await stream.send(_encoded(frame))
+                await stream.send(_encode(frame))
                 continue
             with anyio.move_on_after(BEAT_S) as waited:
-                await gives.moved()
+                await copy_source.moved()
             if waited.cancelled_caught:
-                await stream.send(_encoded(copying.Entries((), source.applied)))
+                await stream.send(_encode(copying.Entries((), source.applied)))
 
     async def _refusal(self, peer: peers.PeerIdentity) -> str:
         """Return why `peer` is not allowed to copy the store from this coordinator, or an empty string if it is
@@ -252,10 +251,10 @@ class Copies:
         """
         if self.external is not None:
             return await refusal(self.reads, self._cluster, peer) if self.active else _PASSIVE
-        gives = self._gives()
-        if gives is None:
+        copy_source = self._gives()
+        if copy_source is None:
             return "this server has no store to copy"
-        state = gives.source().state
+        state = copy_source.source().state
         if not self.active and not state.sealed:
             return _PASSIVE
 
@@ -265,15 +264,15 @@ class Copies:
         return await refusal(local, self._cluster, peer)
 
 
-async def _nothing(_key: bytes) -> None:
+async def _no_key(_key: bytes) -> None:
     """Return None for every key. It is the default for `Copies.reads` while no store is open."""
 
 
-def _in_time(_server: names.ServerId) -> None:
+def _never_late(_server: names.ServerId) -> None:
     """Return None for every server. It is the default for `Copies.late`, and means that no member joins late."""
 
 
-class _Both:
+class _Router:
     """Routes each connection by its first byte to the copy service or to the join endpoint."""
 
     def __init__(self, copies: Copies, door: serve.Strangers) -> None:
@@ -304,5 +303,5 @@ async def refusal(reads: Reads, cluster: names.ClusterId, peer: peers.PeerIdenti
     return "this server is revoked" if peer.server_id in ring.revoked else ""
 
 
-def _encoded(frame: Frame) -> bytes:
+def _encode(frame: Frame) -> bytes:
     return msgspec.msgpack.encode(frame)

@@ -62,10 +62,10 @@ def load(root: effects.Disk) -> access.Access | None:
     format_number.check(FILE, format_number.of(data, msgspec.json), _FORMAT)
     try:
         result = msgspec.json.decode(data, type=Settings)
-    except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise errors.DamagedError(
             f"{FILE} cannot be read", hint="recreate the file with `tiercast store recover --into`"
-        ) from wrong
+        ) from error
     return result.etcd
 
 
@@ -129,10 +129,10 @@ def _read(file: pathlib.Path, content: Callable[[bytes], str]) -> str:
     try:
         with file.open("rb") as opened:
             return content(opened.read(_FILE_BYTES))
-    except OSError as wrong:
-        raise errors.UsageError(f"{file} cannot be read: {redaction.reason(wrong)}") from None
-    except errors.UsageError as wrong:
-        raise errors.UsageError(f"{file} cannot be read: {wrong.message}", hint=wrong.hint) from None
+    except OSError as error:
+        raise errors.UsageError(f"{file} cannot be read: {redaction.reason(error)}") from None
+    except errors.UsageError as error:
+        raise errors.UsageError(f"{file} cannot be read: {error.message}", hint=error.hint) from None
 
 
 # --- the store --------------------------------------------------------------------------------------------------------
@@ -155,13 +155,13 @@ async def open_store(
         clock,
         random,
         create=here.root.read(bootstrap.FILE) is not None,
-        held=await _held(layout.store),
+        held=await _lock_directory(layout.store),
     )
     store.copies = layout.store
     return store
 
 
-async def _held(directory: pathlib.Path) -> lock.DirectoryLock:
+async def _lock_directory(directory: pathlib.Path) -> lock.DirectoryLock:
     """Lock the store's directory. If another process holds the lock, wait briefly for it. Raises `InUseError` if
     the directory stays locked.
     """

@@ -34,7 +34,7 @@ class EtcdAt(inspect.StoreAt, frozen=True):
             store_status = answer.status
         else:
             yield "source    etcd (no coordinator is running on this machine)"
-            store_status = self._done(lambda store: store.status())
+            store_status = self._run(lambda store: store.status())
             if not store_status.members:
                 raise errors.NoQuorumError(store_status.alarms[0])
         yield f"etcd      {self.used.address}" + ("  (TLS)" if self.used.ca_pem else "")
@@ -44,7 +44,7 @@ class EtcdAt(inspect.StoreAt, frozen=True):
         """Check the store for damage and yield the report lines. Raises `DamagedError` if the check finds a fault.
         Errors from etcd are propagated.
         """
-        scan = self._done(lambda store: store.scan(b""))
+        scan = self._run(lambda store: store.scan(b""))
         yield f"keys      {len(scan.items)} at etcd revision {scan.revision}; all large values are complete"
         yield from inspect.inspected(consistency_check.inspect(scan.items, self.cluster))
 
@@ -53,7 +53,7 @@ class EtcdAt(inspect.StoreAt, frozen=True):
         exists, and `OSError` if it cannot be written.
         """
         inspect.make_room(file)
-        revision = self._done(lambda store: store.snapshot(file))
+        revision = self._run(lambda store: store.snapshot(file))
         file.chmod(0o600)
         return f"saved etcd revision {revision} to {file}"
 
@@ -72,11 +72,11 @@ class EtcdAt(inspect.StoreAt, frozen=True):
                 )
             await store.take_place(items, loaded.state.level)
 
-        self._done(act)
+        self._run(act)
         yield f"restored  {inspected.version}, {inspected.keys} keys, to {self.used.address}"
         yield from self._older_than_issued(inspected.version)
 
-    def _done(self, act: Callable[[etcd.EtcdStore], Awaitable[R]]) -> R:
+    def _run(self, act: Callable[[etcd.EtcdStore], Awaitable[R]]) -> R:
         return done(self.used, self.cluster, act)
 
 
@@ -153,7 +153,7 @@ def share(
     The coordinator may keep running. Raises `UsageError` if a required output file is not given, `InUseError` if
     the output file exists, and `NotFoundError` if a server is not enrolled. Errors from etcd are propagated.
     """
-    here = server_state.load(ground.layout, ground.clock)
+    home = server_state.load(ground.layout, ground.clock)
     if len(wanted) > 1 and output is None:
         raise errors.UsageError(
             "an output file is required, because the other servers need that file for `tiercast store join`",
@@ -163,20 +163,22 @@ def share(
         raise errors.InUseError(f"{output} already exists", hint="choose a different file name")
 
     async def act(store: etcd.EtcdStore) -> dict[names.ServerName, names.ServerId]:
-        servers = await handover.servers_of(store, here, wanted)
+        servers = await handover.servers_of(store, home, wanted)
         puts = [commands.put(keys.member(server), b"") for server in servers.values()]
-        held = (await store.scan(keys.MEMBERS)).items
-        gone = [commands.delete(item.key) for item in held if item.key not in {put.key for put in puts}]
-        await store.commit(commands.Txn(success=(*puts, *gone)))
+        current_members = (await store.scan(keys.MEMBERS)).items
+        deletes = [
+            commands.delete(item.key) for item in current_members if item.key not in {put.key for put in puts}
+        ]
+        await store.commit(commands.Txn(success=(*puts, *deletes)))
         return servers
 
-    servers = done(used, here.identity.cluster, act)
+    servers = done(used, home.identity.cluster, act)
     seats = [
         membership.Seat(ground.random.token(membership.TOKEN_BYTES), servers[name], address)
         for name, address in wanted.items()
     ]
     if output is not None:
-        handover.write(here, output, tuple(seat.member for seat in seats), b"", used)
+        handover.write(home, output, tuple(seat.member for seat in seats), b"", used)
         yield f"written   {output}: contains private keys; copy it to the other servers over a secure channel"
     for name in wanted:
         yield f"member    {name}"

@@ -82,5 +82,5 @@ def load_snapshot(file: pathlib.Path) -> snapshot.Loaded:
     """
     try:
         return snapshot.decode(file.name, file.read_bytes())
-    except (FileNotFoundError, IsADirectoryError) as wrong:
-        raise errors.NotFoundError(f"the file {file} does not exist") from wrong
+    except (FileNotFoundError, IsADirectoryError) as error:
+        raise errors.NotFoundError(f"the file {file} does not exist") from error

@@ -60,7 +60,7 @@ def announced(places: Sequence[Place]) -> str:
     return f"querying {some}; this takes at most {durations.written(longest_s)}"
 
 
-class _Listening:
+class _RecordingSubscriber:
     """A wrapper around a subscriber that records the membership record of the queried server."""
 
     def __init__(self, machine: subscriber.Subscriber) -> None:
@@ -104,22 +104,22 @@ async def ask(
 
 
 async def _query(
-    here: server_state.Home, clock: effects.Clock, random: effects.Random, place: Place
+    home: server_state.Home, clock: effects.Clock, random: effects.Random, place: Place
 ) -> Told | None:
-    content = msgspec.structs.replace(here.content, target=None, record=None)
-    shelf = encoding.BodyCache()
+    content = msgspec.structs.replace(home.content, target=None, record=None)
+    body_cache = encoding.BodyCache()
     taking = intake.Intake(
-        content, shelf, here.identity.cluster, server_state.check, own=here.identity.server_id
+        content, body_cache, home.identity.cluster, server_state.check, own=home.identity.server_id
     )
-    me = subscriber.Me(here.identity.cluster, messages.ChildKind.SHELL, "", here.identity.server_id)
-    machine = _Listening(subscriber.Subscriber(me, taking, boot=0))
+    me = subscriber.Me(home.identity.cluster, messages.ChildKind.SHELL, "", home.identity.server_id)
+    machine = _RecordingSubscriber(subscriber.Subscriber(me, taking, boot=0))
     enough = anyio.Event()
 
     def perform(output: object) -> None:
         if isinstance(output, events.Accepted):
             enough.set()
 
-    used = driver.Driver(machine, driver.DriverEnv(clock, random, here.own), perform)
+    used = driver.Driver(machine, driver.DriverEnv(clock, random, home.own), perform)
     parent = events.Parent(place.server, place.address, limits.PORT_SHELL)
     try:
         used.act(machine.machine.follow((parent,), clock.monotonic()))
@@ -135,5 +135,5 @@ async def _query(
     assert isinstance(own, mirror.SignedAdmission), (
         "a subscriber only accepts a parent that has a membership record"
     )
-    body = shelf.get(taking.content.digest) if taking.content.target is not None else None
+    body = body_cache.get(taking.content.digest) if taking.content.target is not None else None
     return Told(own.content.name, taking.content, body, own)

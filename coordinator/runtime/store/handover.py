@@ -81,10 +81,10 @@ def decode(data: bytes) -> HandOver:
     format_number.check("the file from `tiercast store members`", format_number.of(data), _FORMAT)
     try:
         file = msgspec.msgpack.decode(data, type=_File)
-    except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise errors.DamagedError(
-            f"the handover file is damaged or was not written by `tiercast store members`: {redaction.reason(wrong)}"
-        ) from wrong
+            f"the handover file is damaged or was not written by `tiercast store members`: {redaction.reason(error)}"
+        ) from error
     if file.format != _FORMAT:
         raise errors.DamagedError(
             f"the handover file has an unsupported format: {file.format} (expected {_FORMAT})"
@@ -104,33 +104,33 @@ def hand_over(
     server is unknown, `InUseError` if the store or the output file is in use, `NoQuorumError` without a majority
     of the current members, and `DamagedError` if the store is corrupt.
     """
-    here = server_state.load(ground.layout, ground.clock)
+    home = server_state.load(ground.layout, ground.clock)
     if member_setup.finish(ground.layout.store):
         yield "done      completed an interrupted handover"
-    with files.held(ground.layout.store) as held:
-        image = files.read(held, here.identity.cluster)
+    with files.held(ground.layout.store) as store_files:
+        image = files.read(store_files, home.identity.cluster)
     if len(wanted) > 1 and output is None:
         raise errors.UsageError(
             "an output file is required, because the other members need that file for `tiercast store join`",
             hint="specify the output file with -o FILE",
         )
-    if set(wanted.items()) == _named(image):
+    if set(wanted.items()) == _named_members(image):
         yield "done      the store already has these members"
         return
     if output is not None and output.exists() and not _written_before(output, image.state.sealed):
         raise errors.InUseError(f"{output} already exists", hint="choose a different file name")
     part = ground.layout.root / _PART
     part.unlink(missing_ok=True)
-    members = anyio.run(_sealed, ground, here, wanted, part)
+    members = anyio.run(_seal_and_snapshot, ground, home, wanted, part)
     data = part.read_bytes()
     part.unlink()
     yield f"sealed    the old group ({', '.join(image.identity.members)}) accepts no more writes"
     if output is not None:
-        write(here, output, members, data)
+        write(home, output, members, data)
         yield f"written   {output}: contains private keys; copy it to the other members over a secure channel"
-    own = next((seat for seat in membership.seats(members) if seat.server == here.identity.server_id), None)
+    own = next((seat for seat in membership.seats(members) if seat.server == home.identity.server_id), None)
     if own is not None:
-        begin(ground, here.identity.cluster, own.member, members, data)
+        begin(ground, home.identity.cluster, own.member, members, data)
     aside = ground.layout.root / f"store.before-{_short(image.identity.member)}"
     member_setup.rename(ground.layout.store, aside)
     yield f"kept      the old group's files in {aside}"
@@ -140,27 +140,27 @@ def hand_over(
         yield f"member    {member}" + ("  (this)" if own is not None and member == own.member else "")
 
 
-async def _sealed(
+async def _seal_and_snapshot(
     ground: StoreEnv,
-    here: server_state.Home,
+    home: server_state.Home,
     wanted: dict[names.ServerName, str],
     part: pathlib.Path,
 ) -> tuple[str, ...]:
     """Seal (permanently close) the old Raft group unless it is already sealed, and write its final snapshot to
     `part`. Return the members of the new group.
     """
-    store = await member_setup.open_store(ground.layout.store, here, ground.clock, ground.random)
+    store = await member_setup.open_store(ground.layout.store, home, ground.clock, ground.random)
     async with store:
         with anyio.move_on_after(QUORUM_S):
-            while not await _quorum(store):
+            while not await _has_quorum(store):
                 pass
-        if not await _quorum(store):
+        if not await _has_quorum(store):
             raise errors.NoQuorumError(
                 "a majority of the store's members is not responding; nothing was changed",
                 hint="start the coordinator (or `tiercast store join`) on the other members first. If a "
                 "majority is lost permanently, run `tiercast store recover`",
             )
-        servers = await servers_of(store, here, wanted)
+        servers = await servers_of(store, home, wanted)
         # Not from the files: their last entry may be a seal that no majority accepted and that is gone.
         if not store.sealed:
             seats = [
@@ -180,7 +180,7 @@ async def _sealed(
     return members
 
 
-def _named(image: files.Image) -> set[tuple[names.ServerName, str]]:
+def _named_members(image: files.Image) -> set[tuple[names.ServerName, str]]:
     """Return the server name and address of each current member that has a membership record."""
     by_id = {admission.content.server_id: admission.content.name for admission in _admissions(image)}
     seats = [membership.seat(member) for member in image.identity.members]
@@ -189,11 +189,13 @@ def _named(image: files.Image) -> set[tuple[names.ServerName, str]]:
 
 def _admissions(image: files.Image) -> list[mirror.SignedAdmission]:
     """Return the verified membership records in the store."""
-    held = {item.key: item.value for item in image.items}
-    if keys.TRUST not in held:
+    values = {item.key: item.value for item in image.items}
+    if keys.TRUST not in values:
         return []
-    keyring = signing.Keyring.trusting(held[keys.TRUST], image.identity.cluster)
-    signed = [mirror.verify(value, keyring) for key, value in held.items() if key.startswith(keys.ADMISSIONS)]
+    keyring = signing.Keyring.trusting(values[keys.TRUST], image.identity.cluster)
+    signed = [
+        mirror.verify(value, keyring) for key, value in values.items() if key.startswith(keys.ADMISSIONS)
+    ]
     return [admission for admission in signed if isinstance(admission, mirror.SignedAdmission)]
 
 
@@ -207,7 +209,7 @@ def _written_before(output: pathlib.Path, sealed: tuple[str, ...]) -> bool:
         return False
 
 
-async def _quorum(store: raft.RaftStore) -> bool:
+async def _has_quorum(store: raft.RaftStore) -> bool:
     try:
         await store.get(keys.TERM)
     except errors.NoQuorumError:
@@ -274,8 +276,8 @@ def begin(
     shutil.rmtree(ground.next, ignore_errors=True)
     ground.next.mkdir(mode=0o700, parents=True)
     loaded = snapshot.decode("the snapshot", data)
-    with files.held(ground.next) as held:
-        recovery.begin_from(held, journal.Identity(cluster, member, members), ground.random, loaded)
+    with files.held(ground.next) as store_files:
+        recovery.begin_from(store_files, journal.Identity(cluster, member, members), ground.random, loaded)
 
 
 def join(ground: StoreEnv, content: HandOver) -> Iterator[str]:
@@ -285,15 +287,15 @@ def join(ground: StoreEnv, content: HandOver) -> Iterator[str]:
     Raises `IdentityError` if the file does not list this server, and `InUseError` if this server already has a
     store that has not been handed over.
     """
-    here = server_state.load(ground.layout, ground.clock)
-    cluster = here.identity.cluster
+    home = server_state.load(ground.layout, ground.clock)
+    cluster = home.identity.cluster
     seats = membership.seats(content.members)
-    own = next((seat for seat in seats if seat.server == here.identity.server_id), None)
+    own = next((seat for seat in seats if seat.server == home.identity.server_id), None)
     if content.cluster != cluster or own is None:
         raise errors.IdentityError("the handover file does not list this server as a member of the store")
-    _take_authority(here, content)
+    _take_authority(home, content)
     if content.etcd is not None:
-        engine.save(here.root, content.etcd)
+        engine.save(home.root, content.etcd)
         yield f"etcd      {content.etcd.address}, for {len(seats)} servers"
         return
     if _make_way(ground, cluster, own.member):
@@ -309,9 +311,9 @@ def _make_way(ground: StoreEnv, cluster: names.ClusterId, member: str) -> bool:
     member_setup.finish(ground.layout.store)
     if not ground.layout.store.exists():
         return True
-    with files.held(ground.layout.store) as held:
-        identity = journal.identity(held)
-        sealed = identity is not None and bool(files.read(held, cluster).state.sealed)
+    with files.held(ground.layout.store) as store_files:
+        identity = journal.identity(store_files)
+        sealed = identity is not None and bool(files.read(store_files, cluster).state.sealed)
     if identity is None:
         shutil.rmtree(ground.layout.store)
         return True
@@ -327,11 +329,13 @@ def _make_way(ground: StoreEnv, cluster: names.ClusterId, member: str) -> bool:
     return True
 
 
-def _take_authority(here: server_state.Home, content: HandOver) -> None:
-    given = authority.Authority(content.cluster, content.ca_key_pem, content.ca_pem, content.signing_private)
+def _take_authority(home: server_state.Home, content: HandOver) -> None:
+    authority_keys = authority.Authority(
+        content.cluster, content.ca_key_pem, content.ca_pem, content.signing_private
+    )
     if content.authority:
-        given = authority.Authority.decode(content.authority)
-    keep_authority(here, given)
+        authority_keys = authority.Authority.decode(content.authority)
+    keep_authority(home, authority_keys)
 
 
 def keep_authority(here: server_state.Home, given: authority.Authority) -> None:
@@ -339,13 +343,13 @@ def keep_authority(here: server_state.Home, given: authority.Authority) -> None:
     `IdentityError` if this server has the keys of another cluster.
     """
     try:
-        held = authority.Authority.load(here.root)
+        local_keys = authority.Authority.load(here.root)
     except errors.NotFoundError:
         given.save(here.root)
         return
-    if held.cluster != given.cluster:
+    if local_keys.cluster != given.cluster:
         raise errors.IdentityError("this server has the authority keys of another cluster")
-    if held.number < given.number:
+    if local_keys.number < given.number:
         given.save(here.root)
 
 
@@ -353,14 +357,14 @@ async def serve(ground: StoreEnv) -> names.Version | None:
     """Run the store member until a revision assigns the `mic` role to this server. Return the configuration version
     of that revision.
     """
-    here = server_state.load(ground.layout, ground.clock)
-    if placed(here):
-        return here.content.version
-    store = await member_setup.open_store(ground.layout.store, here, ground.clock, ground.random)
+    home = server_state.load(ground.layout, ground.clock)
+    if placed(home):
+        return home.content.version
+    store = await member_setup.open_store(ground.layout.store, home, ground.clock, ground.random)
     async with store, anyio.create_task_group() as tasks:
-        tasks.start_soon(credentials.follow, here, ground.layout)
-        tasks.start_soon(credentials.pin, here, store)
-        now = here
+        tasks.start_soon(credentials.follow, home, ground.layout)
+        tasks.start_soon(credentials.pin, home, store)
+        now = home
         while not placed(now):
             await anyio.sleep(LOOK_S)
             now = await anyio.to_thread.run_sync(server_state.load, ground.layout, ground.clock)

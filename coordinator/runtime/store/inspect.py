@@ -2,7 +2,8 @@
 
 Invariants:
 
-- A store that another process has open is never written to, and every change is atomic.
+- A store that another process has open is never written to.
+- Every change is atomic.
 """
 
 import itertools
@@ -63,8 +64,8 @@ class StoreAt(msgspec.Struct, frozen=True):
         yield from inspected(consistency_check.inspect(image.items, self.cluster))
 
     def _read(self) -> files.Image:
-        with files.held(self.directory) as held:
-            return files.read(held, self.cluster)
+        with files.held(self.directory) as store_files:
+            return files.read(store_files, self.cluster)
 
     def _request(self, ask: control_socket.Ask) -> control_socket.Answer | None:
         return control_socket.ask(self.layout.socket(control_socket.NAME), ask)
@@ -109,15 +110,15 @@ class StoreAt(msgspec.Struct, frozen=True):
         loaded, _, inspected = self._restorable(file)
         member = clock.SystemRandom().token(MEMBER_BYTES)
         self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with files.held(self.directory) as held:
-            if held.names():
-                here, aside = shlex.quote(str(self.directory)), shlex.quote(f"{self.directory}.old")
+        with files.held(self.directory) as store_files:
+            if store_files.names():
+                current, aside = shlex.quote(str(self.directory)), shlex.quote(f"{self.directory}.old")
                 raise errors.InUseError(
                     f"{self.directory} already contains a store or part of one",
-                    hint=f"move the directory aside and try again: mv {here} {aside}",
+                    hint=f"move the directory aside and try again: mv {current} {aside}",
                 )
-            made = journal.Identity(self.cluster, member, (member,))
-            recovery.begin_from(held, made, clock.SystemRandom(), loaded)
+            identity = journal.Identity(self.cluster, member, (member,))
+            recovery.begin_from(store_files, identity, clock.SystemRandom(), loaded)
         yield f"restored  {inspected.version}, {inspected.keys} keys, one member ({member})"
         yield from self._older_than_issued(inspected.version)
 

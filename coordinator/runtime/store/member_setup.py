@@ -66,11 +66,11 @@ def finish(directory: pathlib.Path) -> bool:
     following = next_to(directory)
     if directory.exists() or not following.exists():
         return False
-    held = files.DiskFiles(following)
+    store_files = files.DiskFiles(following)
     try:
-        whole = journal.exists(held)
+        whole = journal.exists(store_files)
     finally:
-        held.close()
+        store_files.close()
     if whole:
         rename(following, directory)
     return whole
@@ -101,16 +101,16 @@ async def _identity(directory: pathlib.Path) -> journal.Identity | None:
     while True:
         left -= 1
         try:
-            held = files.DiskFiles(directory)
+            store_files = files.DiskFiles(directory)
         except errors.InUseError:
             if not left:
                 raise
             await anyio.sleep(LOOK_S)
             continue
         try:
-            return journal.identity(held)
+            return journal.identity(store_files)
         finally:
-            held.close()
+            store_files.close()
 
 
 def group_of(identity: journal.Identity, here: server_state.Home, clock: effects.Clock) -> transport.Group:
@@ -133,18 +133,18 @@ def group_of(identity: journal.Identity, here: server_state.Home, clock: effects
 
 
 def _identify(
-    here: server_state.Home, members: dict[names.ServerId, str], clock: effects.Clock
+    home: server_state.Home, members: dict[names.ServerId, str], clock: effects.Clock
 ) -> Callable[[bytes], str]:
-    here.own.trust(here.content.trust.content.roots, here.content.trust.content.revoked)
+    home.own.trust(home.content.trust.content.roots, home.content.trust.content.revoked)
 
     def identify(certificate: bytes) -> str:
-        shown = tls.identified(certificate, here.identity.cluster, clock.wall())
-        peer, pinned = shown.server_id, here.own.pins.get(shown.server_id)
-        if pinned is not None and not pinned(shown.key):
+        peer_identity = tls.identified(certificate, home.identity.cluster, clock.wall())
+        peer, pinned = peer_identity.server_id, home.own.pins.get(peer_identity.server_id)
+        if pinned is not None and not pinned(peer_identity.key):
             raise errors.IdentityError(f"the key of server {peer} does not match its membership record")
-        if not here.own.counts(shown):
+        if not home.own.counts(peer_identity):
             raise errors.IdentityError(f"the certificate of server {peer} was issued by a retired CA")
-        if peer in here.own.revoked or peer not in members:
+        if peer in home.own.revoked or peer not in members:
             raise errors.IdentityError(f"server {peer} is not a member of the store")
         return members[peer]
 

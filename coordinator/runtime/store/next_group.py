@@ -112,7 +112,7 @@ def create(
     with alone(layout, wait=False):
         member_setup.finish(layout.store)
         own = seat_of(ended.sealed, server)
-        if own is not None and _here(layout) == own.member:
+        if own is not None and _stored_member(layout) == own.member:
             return
         make(layout, cluster, server, ended, random)
         if layout.store.exists():
@@ -137,9 +137,9 @@ def make(
     following = member_setup.next_to(layout.store)
     shutil.rmtree(following, ignore_errors=True)
     following.mkdir(mode=0o700, parents=True)
-    with files.held(following) as held:
+    with files.held(following) as store_files:
         identity = journal.Identity(cluster, own.member, ended.sealed)
-        recovery.begin_from(held, identity, random, copying.first(cluster, ended))
+        recovery.begin_from(store_files, identity, random, copying.first(cluster, ended))
 
 
 def place(layout: settings.Layout, server: names.ServerId, ended: mvcc.State) -> None:
@@ -171,23 +171,23 @@ def begin_late(layout: settings.Layout, identity: journal.Identity, random: effe
     cannot be written.
     """
     try:
-        here, is_open = _here(layout), False
+        current_member, is_open = _stored_member(layout), False
     except errors.InUseError:
-        here, is_open = _open(layout), True
-    if here == identity.member:
+        current_member, is_open = _running_member(layout), True
+    if current_member == identity.member:
         return
     part = layout.root / "store.late.part"
     shutil.rmtree(part, ignore_errors=True)
     part.mkdir(mode=0o700)
-    with files.held(part) as held:
-        catching_up.begin_anew(held, identity, random)
+    with files.held(part) as store_files:
+        catching_up.begin_anew(store_files, identity, random)
     shutil.rmtree(late(layout), ignore_errors=True)
     member_setup.rename(part, late(layout))
     if not is_open:
         place_late(layout)
 
 
-def _open(layout: settings.Layout) -> str:
+def _running_member(layout: settings.Layout) -> str:
     """Ask the coordinator on this server for the id of the store member that it has open."""
     answer = control_socket.ask(
         layout.socket(control_socket.NAME), control_socket.Ask("status"), timeout_s=ANSWER_S
@@ -203,8 +203,8 @@ def is_late(layout: settings.Layout, member: str) -> bool:
     """Return whether a replacement store member is ready on disk and differs from the currently open `member`."""
     if not late(layout).exists():
         return False
-    with files.held(late(layout)) as held:
-        identity = journal.identity(held)
+    with files.held(late(layout)) as store_files:
+        identity = journal.identity(store_files)
     if identity is not None and identity.member != member:
         return True
     shutil.rmtree(late(layout))
@@ -215,8 +215,8 @@ def place_late(layout: settings.Layout) -> None:
     """Replace the local store with the member that was prepared to join an already running Raft group. Raises
     `OSError` on failure.
     """
-    with files.held(late(layout)) as held:
-        identity = journal.identity(held)
+    with files.held(late(layout)) as store_files:
+        identity = journal.identity(store_files)
     assert identity is not None, "the directory is renamed only after the member is complete"
     if layout.store.exists():
         aside = _aside(layout, identity.member)
@@ -225,19 +225,19 @@ def place_late(layout: settings.Layout) -> None:
     member_setup.rename(late(layout), layout.store)
 
 
-def _here(layout: settings.Layout) -> str | None:
+def _stored_member(layout: settings.Layout) -> str | None:
     if not layout.store.exists():
         return None
-    with files.held(layout.store) as held:
-        identity = journal.identity(held)
+    with files.held(layout.store) as store_files:
+        identity = journal.identity(store_files)
     if identity is None:
         shutil.rmtree(layout.store)
     return None if identity is None else identity.member
 
 
 def _check_ended(layout: settings.Layout, cluster: names.ClusterId) -> None:
-    with files.held(layout.store) as held:
-        image = files.read(held, cluster)
+    with files.held(layout.store) as store_files:
+        image = files.read(store_files, cluster)
     if not image.state.sealed:
         raise errors.RefusedError(
             "this server already has a store from another Raft group, and that store has not been handed over (member "
@@ -260,8 +260,8 @@ def before(layout: settings.Layout, cluster: names.ClusterId, member: str) -> En
     directory = _aside(layout, member)
     if not directory.exists():
         return None
-    with files.held(directory) as held:
-        image = files.read(held, cluster)
+    with files.held(directory) as store_files:
+        image = files.read(store_files, cluster)
     source = copying.Source(image.identity.members, log.Log(image.last), image.last.index, image.state)
     return Ended(source) if image.state.sealed else None
 

@@ -78,7 +78,7 @@ class Receiving:
         """Copy the store, and return once a revision assigns the `mic` role to this server."""
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(credentials.follow, self._here, self._layout)
-            tasks.start_soon(self._look)
+            tasks.start_soon(self._check_readiness)
             tasks.start_soon(self._artifacts.run)
             tasks.start_soon(self._follow)
             while not (self._whole and next_group.placed(self._layout)):  # noqa: ASYNC110 another process writes the ledger
@@ -94,24 +94,24 @@ class Receiving:
                 try:
                     await self._copy(place)
                 except (errors.TiercastError, msgspec.MsgspecError, OSError) as problem:
-                    self._tell(redaction.reason(problem))
+                    self._record_problem(redaction.reason(problem))
             await anyio.sleep(RETRY_S)
 
     async def _copy(self, place: tuple[str, int]) -> None:
         """Copy the store from one coordinator until the connection fails, and then raise the error."""
         stream = await store_stream.dial(*place, self._here.own, self._local)
         try:
-            await stream.send(self._said())
+            await stream.send(self._progress_report())
             async with anyio.create_task_group() as tasks:
-                tasks.start_soon(self._beat, stream)
+                tasks.start_soon(self._send_reports, stream)
                 while True:
-                    await self._taken(stream, copies.FRAME.decode(await stream.receive()))
+                    await self._handle_frame(stream, copies.FRAME.decode(await stream.receive()))
         except BaseExceptionGroup as several:
             raise several.exceptions[0] from None
         finally:
             stream.close()
 
-    async def _taken(self, stream: store_stream.Stream, frame: copies.Frame) -> None:
+    async def _handle_frame(self, stream: store_stream.Stream, frame: copies.Frame) -> None:
         match frame:
             case copies.Refused(reason):
                 raise errors.RefusedError(reason)
@@ -122,24 +122,24 @@ class Receiving:
             case copies.Late():
                 await anyio.to_thread.run_sync(self._begin_late, frame)
             case _:
-                await self._go_on(frame)
+                await self._apply_frame(frame)
         if self._whole:
             self._taken_all.set()
-            await stream.send(self._said())
+            await stream.send(self._progress_report())
 
-    async def _go_on(self, frame: copying.Frame) -> None:
+    async def _apply_frame(self, frame: copying.Frame) -> None:
         if self._whole:
             return
         await anyio.to_thread.run_sync(self._taker.take, frame)
         if self._taker.next_members:
-            await anyio.to_thread.run_sync(self._keep)
+            await anyio.to_thread.run_sync(self._save_copy)
 
-    async def _beat(self, stream: store_stream.Stream) -> None:
+    async def _send_reports(self, stream: store_stream.Stream) -> None:
         while True:
             await anyio.sleep(SOON_S)
-            await stream.send(self._said())
+            await stream.send(self._progress_report())
 
-    def _said(self) -> bytes:
+    def _progress_report(self) -> bytes:
         behind = self._taker.behind if self._looked else -1
         return msgspec.msgpack.encode(
             copies.Said(
@@ -147,7 +147,7 @@ class Receiving:
             )
         )
 
-    def _tell(self, problem: str) -> None:
+    def _record_problem(self, problem: str) -> None:
         """Log why copying the store cannot continue, and write the reason to the file named by `SAID`. If the disk
         is full, the file may not be updated.
         """
@@ -157,26 +157,26 @@ class Receiving:
         _LOG.info("waiting to copy the store", waits=problem)
         try:
             (self._layout.root / SAID).write_text(problem, encoding="utf-8")
-        except OSError as wrong:
-            _LOG.warning("cannot record why the copy is waiting", reason=redaction.reason(wrong))
+        except OSError as error:
+            _LOG.warning("cannot record why the copy is waiting", reason=redaction.reason(error))
 
     # --- the machine ----------------------------------------------------------------------------------------------
 
-    async def _look(self) -> None:
+    async def _check_readiness(self) -> None:
         """Keep checking that this server has enough disk space and can reach the other new members."""
         listening: knock.Listener | None = None
         while not self._whole:
             state = self._taker.state
             item = None if state is None else state.keys.get(keys.MOVE)
             if state is not None and item is not None:
-                trouble = _room(self._layout.root, NEEDED * state.size_bytes + SPARE_BYTES)
+                trouble = _space_problem(self._layout.root, NEEDED * state.size_bytes + SPARE_BYTES)
                 seats = moves.MOVE.decode(item.value).seats
                 if len(seats) > 1 and not trouble:
                     try:
                         listening = listening or await knock.listen(
                             self._order.address, limits.PORT_RAFT, self._here.own
                         )
-                        await self._knock(seats)
+                        await self._check_connectivity(seats)
                     except errors.TiercastError as problem:
                         trouble = problem.message
                 self._trouble = trouble
@@ -189,7 +189,7 @@ class Receiving:
         if listening is not None:
             listening.close()
 
-    async def _knock(self, seats: tuple[membership.Seat, ...]) -> None:
+    async def _check_connectivity(self, seats: tuple[membership.Seat, ...]) -> None:
         """Check the connection to each other new member. Raises `UnreachableError` if a member does not respond,
         and `IdentityError` if another server responds in its place.
         """
@@ -197,7 +197,7 @@ class Receiving:
             if seat.server != self._here.identity.server_id:
                 await knock.knock((seat.address, limits.PORT_RAFT), self._here.own, seat.server, self._local)
 
-    def _keep(self) -> None:
+    def _save_copy(self) -> None:
         """Save the authority keys, and create this server's member of the new Raft group from the completed copy.
         After a disk error, both steps are retried when the next frame arrives from the coordinator.
         """
@@ -220,23 +220,23 @@ class Receiving:
         self._whole, self._trouble = True, ""
         _LOG.info("finished copying the store", revision=state.revision)
 
-    def _begin_late(self, given: copies.Late) -> None:
+    def _begin_late(self, message: copies.Late) -> None:
         """Create an empty member of a group that is already running. Raises `OSError` or `DamagedError` if the
         member cannot be created.
         """
         own = self._here.identity
-        seat = next_group.seat_of(given.members, own.server_id)
+        seat = next_group.seat_of(message.members, own.server_id)
         if seat is None:
             raise errors.IdentityError("the store's new Raft group has no member on this server")
-        if given.authority:
-            self._take_authority(given.authority)
-        identity = journal.Identity(own.cluster, seat.member, given.members)
+        if message.authority:
+            self._take_authority(message.authority)
+        identity = journal.Identity(own.cluster, seat.member, message.members)
         next_group.begin_late(self._layout, identity, clock.SystemRandom())
         self._whole, self._trouble = True, ""
 
-    def _take_access(self, given: copies.External) -> None:
-        self._take_authority(given.authority)
-        engine.save(self._here.root, given.etcd)
+    def _take_access(self, message: copies.External) -> None:
+        self._take_authority(message.authority)
+        engine.save(self._here.root, message.etcd)
         self._whole = True
 
     def _take_authority(self, box: bytes) -> None:
@@ -245,7 +245,7 @@ class Receiving:
         handover.keep_authority(self._here, opened)
 
 
-def _room(directory: pathlib.Path, needed: int) -> str:
+def _space_problem(directory: pathlib.Path, needed: int) -> str:
     free = shutil.disk_usage(directory).free
     if free >= needed:
         return ""
@@ -256,8 +256,8 @@ async def _main() -> None:
     layout = settings.Layout(sys.argv[1])
     logs.configure(form="json", facts={"directory": str(layout.root)})
     order = msgspec.json.decode((layout.root / ORDER).read_bytes(), type=Order)
-    here = await anyio.to_thread.run_sync(server_state.load, layout, clock.SystemClock())
-    await Receiving(layout, order, here).run()
+    home = await anyio.to_thread.run_sync(server_state.load, layout, clock.SystemClock())
+    await Receiving(layout, order, home).run()
 
 
 if __name__ == "__main__":

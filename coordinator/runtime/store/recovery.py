@@ -109,34 +109,36 @@ def look(
     Raises `NotFoundError` if no configuration is found, `InUseError` if the store is open, `DamagedError` if a
     source is corrupt, and `IdentityError` if a source belongs to another cluster.
     """
-    here = server_state.load(ground.layout, ground.clock)
-    state, end, reason = _stored(ground, here, file, into)
-    sources = [*_of_state(state, here), *_of_ledgers(ground, here), *_of_seed(here)]
-    if here.content.target is not None:
-        sources.append(Source("this server", here.content, here.body))
-    here = _admitted(here, sources)
-    request: dict[fleet_query.Place, fleet_query.Told | None] = {}
+    home = server_state.load(ground.layout, ground.clock)
+    state, end, reason = _read_stored(ground, home, file, into)
+    sources = [*_of_state(state, home), *_of_ledgers(ground, home), *_of_seed(home)]
+    if home.content.target is not None:
+        sources.append(Source("this server", home.content, home.body))
+    home = _with_newest_admission(home, sources)
+    responses: dict[fleet_query.Place, fleet_query.Told | None] = {}
     places = [fleet_query.Place(names.ServerName(""), address) for address in addresses]
-    while places := [place for place in (*places, *_places(_best(sources), here)) if place not in request]:
+    while places := [place for place in (*places, *_places(_best(sources), home)) if place not in responses]:
         say(fleet_query.announced(places))
-        values = anyio.run(fleet_query.ask, here, ground.clock, ground.random, places)
-        request.update({place: values.get(place) for place in places})
+        values = anyio.run(fleet_query.ask, home, ground.clock, ground.random, places)
+        responses.update({place: values.get(place) for place in places})
         sources += [Source(f"server {item.server}", item.content, item.body) for item in values.values()]
-    best, answers = _best(sources), [item for item in request.values() if item is not None]
+    best, answers = _best(sources), [item for item in responses.values() if item is not None]
     if best is None:
         raise errors.NotFoundError(
             "no configuration was found to recover from",
             hint="pass a snapshot with --snapshot FILE, or a running server with --ask ADDRESS",
         )
-    named = {item.server for item in answers}
-    silent = [place.title for place, item in request.items() if item is None and place.title not in named]
+    responders = {item.server for item in answers}
+    silent = [
+        place.title for place, item in responses.items() if item is None and place.title not in responders
+    ]
     trust = max(
         (source.content.trust for source in sources), key=lambda signed_trust: signed_trust.content.serial
     )
     revoked = {server for source in sources for server in source.content.trust.content.revoked}
-    held = [admission for source in sources for admission in source.content.admissions.values()]
-    admissions = _newest([*held, *(item.admission for item in answers)])
-    private = tuple(sorted(networks.private_servers(model.decode(best.body or b"")).keys() - named))
+    stored_admissions = [admission for source in sources for admission in source.content.admissions.values()]
+    admissions = _newest([*stored_admissions, *(item.admission for item in answers)])
+    private = tuple(sorted(networks.private_servers(model.decode(best.body or b"")).keys() - responders))
     return Found(
         best,
         trust,
@@ -156,42 +158,41 @@ def _best(sources: Sequence[Source]) -> Source | None:
     return max(usable, key=lambda source: source.version, default=None)
 
 
-def _admitted(here: server_state.Home, sources: list[Source]) -> server_state.Home:
+def _with_newest_admission(home: server_state.Home, sources: list[Source]) -> server_state.Home:
     """Return this server's state with the newest version of its own membership record that `sources` contain. The
     other servers check that record when this server connects to them.
     """
-    me = here.identity.server_id
+    me = home.identity.server_id
     result = _newest([admission for source in sources for admission in source.content.admissions.values()])
     trust = max(
         (source.content.trust for source in sources),
         key=lambda signed_trust: signed_trust.content.serial,
         default=None,
     )
-    content = here.content if trust is None else msgspec.structs.replace(here.content, trust=trust)
+    content = home.content if trust is None else msgspec.structs.replace(home.content, trust=trust)
     own = {me: result[me]} if me in result else content.admissions
-    return msgspec.structs.replace(here, content=msgspec.structs.replace(content, admissions=own))
+    return msgspec.structs.replace(home, content=msgspec.structs.replace(content, admissions=own))
 
 
 def _newest(admissions: Iterable[mirror.SignedAdmission]) -> dict[names.ServerId, mirror.SignedAdmission]:
     result: dict[names.ServerId, mirror.SignedAdmission] = {}
     for admission in admissions:
-        held = result.get(admission.content.server_id)
-        if held is None or held.content.serial < admission.content.serial:
+        newest = result.get(admission.content.server_id)
+        if newest is None or newest.content.serial < admission.content.serial:
             result[admission.content.server_id] = admission
     return result
 
 
-def _places(best: Source | None, here: server_state.Home) -> list[fleet_query.Place]:
+def _places(best: Source | None, home: server_state.Home) -> list[fleet_query.Place]:
     """Return the servers to query: all other servers in the newest document found so far. A newer document may list
     different servers.
 
-    Servers on private sites are skipped, because their addresses may belong to other machines on this server's
-    network.
+    Servers on private sites are skipped, because on this server's network their addresses belong to other machines.
     """
     if best is None:
         return []
     document = model.decode(best.body or b"")
-    own = here.content.admissions.get(here.identity.server_id)
+    own = home.content.admissions.get(home.identity.server_id)
     sites = topology.places(document)
     own_name = None if own is None else own.content.name
     own_site = None if own_name is None else sites.get(own_name)
@@ -202,40 +203,40 @@ def _places(best: Source | None, here: server_state.Home) -> list[fleet_query.Pl
     ]
 
 
-def _stored(
-    ground: handover.StoreEnv, here: server_state.Home, file: pathlib.Path | None, into: access.Access | None
+def _read_stored(
+    ground: handover.StoreEnv, home: server_state.Home, file: pathlib.Path | None, into: access.Access | None
 ) -> tuple[mvcc.State, log.Position, str]:
     """Return the state in the snapshot `file` or, if no file is given, in the local store. If the store cannot be
     read, return an empty state and the reason.
     """
     if file is not None:
         loaded = files.load_snapshot(file)
-        if loaded.header.cluster != here.identity.cluster:
+        if loaded.header.cluster != home.identity.cluster:
             raise errors.IdentityError(
-                f"the snapshot belongs to another cluster: {loaded.header.cluster} (expected {here.identity.cluster})"
+                f"the snapshot belongs to another cluster: {loaded.header.cluster} (expected {home.identity.cluster})"
             )
         return loaded.state, loaded.header.end, ""
-    used = engine.load(here.root)
+    used = engine.load(home.root)
     if used is not None:
-        state, reason = etcd.stored(used, here.identity.cluster)
+        state, reason = etcd.stored(used, home.identity.cluster)
         return state, log.NOTHING, reason
     try:
-        with files.held(ground.layout.store) as held:
-            image = files.read(held, here.identity.cluster)
+        with files.held(ground.layout.store) as store_files:
+            image = files.read(store_files, home.identity.cluster)
     except (errors.NotFoundError, errors.DamagedError) as problem:
-        state = mvcc.State() if into is None else etcd.stored(into, here.identity.cluster)[0]
+        state = mvcc.State() if into is None else etcd.stored(into, home.identity.cluster)[0]
         return state, log.NOTHING, "" if state.revision else problem.message
     return image.state, image.last, ""
 
 
-def _of_state(state: mvcc.State, here: server_state.Home) -> tuple[Source, ...]:
+def _of_state(state: mvcc.State, home: server_state.Home) -> tuple[Source, ...]:
     """Return the configuration in the store, if all of it passes verification."""
     items = {item.key: item for _key, item in state.keys.pairs()}
     trust, target = items.get(keys.TRUST), items.get(keys.TARGET)
     if trust is None or target is None:
         return ()
     try:
-        keyring = signing.Keyring.trusting(trust.value, here.identity.cluster)
+        keyring = signing.Keyring.trusting(trust.value, home.identity.cluster)
         raws = [target.value, *(item.value for key, item in items.items() if key.startswith(keys.ADMISSIONS))]
         content = mirror.Content(mirror.SignedTrust(trust.value, keyring.body))
         content = content.take_all(tuple(mirror.verify(raw, keyring) for raw in raws))
@@ -252,20 +253,20 @@ def _of_state(state: mvcc.State, here: server_state.Home) -> tuple[Source, ...]:
     return (Source("the store", content, body),)
 
 
-def _of_seed(here: server_state.Home) -> tuple[Source, ...]:
+def _of_seed(home: server_state.Home) -> tuple[Source, ...]:
     """Return the configuration that `init` created, which includes a membership record for this server."""
-    data = here.root.read(bootstrap.FILE)
+    data = home.root.read(bootstrap.FILE)
     if data is None:
         return ()
     first = bootstrap.decode(data)
-    return (Source("the initial configuration", bootstrap.content(first, here.identity.cluster), first.body),)
+    return (Source("the initial configuration", bootstrap.content(first, home.identity.cluster), first.body),)
 
 
-def _of_ledgers(ground: handover.StoreEnv, here: server_state.Home) -> Iterator[Source]:
+def _of_ledgers(ground: handover.StoreEnv, home: server_state.Home) -> Iterator[Source]:
     """Yield the configurations that the site relays on this server have cached. A relay's cache also contains all
     membership records.
     """
-    keyring = signing.Keyring.trusting(here.first_trust, here.identity.cluster)
+    keyring = signing.Keyring.trusting(home.first_trust, home.identity.cluster)
     for head in sorted(ground.layout.state.glob(f"*/{ledger.HEAD}")):
         book = ledger.Ledger(disk.DirectoryDisk(head.parent))
         try:
@@ -288,23 +289,23 @@ def adopt(ground: handover.StoreEnv, result: Found, into: access.Access | None =
     propagated.
     """
     with lock.DirectoryLock(ground.layout.root):
-        here = server_state.load(ground.layout, ground.clock)
-        puts = _puts(ground, here, result)
+        home = server_state.load(ground.layout, ground.clock)
+        puts = _puts(ground, home, result)
         state = _with(result.state, puts)
         if into is None:
-            text = _into_raft(ground, here, result, state)
+            text = _into_raft(ground, home, result, state)
         else:
-            text = etcd.begin(into, here.identity.cluster, state)
+            text = etcd.begin(into, home.identity.cluster, state)
             text += _put_aside(ground)
-        engine.save(here.root, into)
-        _accepted(ground, here, result, {put.key: put.value for put in puts})
+        engine.save(home.root, into)
+        _write_local_cache(ground, home, result, {put.key: put.value for put in puts})
         return text
 
 
-def _into_raft(ground: handover.StoreEnv, here: server_state.Home, result: Found, state: mvcc.State) -> str:
-    header = snapshot.Header(snapshot.FORMAT, here.identity.cluster, result.end, ())
+def _into_raft(ground: handover.StoreEnv, home: server_state.Home, result: Found, state: mvcc.State) -> str:
+    header = snapshot.Header(snapshot.FORMAT, home.identity.cluster, result.end, ())
     member = ground.random.token(membership.TOKEN_BYTES)
-    handover.begin(ground, here.identity.cluster, member, (member,), b"".join(snapshot.encode(header, state)))
+    handover.begin(ground, home.identity.cluster, member, (member,), b"".join(snapshot.encode(header, state)))
     text = _put_aside(ground)
     member_setup.rename(ground.next, ground.layout.store)
     return text
@@ -315,26 +316,26 @@ def _put_aside(ground: handover.StoreEnv) -> str:
     if not ground.layout.store.exists():
         return ""
     aside = ground.layout.root / f"store.before-{ground.random.token(membership.TOKEN_BYTES)}"
-    with files.held(ground.layout.store) as held:
-        had = journal.exists(held)
+    with files.held(ground.layout.store) as store_files:
+        has_journal = journal.exists(store_files)
         member_setup.rename(ground.layout.store, aside)
-    return f"the old store's files are in {aside}" if had else ""
+    return f"the old store's files are in {aside}" if has_journal else ""
 
 
-def _accepted(
-    ground: handover.StoreEnv, here: server_state.Home, result: Found, held: Mapping[bytes, bytes]
+def _write_local_cache(
+    ground: handover.StoreEnv, home: server_state.Home, result: Found, values: Mapping[bytes, bytes]
 ) -> None:
     """Write the recovered configuration to the server's local configuration cache. Without this step, a server that
     has lost its cache would never start the coordinator.
     """
-    me = here.identity.server_id
+    me = home.identity.server_id
     raws = {
-        mirror.TRUST_KEY: held[keys.TRUST],
-        mirror.TARGET_KEY: held[keys.TARGET],
-        mirror.RECORD_KEY: held[keys.record(result.version.revision)],
+        mirror.TRUST_KEY: values[keys.TRUST],
+        mirror.TARGET_KEY: values[keys.TARGET],
+        mirror.RECORD_KEY: values[keys.record(result.version.revision)],
     }
-    if keys.admission(me) in held:
-        raws[mirror.ADMISSION_PREFIX + me] = held[keys.admission(me)]
+    if keys.admission(me) in values:
+        raws[mirror.ADMISSION_PREFIX + me] = values[keys.admission(me)]
     assert result.best.body is not None
     body = (result.best.content.digest, result.best.body)
     ledger.Ledger(disk.DirectoryDisk(ground.layout.ledger)).store(raws, body, ())
@@ -348,11 +349,11 @@ def _with(state: mvcc.State, operations: tuple[commands.Put, ...]) -> mvcc.State
     return after
 
 
-def _puts(ground: handover.StoreEnv, here: server_state.Home, result: Found) -> tuple[commands.Put, ...]:
+def _puts(ground: handover.StoreEnv, home: server_state.Home, result: Found) -> tuple[commands.Put, ...]:
     best, version = result.best, result.version
     assert best.content.record is not None
     assert best.body is not None
-    signer, wall = _signer(here.root, here.identity, result), ground.clock.wall()
+    signer, wall = _signer(home.root, home.identity, result), ground.clock.wall()
     old = best.content.record.content
     message = _message(best.version, old.message)
     record = msgspec.structs.replace(old, generation=version.generation, message=message, issued=wall)
@@ -362,7 +363,7 @@ def _puts(ground: handover.StoreEnv, here: server_state.Home, result: Found) -> 
     compatible = best.content.target is not None and best.content.target.content.published_mode is not False
     target = objects.Target(version.generation, 1, pointer, None, rollout, 0, compatible=compatible)
     expanded = expansion.expand(model.decode(best.body))
-    made = records.Rollout(
+    rollout_record = records.Rollout(
         rollout,
         version,
         old.digest,
@@ -373,19 +374,19 @@ def _puts(ground: handover.StoreEnv, here: server_state.Home, result: Found) -> 
         author="store recover",
     )
     prefix = keys.body(old.digest)
-    there = any(key.startswith(prefix) for key, _item in result.state.keys.pairs())
-    first = here.root.read(bootstrap.FILE)
+    has_body = any(key.startswith(prefix) for key, _item in result.state.keys.pairs())
+    first = home.root.read(bootstrap.FILE)
     token = None if first is None else bootstrap.decode(first).token
     return (
         commands.put(keys.TRUST, _trust(result, signer, version)),
         commands.put(keys.TARGET, signed_revision.sign_target(signer, target, signed).raw),
         commands.put(keys.record(version.revision), signed.raw),
-        commands.put(keys.rollout(rollout), records.encode(made)),
+        commands.put(keys.rollout(rollout), records.encode(rollout_record)),
         *(
             commands.put(keys.admission(server), admission.raw)
             for server, admission in result.admissions.items()
         ),
-        *(() if there else chunks.split(prefix, best.body)),
+        *(() if has_body else chunks.split(prefix, best.body)),
         *(
             ()
             if token is None or result.state.revision
@@ -400,13 +401,15 @@ def _signer(root: effects.Disk, identity: authority.Identity, result: Found) -> 
 
     Raises `IdentityError` if the servers no longer trust that key.
     """
-    held, trust = authority.Authority.load(root), result.trust.content
+    authority_keys, trust = authority.Authority.load(root), result.trust.content
     sealed = result.state.keys.get(keys.sealed(identity.server_id))
     if sealed is not None:
         with contextlib.suppress(errors.DamagedError):  # sealed to a former key of this server
             opened = sealing.opened(identity.key_pem, sealed.value, identity.server_id)
-            held = max(held, authority.Authority.decode(opened), key=lambda one: one.number)
-    signer = held.signer()
+            authority_keys = max(
+                authority_keys, authority.Authority.decode(opened), key=lambda one: one.number
+            )
+    signer = authority_keys.signer()
     if signer.key_id not in {key.id for key in trust.keys}.difference(trust.retired):
         raise errors.IdentityError(
             "the cluster no longer trusts this server's signing key, because the key was rotated; "
@@ -428,8 +431,8 @@ def _trust(result: Found, signer: signing.Signer, version: names.Version) -> byt
     body = result.trust.content
     if result.trust.raw and set(body.revoked) == set(result.revoked):
         return result.trust.raw
-    made = msgspec.structs.replace(body, generation=version.generation, seq=1, revoked=result.revoked)
-    return signer.sign(signing.TRUST, msgspec.msgpack.encode(made))
+    merged = msgspec.structs.replace(body, generation=version.generation, seq=1, revoked=result.revoked)
+    return signer.sign(signing.TRUST, msgspec.msgpack.encode(merged))
 
 
 def summary(result: Found) -> Iterator[str]:

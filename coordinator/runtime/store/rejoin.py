@@ -21,7 +21,7 @@ from coordinator.store import membership
 from coordinator.store.backends.raft import catching_up
 from coordinator.store.backends.raft.disk import journal
 
-_PASS_FILE = "pass as FILE the handover file that `tiercast store members -o` wrote, which lists the members"
+_FILE_HINT = "pass as FILE the handover file that `tiercast store members -o` wrote, which lists the members"
 
 
 def rejoin(at: handover.StoreEnv, file: pathlib.Path | None) -> Iterator[str]:
@@ -32,44 +32,44 @@ def rejoin(at: handover.StoreEnv, file: pathlib.Path | None) -> Iterator[str]:
     `IdentityError` if the file does not list this server, `DamagedError` if a file is corrupt, and `InUseError` if
     the coordinator is running.
     """
-    here = server_state.load(at.layout, at.clock)
+    home = server_state.load(at.layout, at.clock)
     member_setup.finish(at.layout.store)
-    found = _identity(at) if file is None else _named(here, file)
-    if len(found.members) == 1:
+    identity = _identity(at) if file is None else _identity_from_file(home, file)
+    if len(identity.members) == 1:
         raise errors.RefusedError(
             "the store has only one member, so there is no other member to copy from",
             hint="run `tiercast store recover` to rebuild the store from the running servers",
         )
     shutil.rmtree(at.next, ignore_errors=True)
     at.next.mkdir(mode=0o700, parents=True)
-    with files.held(at.next) as held:
-        catching_up.begin_anew(held, found, at.random)
+    with files.held(at.next) as store_files:
+        catching_up.begin_anew(store_files, identity, at.random)
     if at.layout.store.exists():
         aside = at.layout.root / f"store.before-{at.random.token(membership.TOKEN_BYTES)}"
         with files.held(at.layout.store):
             member_setup.rename(at.layout.store, aside)
         yield f"kept      the old files in {aside}"
     member_setup.rename(at.next, at.layout.store)
-    yield f"member    {found.member} of {len(found.members)}, without a vote until it has caught up"
+    yield f"member    {identity.member} of {len(identity.members)}, without a vote until it has caught up"
 
 
 def _identity(at: handover.StoreEnv) -> journal.Identity:
     """Read the member's identity from the local store files."""
     try:
-        with files.held(at.layout.store) as held:
-            found = journal.identity(held)
+        with files.held(at.layout.store) as store_files:
+            identity = journal.identity(store_files)
     except errors.DamagedError as problem:
-        raise errors.DamagedError(problem.message, hint=_PASS_FILE) from problem
-    if found is None:
-        raise errors.NotFoundError("the list of store members is missing on this server", hint=_PASS_FILE)
-    return found
+        raise errors.DamagedError(problem.message, hint=_FILE_HINT) from problem
+    if identity is None:
+        raise errors.NotFoundError("the list of store members is missing on this server", hint=_FILE_HINT)
+    return identity
 
 
-def _named(here: server_state.Home, file: pathlib.Path) -> journal.Identity:
+def _identity_from_file(home: server_state.Home, file: pathlib.Path) -> journal.Identity:
     """Read the member's identity from a file that `tiercast store members` wrote."""
     content = handover.decode(file.read_bytes())
     seats = () if content.etcd is not None else membership.seats(content.members)
-    own = next((one for one in seats if one.server == here.identity.server_id), None)
-    if content.cluster != here.identity.cluster or own is None:
+    own = next((one for one in seats if one.server == home.identity.server_id), None)
+    if content.cluster != home.identity.cluster or own is None:
         raise errors.IdentityError("the handover file does not list this server as a member of the store")
     return journal.Identity(names.ClusterId(content.cluster), own.member, content.members)

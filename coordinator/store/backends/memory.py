@@ -49,7 +49,7 @@ class MemoryStore:
     async def commit(self, txn: commands.Txn) -> port.TxnResult:
         commands.check(txn)
         self.tick()
-        answer = self._done(txn)
+        answer = self._execute(txn)
         assert isinstance(answer, port.TxnResult)
         return answer
 
@@ -64,10 +64,10 @@ class MemoryStore:
 
     async def keep_alive(self, lease: int, guard: commands.Guard = ()) -> None:
         self.tick()
-        self._done(commands.LeaseKeepalive(lease, guard))
+        self._execute(commands.LeaseKeepalive(lease, guard))
 
     async def revoke(self, lease: int, guard: commands.Guard = ()) -> None:
-        self._done(commands.LeaseRevoke(lease, guard))
+        self._execute(commands.LeaseRevoke(lease, guard))
 
     @property
     def level(self) -> int:
@@ -77,7 +77,7 @@ class MemoryStore:
         return commands.LEVEL
 
     async def compact(self, revision: int) -> None:
-        self._done(commands.Compact(revision))
+        self._execute(commands.Compact(revision))
 
     async def status(self) -> port.StoreStatus:
         state = self._replica.state
@@ -104,11 +104,11 @@ class MemoryStore:
         await self.close()
 
     def _number(self, command: commands.Command) -> int:
-        answer = self._done(command)
+        answer = self._execute(command)
         assert isinstance(answer, int)
         return answer
 
-    def _done(self, command: commands.Command) -> port.TxnResult | int:
+    def _execute(self, command: commands.Command) -> port.TxnResult | int:
         result = self._apply(command)
         if isinstance(result, mvcc.Rejected):
             raise replica.refusal(result)

@@ -61,8 +61,8 @@ class Opened(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, through: gateway.Gateway, prefix: str, result: Found) -> "Opened":
-        ours = transactions.Ours(prefix, result.guard.root, result.revision)
-        return cls(ours, ours.keys, reads.Reader(through, ours.keys), result.guard.level)
+        location = transactions.Ours(prefix, result.guard.root, result.revision)
+        return cls(location, location.keys, reads.Reader(through, location.keys), result.guard.level)
 
 
 class Whole(Protocol):
@@ -109,8 +109,8 @@ async def find(through: gateway.Gateway, prefix: str, cluster: names.ClusterId) 
     all_of_it = {"request_range": {"key": start, "range_end": end, "limit": 1, "keys_only": True}}
     request = {"success": [transactions.ranged(guard), all_of_it]}
     answer = await through.call(messages.TXN, request, messages.Txn)
-    held, others = (done.response_range or messages.Range() for done in answer.responses)
-    if not held.kvs:
+    guard_range, others = (done.response_range or messages.Range() for done in answer.responses)
+    if not guard_range.kvs:
         if others.kvs:
             name = others.kvs[0].key.decode(errors="replace")
             raise errors.InUseError(
@@ -119,7 +119,7 @@ async def find(through: gateway.Gateway, prefix: str, cluster: names.ClusterId) 
             )
         return None
     try:
-        result = _GUARD.decode(held.kvs[0].value)
+        result = _GUARD.decode(guard_range.kvs[0].value)
     except (msgspec.MsgspecError, UnicodeDecodeError):
         raise errors.InUseError(
             f"the etcd key {prefix}/guard was not written by Tiercast", hint="choose another prefix"
@@ -130,7 +130,7 @@ async def find(through: gateway.Gateway, prefix: str, cluster: names.ClusterId) 
             hint="choose a prefix that nothing else uses",
         )
     commands.check_level(result.level)
-    return Found(result, held.kvs[0].mod_revision)
+    return Found(result, guard_range.kvs[0].mod_revision)
 
 
 def in_force(result: messages.Range) -> keys.Guard | None:
@@ -164,9 +164,9 @@ async def put_in_force(
     confirm the write.
     """
     guard = keys.guard(ours.prefix)
-    made = msgspec.json.encode(keys.Guard(keys.format_of(level), cluster, ours.root))
+    guard_value = msgspec.json.encode(keys.Guard(keys.format_of(level), cluster, ours.root))
     same = transactions.compared(guard, commands.Target.MOD, commands.Relation.EQUAL, ours.guard_revision)
-    request = {"compare": [same], "success": [transactions.put(guard, made)]}
+    request = {"compare": [same], "success": [transactions.put(guard, guard_value)]}
     answer = await through.call(messages.TXN, request, messages.Txn, gateway.Sending.ONCE)
     if not answer.succeeded:
         raise errors.ConflictError("another process changed the store in etcd at the same time")
@@ -223,12 +223,12 @@ async def trim_sessions(through: gateway.Gateway, ours: transactions.Ours, most:
         unused = transactions.compared(
             old.key, commands.Target.MOD, commands.Relation.EQUAL, old.mod_revision
         )
-        gone = [
+        deletes = [
             transactions.deleted(old.key),
             transactions.deleted(requests, commands.prefix_end(requests)),
         ]
         await through.call(
-            messages.TXN, {"compare": [unused], "success": gone}, messages.Txn, gateway.Sending.REPEATABLE
+            messages.TXN, {"compare": [unused], "success": deletes}, messages.Txn, gateway.Sending.REPEATABLE
         )
 
 
@@ -245,13 +245,15 @@ async def tidy(through: gateway.Gateway, ours: transactions.Ours) -> None:
         result = await through.call(messages.RANGE, request, messages.Range)
         for item in result.kvs:
             group = bytes.fromhex(item.key.removeprefix(start).decode())
-            if not await _named(through, ours.keys, group, _HOLDERS.decode(item.value)):
+            if not await _is_referenced(through, ours.keys, group, _HOLDERS.decode(item.value)):
                 await _sweep(through, ours.keys, group, item)
     except (errors.TiercastError, msgspec.MsgspecError, ValueError):
         return
 
 
-async def _named(through: gateway.Gateway, root: keys.Root, group: bytes, holders: Sequence[bytes]) -> bool:
+async def _is_referenced(
+    through: gateway.Gateway, root: keys.Root, group: bytes, holders: Sequence[bytes]
+) -> bool:
     for position in range(0, len(holders), LOOKS):
         request = {
             "success": [transactions.ranged(root.data(key)) for key in holders[position : position + LOOKS]]
@@ -271,11 +273,11 @@ async def _sweep(through: gateway.Gateway, root: keys.Root, group: bytes, holder
     same = transactions.compared(
         holders.key, commands.Target.MOD, commands.Relation.EQUAL, holders.mod_revision
     )
-    gone = [
+    deletes = [
         transactions.deleted(prefix, commands.prefix_end(prefix)),
         transactions.deleted(holders.key),
     ]
-    request = {"compare": [same], "success": gone}
+    request = {"compare": [same], "success": deletes}
     await through.call(messages.TXN, request, messages.Txn, gateway.Sending.REPEATABLE)
 
 
@@ -312,6 +314,6 @@ async def check(store: Whole) -> port.CheckReport:
     """Check the store for damage by reading every key and every large value."""
     try:
         scan = await store.scan(b"")
-    except errors.DamagedError as wrong:
-        return port.CheckReport(0, 0, (wrong.message,))
+    except errors.DamagedError as error:
+        return port.CheckReport(0, 0, (error.message,))
     return port.CheckReport(len(scan.items), sum(len(item.key) + len(item.value) for item in scan.items))

@@ -48,11 +48,11 @@ def told_by_tls(
     )
 
 
-def _causes(wrong: BaseException | None) -> Iterator[BaseException]:
-    while wrong is not None:
-        yield wrong
-        below = getattr(wrong, "os_error", None)  # aiohttp stores the cause there
-        wrong = below if isinstance(below, BaseException) else wrong.__cause__ or wrong.__context__
+def _causes(error: BaseException | None) -> Iterator[BaseException]:
+    while error is not None:
+        yield error
+        below = getattr(error, "os_error", None)  # aiohttp stores the cause there
+        error = below if isinstance(below, BaseException) else error.__cause__ or error.__context__
 
 
 async def cause(
@@ -67,8 +67,8 @@ async def cause(
         async with asyncio.timeout(limit_s):
             try:
                 head = await _greeting(endpoint, tls)
-            except ssl.SSLError as wrong:
-                return told_by_tls(wrong, endpoint, certified=certified)
+            except ssl.SSLError as error:
+                return told_by_tls(error, endpoint, certified=certified)
             if head[3:4] == bytes((_SETTINGS,)):
                 return errors.RefusedError(
                     f"etcd at {endpoint} serves only gRPC on that port, but Tiercast needs etcd's JSON API",
@@ -103,8 +103,8 @@ async def _serves_tls(endpoint: str) -> bool:
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     try:
         _reader, writer = await asyncio.open_connection(*_place(endpoint), ssl=context)
-    except ssl.SSLError as wrong:
-        return "ALERT" in (wrong.reason or "")
+    except ssl.SSLError as error:
+        return "ALERT" in (error.reason or "")
     except ConnectionError:
         return False
     writer.transport.abort()

@@ -87,15 +87,15 @@ class Gateway:
             member = self.members.now
             try:
                 return await self._send_request(call, member, path, body, answer)
-            except members.NotSentError as wrong:
-                call.turned_away(member, wrong.error)
-            except members.UnansweredError as wrong:
+            except members.NotSentError as error:
+                call.turned_away(member, error.error)
+            except members.UnansweredError as error:
                 call.doubt = call.doubt or call.sent
-                call.failed(wrong.error)
+                call.failed(error.error)
             except members.RefusedError as refused:
                 call.refused(refused)
-            except (errors.IdentityError, errors.RefusedError) as wrong:
-                call.turned_away(member, wrong)
+            except (errors.IdentityError, errors.RefusedError) as error:
+                call.turned_away(member, error)
             self.members.failed(member)
             await call.pause()
 
@@ -147,9 +147,9 @@ class Gateway:
         older revision or term than `before`, the newest header that was seen before the request was sent.
         """
         if header.revision < before.revision or header.raft_term < before.raft_term:
-            got, have = (f"{item.revision} in term {item.raft_term}" for item in (header, before))
+            current, previous = (f"{item.revision} in term {item.raft_term}" for item in (header, before))
             self.over = errors.NeedsRecoveryError(
-                f"etcd at {member.endpoint} has older data than before: revision {got} (previously {have})",
+                f"etcd at {member.endpoint} has older data than before: revision {current} (previously {previous})",
                 hint="etcd was restored from a backup or lost its disk; run `tiercast store recover` to "
                 "rebuild the store",
             )
@@ -233,11 +233,11 @@ class _Call:
 
     @property
     def turn_s(self) -> float:
-        left = max(WRITE_S if self.sent and self._certain else 0.05, self.left_s)
+        left = max(WRITE_S if self.sent and self._is_unexecuted_write else 0.05, self.left_s)
         return left if len(self._gateway.members) == 1 else min(left, TURN_S + self._more_s)
 
     @property
-    def _certain(self) -> bool:
+    def _is_unexecuted_write(self) -> bool:
         """Return whether this call is a write that etcd has certainly not executed so far. Cancelling an attempt of
         such a write would make its outcome unknown.
         """
@@ -289,7 +289,7 @@ class _Call:
         """Wait before the next attempt, or raise the last error if no further attempt is allowed."""
         if self.doubt and self._sending is Sending.ONCE:
             raise self._final_error(self.last)
-        if self.left_s <= PAUSE_S + (WRITE_S / 2 if self._certain else 0.0):
+        if self.left_s <= PAUSE_S + (WRITE_S / 2 if self._is_unexecuted_write else 0.0):
             self._gateway.doubtful = True
             raise self._final_error(self.last)
         await asyncio.sleep(PAUSE_S)

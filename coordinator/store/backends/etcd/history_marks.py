@@ -77,8 +77,8 @@ class Marks:
     async def lost(self, ours: transactions.Ours, seen: Iterable[port.Point]) -> bool:
         """Return whether etcd has lost a write that servers have seen or that this process has made.
 
-        If no write is missing and the store has been written to since the last call, the method also increments the
-        write counter. Errors from etcd are propagated.
+        If no write is missing, the method also increments the write counter, provided that the store has been
+        written to since the last increment. Errors from etcd are propagated.
         """
         if ours.root != self._root:
             self._root, self.point, self.due = ours.root, None, True
@@ -96,30 +96,30 @@ class Marks:
     def _own(self) -> tuple[port.Point, ...]:
         return () if self.point is None else (self.point,)
 
-    async def _read(self, ours: transactions.Ours) -> None:
-        held = await self._gateway.call(messages.RANGE, {"key": ours.keys.mark}, messages.Range)
+    async def _read(self, location: transactions.Ours) -> None:
+        response = await self._gateway.call(messages.RANGE, {"key": location.keys.mark}, messages.Range)
         self._mark, self._revision = Mark(), 0
-        if held.kvs:
+        if response.kvs:
             try:
-                self._mark = msgspec.json.decode(held.kvs[0].value, type=Mark)
+                self._mark = msgspec.json.decode(response.kvs[0].value, type=Mark)
             except (msgspec.MsgspecError, UnicodeDecodeError) as problem:
-                name = ours.keys.mark.decode(errors="replace")
+                name = location.keys.mark.decode(errors="replace")
                 raise errors.DamagedError(f"the etcd key {name} was not written by Tiercast") from problem
-            self._revision = held.kvs[0].mod_revision
+            self._revision = response.kvs[0].mod_revision
 
-    async def _write(self, ours: transactions.Ours) -> bool:
+    async def _write(self, location: transactions.Ours) -> bool:
         """Increment the write counter. Return False if another process has changed the counter since this process
         read it.
         """
         self.due = False  # what is written from here on needs another mark
-        made, key, guard = self._mark.after(self._writer), ours.keys.mark, keys.guard(ours.prefix)
+        new_mark, key, guard = self._mark.after(self._writer), location.keys.mark, keys.guard(location.prefix)
         same = [
             transactions.compared(at, commands.Target.MOD, commands.Relation.EQUAL, revision)
-            for at, revision in ((guard, ours.guard_revision), (key, self._revision))
+            for at, revision in ((guard, location.guard_revision), (key, self._revision))
         ]
         request = {
             "compare": same,
-            "success": [transactions.put(key, msgspec.json.encode(made))],
+            "success": [transactions.put(key, msgspec.json.encode(new_mark))],
             "failure": [transactions.ranged(guard)],
         }
         try:
@@ -129,9 +129,9 @@ class Marks:
             raise
         if not answer.succeeded:
             self.due = True
-            held = answer.responses[0].response_range
-            transactions.check_guard(held.kvs if held else (), ours)
+            guard_range = answer.responses[0].response_range
+            transactions.check_guard(guard_range.kvs if guard_range else (), location)
             return False
-        self._mark, self._revision = made, answer.header.revision
-        self.point = port.Point(ours.root, made.number, self._writer)
+        self._mark, self._revision = new_mark, answer.header.revision
+        self.point = port.Point(location.root, new_mark.number, self._writer)
         return True

@@ -78,7 +78,7 @@ def part(txn: commands.Txn, group: bytes) -> Parted:
     """
     operations = txn.success + txn.failure
     if _size(txn, operations, INLINE_BYTES) <= INLINE_BYTES:
-        return Parted(_mapped(txn, lambda put: sealed(put.value)))
+        return Parted(_map_values(txn, lambda put: sealed(put.value)))
     large = {
         id(put): put for put in operations if isinstance(put, commands.Put) and len(put.value) > SMALL_BYTES
     }
@@ -87,14 +87,14 @@ def part(txn: commands.Txn, group: bytes) -> Parted:
             f"the transaction is too large for etcd even without its values (limit {INLINE_BYTES} bytes)",
             hint="split the transaction into several smaller ones",
         )
-    shelf = _Shelf(group)
-    places = {name: shelf.add(put.value) for name, put in large.items()}
-    parted = _mapped(txn, lambda put: places.get(id(put)) or sealed(put.value))
+    packer = _ChunkPacker(group)
+    places = {name: packer.add(put.value) for name, put in large.items()}
+    parted = _map_values(txn, lambda put: places.get(id(put)) or sealed(put.value))
     holders = tuple(put.key for put in large.values())
-    return Parted(parted, group, tuple(shelf.pieces), holders)
+    return Parted(parted, group, tuple(packer.pieces), holders)
 
 
-class _Shelf:
+class _ChunkPacker:
     """Packs large values into the chunks in which they are written to etcd. A value is never split across two
     chunks.
     """
@@ -130,13 +130,13 @@ def _size(txn: commands.Txn, operations: Iterable[commands.Operation], inline: i
     return total
 
 
-def _mapped(txn: commands.Txn, stored: Callable[[commands.Put], bytes]) -> commands.Txn:
+def _map_values(txn: commands.Txn, stored: Callable[[commands.Put], bytes]) -> commands.Txn:
     def of(operations: tuple[commands.Operation, ...]) -> tuple[commands.Operation, ...]:
         return tuple(
-            msgspec.structs.replace(delete, value=stored(delete))
-            if isinstance(delete, commands.Put)
-            else delete
-            for delete in operations
+            msgspec.structs.replace(operation, value=stored(operation))
+            if isinstance(operation, commands.Put)
+            else operation
+            for operation in operations
         )
 
     return msgspec.structs.replace(txn, success=of(txn.success), failure=of(txn.failure))

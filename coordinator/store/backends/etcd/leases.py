@@ -40,9 +40,9 @@ async def empty(
     """
     for _ in range(TRIES):
         await check(store, guard)
-        held = await _under(through, root, lease)
-        for position in range(0, len(held), AT_ONCE):
-            some = held[position : position + AT_ONCE]
+        attached_keys = await _attached_keys(through, root, lease)
+        for position in range(0, len(attached_keys), AT_ONCE):
+            some = attached_keys[position : position + AT_ONCE]
             still = (
                 commands.Compare(key, commands.Target.LEASE, commands.Relation.EQUAL, lease) for key in some
             )
@@ -54,7 +54,7 @@ async def empty(
     raise errors.ConflictError("cannot revoke the lease, because its keys keep changing", hint="try again")
 
 
-async def _under(through: gateway.Gateway, root: keys.Root, lease: int) -> list[bytes]:
+async def _attached_keys(through: gateway.Gateway, root: keys.Root, lease: int) -> list[bytes]:
     leased = await through.call(messages.LEASED, {"ID": lease, "keys": True}, messages.Leased)
     if leased.TTL < 0:
         raise errors.NotFoundError("the lease does not exist or has expired")

@@ -131,14 +131,14 @@ class Members:
                         data += part
                         patience.reschedule(now() + limit_s)  # a long answer over a slow line is valid
         except TimeoutError:
-            raise UnansweredError(_silent(member, limit_s)) from None
-        except aiohttp.ClientError as wrong:
+            raise UnansweredError(_timeout_error(member, limit_s)) from None
+        except aiohttp.ClientError as error:
             raise BrokenOffError(
                 errors.NoQuorumError(
-                    f"etcd at {member.endpoint} closed the connection: {redaction.reason(wrong)}"
+                    f"etcd at {member.endpoint} closed the connection: {redaction.reason(error)}"
                 )
-            ) from wrong
-        return _decoded(member, path, response.status, data, answer)
+            ) from error
+        return _decode(member, path, response.status, data, answer)
 
     async def send(
         self, member: Member, path: str, body: bytes, headers: dict[str, str], *, connect_s: float
@@ -158,17 +158,17 @@ class Members:
                 ssl=self._tls or False,
                 allow_redirects=False,
             )
-        except aiohttp.ClientConnectorCertificateError as wrong:
+        except aiohttp.ClientConnectorCertificateError as error:
             text = f"the certificate of etcd at {member.endpoint} cannot be verified with the configured CA"
             raise NotSentError(
                 errors.IdentityError(
-                    f"{text}: {wrong.certificate_error}", hint="check the file given to --store-ca"
+                    f"{text}: {error.certificate_error}", hint="check the file given to --store-ca"
                 )
             ) from None
-        except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as wrong:
+        except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
             text = f"etcd at {member.endpoint} cannot be reached"
-            tiercast_error = broken_connections.told_by_tls(wrong, member.endpoint, certified=self._certified)
-            raise NotSentError(tiercast_error or errors.NoQuorumError(f"{text}: {_reason(wrong)}")) from None
+            tiercast_error = broken_connections.told_by_tls(error, member.endpoint, certified=self._certified)
+            raise NotSentError(tiercast_error or errors.NoQuorumError(f"{text}: {_reason(error)}")) from None
 
     async def look(self, member: Member, limit_s: float) -> None:
         """Check that an etcd member responds and runs a supported version. The check needs no login, and a
@@ -182,8 +182,8 @@ class Members:
                 return
             try:
                 version = await self._version(member, limit_s)
-            except BrokenOffError as wrong:
-                cause = broken_connections.told_by_tls(wrong, member.endpoint, certified=self._certified)
+            except BrokenOffError as error:
+                cause = broken_connections.told_by_tls(error, member.endpoint, certified=self._certified)
                 cause = cause or await self._cause(member, limit_s)
                 if cause is None:
                     raise
@@ -241,19 +241,19 @@ class Members:
 
 def _socket(info: aiohttp.AddrInfoType) -> socket.socket:
     family, kind, protocol = info[:3]
-    made = socket.socket(family, kind, protocol)
-    made.setblocking(False)
-    silence.bound(made)
-    return made
+    sock = socket.socket(family, kind, protocol)
+    sock.setblocking(False)
+    silence.bound(sock)
+    return sock
 
 
-def _decoded(member: Member, path: str, status: int, data: bytearray, answer: type[A]) -> A:
+def _decode(member: Member, path: str, status: int, data: bytearray, answer: type[A]) -> A:
     try:
         if status == 200:
-            kept = msgspec.json.decode(data, type=answer, strict=False)
-            if not isinstance(kept, messages.Kept) or kept.error is None:
-                return kept
-            refusal = messages.Refusal(error=kept.error)
+            response = msgspec.json.decode(data, type=answer, strict=False)
+            if not isinstance(response, messages.Kept) or response.error is None:
+                return response
+            refusal = messages.Refusal(error=response.error)
         else:
             refusal = _REFUSAL.decode(data)
     except msgspec.MsgspecError:
@@ -266,32 +266,32 @@ def _context(used: access.Access) -> ssl.SSLContext:
     """Build a TLS context that trusts only the configured CA and verifies the host name or address. Raises
     `UsageError` if the CA or the client certificate is unusable.
     """
-    made = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    made.minimum_version = ssl.TLSVersion.TLSv1_2
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
     try:
-        made.load_verify_locations(cadata=used.ca_pem)
-    except (ssl.SSLError, ValueError) as wrong:
-        raise errors.UsageError("the store's CA file contains no PEM certificate") from wrong
+        context.load_verify_locations(cadata=used.ca_pem)
+    except (ssl.SSLError, ValueError) as error:
+        raise errors.UsageError("the store's CA file contains no PEM certificate") from error
     if used.cert_pem:
         try:
-            tls.use_certificate(made, used.cert_pem.encode(), used.key_pem.encode())
-        except (ssl.SSLError, ValueError) as wrong:
+            tls.use_certificate(context, used.cert_pem.encode(), used.key_pem.encode())
+        except (ssl.SSLError, ValueError) as error:
             raise errors.UsageError(
                 "the store's client certificate does not match its private key"
-            ) from wrong
-    return made
+            ) from error
+    return context
 
 
-def _silent(member: Member, limit_s: float) -> errors.NoQuorumError:
+def _timeout_error(member: Member, limit_s: float) -> errors.NoQuorumError:
     return errors.NoQuorumError(f"etcd at {member.endpoint} did not respond within {limit_s:.1f} s")
 
 
-def _reason(wrong: Exception) -> str:
-    below = getattr(wrong, "os_error", None)
+def _reason(error: Exception) -> str:
+    below = getattr(error, "os_error", None)
     if isinstance(below, ssl.SSLError):  # its errno is OpenSSL's
         return (below.reason or "TLS failed").replace("_", " ").lower()
     if isinstance(below, OSError) and below.errno is not None and below.errno > 0:
         return os.strerror(below.errno).lower()  # the exception's own text repeats the address
-    if isinstance(wrong, TimeoutError):
+    if isinstance(error, TimeoutError):
         return "connection timed out"
-    return str(getattr(below, "strerror", None) or wrong).lower()
+    return str(getattr(below, "strerror", None) or error).lower()

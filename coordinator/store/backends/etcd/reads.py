@@ -73,13 +73,13 @@ class Reader:
             request = {
                 "key": start, "range_end": wanted.end, "limit": min(page, left), "revision": revision,
             }  # fmt: skip
-            got = await self._range(request)
-            revision, count = revision or got.header.revision, count or got.count
-            result += await self.items(got.kvs, revision)
-            if not got.more or len(result) == wanted.limit:
-                return port.Scan(tuple(result), revision, got.more, count if wanted.counted else 0)
-            start = got.kvs[-1].key + b"\0"
-            size = sum(len(item.value) for item in result[-len(got.kvs) :]) // len(got.kvs) + 1
+            response = await self._range(request)
+            revision, count = revision or response.header.revision, count or response.count
+            result += await self.items(response.kvs, revision)
+            if not response.more or len(result) == wanted.limit:
+                return port.Scan(tuple(result), revision, response.more, count if wanted.counted else 0)
+            start = response.kvs[-1].key + b"\0"
+            size = sum(len(item.value) for item in result[-len(response.kvs) :]) // len(response.kvs) + 1
             page = max(1, min(PAGE_KEYS, PAGE_BYTES // size))
 
     def of_prefix(
@@ -106,20 +106,20 @@ class Reader:
     async def item(self, item: messages.Item, revision: int) -> port.KeyValue:
         value = large_values.opened(item.value)
         if isinstance(value, large_values.Reference):
-            value = await self._resolved(value, revision)
+            value = await self._resolve(value, revision)
         return transactions.item(self._root, item, value)
 
-    async def _resolved(self, reference: large_values.Reference, revision: int) -> bytes:
+    async def _resolve(self, reference: large_values.Reference, revision: int) -> bytes:
         name = self._root.piece(reference.group, reference.piece)
         piece = self._cache.get(name)
         if piece is None:
-            got = await self._range({"key": name, "revision": revision})
-            if not got.kvs:
+            response = await self._range({"key": name, "revision": revision})
+            if not response.kvs:
                 raise errors.DamagedError(
                     "a key refers to a large value whose chunk is missing from etcd",
                     hint="if keys were deleted from etcd manually, run `tiercast store recover` to rebuild the store",
                 )
-            piece = got.kvs[0].value
+            piece = response.kvs[0].value
             self._keep(name, piece)
         self._cache.move_to_end(name)
         value = piece[reference.offset : reference.offset + reference.size]

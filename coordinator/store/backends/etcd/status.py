@@ -30,31 +30,31 @@ async def read(through: gateway.Gateway, ours: transactions.Ours, compacted: int
     guard = {"key": keys.guard(ours.prefix), "serializable": True}
     try:
         counted = await through.local(member, messages.RANGE, data, messages.Range)
-        held, status, group = await asyncio.gather(
+        guard_range, status, group = await asyncio.gather(
             through.local(member, messages.RANGE, guard, messages.Range),
-            _allowed(through, member, messages.STATUS, {}, messages.Status),
-            _allowed(through, member, messages.MEMBERS, {}, messages.Members),
+            _request_if_allowed(through, member, messages.STATUS, {}, messages.Status),
+            _request_if_allowed(through, member, messages.MEMBERS, {}, messages.Members),
         )
-        item = status or await _without_root(through, member, counted.header)
-    except (members.NotSentError, members.UnansweredError, members.RefusedError) as wrong:
-        raise wrong.error from None
-    now = administration.in_force(held)
+        etcd_status = status or await _without_root(through, member, counted.header)
+    except (members.NotSentError, members.UnansweredError, members.RefusedError) as error:
+        raise error.error from None
+    current_guard = administration.in_force(guard_range)
     return port.StoreStatus(
         backend="etcd",
         members=_members(group, member, counted.header),
-        leader=f"{item.leader:x}" if item.leader else None,
+        leader=f"{etcd_status.leader:x}" if etcd_status.leader else None,
         revision=counted.header.revision,
         compacted=compacted,
-        size_bytes=item.db_size_in_use,
+        size_bytes=etcd_status.db_size_in_use,
         keys=counted.count,
-        term=item.raft_term,
-        committed=item.raft_index,
-        applied=item.raft_applied_index,
-        sealed=now is None or now.root != ours.root,
+        term=etcd_status.raft_term,
+        committed=etcd_status.raft_index,
+        applied=etcd_status.raft_applied_index,
+        sealed=current_guard is None or current_guard.root != ours.root,
         shared=True,
-        alarms=item.errors,
-        level=0 if now is None else now.level,
-        next_level=0 if now is None else max(now.level, commands.LEVEL),
+        alarms=etcd_status.errors,
+        level=0 if current_guard is None else current_guard.level,
+        next_level=0 if current_guard is None else max(current_guard.level, commands.LEVEL),
         hidden="" if status else HIDDEN,
     )
 
@@ -65,15 +65,15 @@ async def _member(through: gateway.Gateway) -> members.Member:
         member = through.members.now
         try:
             await through.members.look(member, LOCAL_S)
-        except (members.NotSentError, members.UnansweredError, members.RefusedError) as wrong:
-            last = wrong.error
+        except (members.NotSentError, members.UnansweredError, members.RefusedError) as error:
+            last = error.error
             through.members.failed(member)
         else:
             return member
     raise last
 
 
-async def _allowed(
+async def _request_if_allowed(
     through: gateway.Gateway, member: members.Member, path: str, request: messages.Message, answer: type[A]
 ) -> A | None:
     """Send a request to one member and return the response, or None if this user lacks the permission."""
@@ -89,7 +89,7 @@ async def _without_root(
     through: gateway.Gateway, member: members.Member, header: messages.Header
 ) -> messages.Status:
     """Return the part of the status that a user without the root role can get: the term and the alarms."""
-    alarms = await _allowed(through, member, messages.ALARMS, {"action": "GET"}, messages.Alarms)
+    alarms = await _request_if_allowed(through, member, messages.ALARMS, {"action": "GET"}, messages.Alarms)
     raised = () if alarms is None else alarms.alarms
     return messages.Status(
         raft_term=header.raft_term,
@@ -98,13 +98,13 @@ async def _without_root(
 
 
 def _members(
-    group: messages.Members | None, request: members.Member, header: messages.Header
+    group: messages.Members | None, responder: members.Member, header: messages.Header
 ) -> tuple[port.MemberStatus, ...]:
     """Return the status of each etcd member. If etcd did not provide the member list, return only the member that
     responded.
     """
     if group is None:
-        return (port.MemberStatus(f"{header.member_id:x}", request.endpoint),)
+        return (port.MemberStatus(f"{header.member_id:x}", responder.endpoint),)
     return tuple(
         port.MemberStatus(f"{member.ID:x}", " ".join((member.name, *member.clientURLs)))
         for member in group.members

@@ -130,11 +130,11 @@ class EtcdStore:
 
     async def commit(self, txn: commands.Txn) -> port.TxnResult:
         try:
-            return await self._followed(lambda: self._commit(txn))
+            return await self._retry_after_upgrade(lambda: self._commit(txn))
         finally:
             self._marks.due = self._marks.due or _writes(txn)  # also where the outcome is unknown
 
-    async def _followed(self, act: Callable[[], Awaitable[R]]) -> R:
+    async def _retry_after_upgrade(self, act: Callable[[], Awaitable[R]]) -> R:
         """Run the store operation `act`, and repeat it if it failed only because the store's feature level has
         changed.
 
@@ -155,24 +155,24 @@ class EtcdStore:
         if txn.request is not None and txn.request.number < txn.request.settled:
             raise errors.UnknownOutcomeError("the store no longer remembers the outcome of this request")
         parted = large_values.part(txn, bytes.fromhex(self._random.token(large_values.GROUP_BYTES)))
-        opened = await self._sure()
+        opened = await self._open_for_write()
         request = transactions.encoded(parted, opened.ours)
         repeatable = txn.request is not None or not _writes(txn)
         if not parted.pieces:
-            return await self._committed(opened, txn, request, repeatable=repeatable)
+            return await self._send_transaction(opened, txn, request, repeatable=repeatable)
         lease = await self._stage(opened, parted)
         try:
-            return await self._committed(opened, txn, request, repeatable=repeatable)
-        except errors.ConflictError as wrong:
+            return await self._send_transaction(opened, txn, request, repeatable=repeatable)
+        except errors.ConflictError as error:
             raise errors.NoQuorumError(
                 "the temporary chunks of a large value expired in etcd before the transaction was "
                 "committed; nothing was changed"
-            ) from wrong
+            ) from error
         finally:
-            await self._dropped(lease)  # the committed pieces are detached from it
+            await self._revoke_quietly(lease)  # the committed pieces are detached from it
             self._tidy_now_and_then(opened)
 
-    async def _committed(
+    async def _send_transaction(
         self, opened: administration.Opened, txn: commands.Txn, request: messages.Message, *, repeatable: bool
     ) -> port.TxnResult:
         answer = await self.gateway.call(messages.TXN, request, messages.Txn, _SEND[repeatable])
@@ -183,12 +183,12 @@ class EtcdStore:
         operations = txn.success if succeeded else txn.failure
         revision = answer.header.revision
         responses = [
-            await _response(opened.reader, delete, what, revision)
-            for delete, what in zip(operations, done, strict=True)
+            await _response(opened.reader, operation, response, revision)
+            for operation, response in zip(operations, done, strict=True)
         ]
         return port.TxnResult(succeeded, revision, tuple(responses))
 
-    async def _sure(self) -> administration.Opened:
+    async def _open_for_write(self) -> administration.Opened:
         """Return the open store in preparation for a write. If the previous call to etcd found no quorum, first
         check for a quorum with a read. A write that is sent without a quorum would have an unknown outcome.
         """
@@ -198,11 +198,11 @@ class EtcdStore:
         return opened
 
     def watch(self, prefix: bytes, from_revision: int = 0) -> port.Watch:
-        made = watcher.EtcdWatch(self, prefix, from_revision)
-        self._watches.add(made)
+        new_watch = watcher.EtcdWatch(self, prefix, from_revision)
+        self._watches.add(new_watch)
         if self._closed:
-            made.close()
-        return made
+            new_watch.close()
+        return new_watch
 
     def forget(self, watch: watcher.EtcdWatch) -> None:
         """Unregister a watch. The watch calls this method when it has closed."""
@@ -221,11 +221,11 @@ class EtcdStore:
                 put = transactions.put(opened.root.piece(parted.group, number), piece, lease)
                 request = {"success": [put]}
                 await self.gateway.call(messages.TXN, request, messages.Txn, gateway.Sending.REPEATABLE)
-        except errors.UnknownOutcomeError as wrong:
-            raise errors.NoQuorumError(f"cannot write a large value to etcd: {wrong.message}") from wrong
+        except errors.UnknownOutcomeError as error:
+            raise errors.NoQuorumError(f"cannot write a large value to etcd: {error.message}") from error
         return lease
 
-    async def _dropped(self, lease: int) -> None:
+    async def _revoke_quietly(self, lease: int) -> None:
         try:
             await self.revoke(lease)
         except errors.TiercastError:
@@ -239,10 +239,10 @@ class EtcdStore:
     # --- sessions and leases --------------------------------------------------------------------------------------------
 
     async def open_session(self) -> int:
-        return await self._followed(self._open_session)
+        return await self._retry_after_upgrade(self._open_session)
 
     async def _open_session(self) -> int:
-        opened = await self._sure()
+        opened = await self._open_for_write()
         session = self._number()
         request = administration.session_made(opened.ours, session)
         answer = await self.gateway.call(messages.TXN, request, messages.Txn, gateway.Sending.REPEATABLE)
@@ -256,7 +256,7 @@ class EtcdStore:
             raise errors.UsageError(
                 f"the time to live of a lease must be above 0 and below {2**31} s, not {ttl_s:g} s"
             )
-        await self._sure()
+        await self._open_for_write()
         await leases.check(self, guard)
         lease = self._number()
         request = {"ID": lease, "TTL": math.ceil(ttl_s)}
@@ -267,14 +267,14 @@ class EtcdStore:
         """Renew a lease. In addition to the usual errors, raises `RefusedError` if the store's data has been
         replaced since the lease was granted.
         """
-        await self._followed(lambda: self._keep_alive(lease, guard))
+        await self._retry_after_upgrade(lambda: self._keep_alive(lease, guard))
 
     async def _keep_alive(self, lease: int, guard: commands.Guard) -> None:
         opened = await self.connected()
         await leases.check(self, guard)
         request = {"ID": lease}
-        kept = await self.gateway.call(messages.KEEP_ALIVE, request, messages.Kept)
-        if kept.result.TTL <= 0:
+        renewal = await self.gateway.call(messages.KEEP_ALIVE, request, messages.Kept)
+        if renewal.result.TTL <= 0:
             raise errors.NotFoundError("the lease does not exist or has expired")
         result = await self.gateway.call(
             messages.RANGE, {"key": keys.guard(opened.ours.prefix)}, messages.Range
@@ -282,7 +282,7 @@ class EtcdStore:
         transactions.check_guard(result.kvs, opened.ours)
 
     async def revoke(self, lease: int, guard: commands.Guard = ()) -> None:
-        opened = await self._sure()
+        opened = await self._open_for_write()
         if guard:
             await leases.empty(self, self.gateway, opened.root, lease, guard)
         await self._once(messages.REVOKE, {"ID": lease}, errors.NotFoundError)
@@ -298,19 +298,19 @@ class EtcdStore:
         """Raise the feature level to the highest that this version supports. The caller must check that all other
         coordinators support that level.
         """
-        opened = await self._sure()
+        opened = await self._open_for_write()
         if opened.level >= commands.LEVEL:
             raise commands.risen(opened.level)
         if self.copies is not None:
-            kept = self.copies / f"{snapshot.BEFORE_LEVEL}{commands.LEVEL}"
-            kept.unlink(missing_ok=True)  # of an attempt that failed before the level rose
-            await self.snapshot(kept)
+            snapshot_path = self.copies / f"{snapshot.BEFORE_LEVEL}{commands.LEVEL}"
+            snapshot_path.unlink(missing_ok=True)  # of an attempt that failed before the level rose
+            await self.snapshot(snapshot_path)
         await administration.put_in_force(self.gateway, opened.ours, self._cluster, commands.LEVEL)
         self._opened = None
         return (await self.connected()).level
 
     async def compact(self, revision: int) -> None:
-        await self._sure()
+        await self._open_for_write()
         await self._once(messages.COMPACT, {"revision": revision}, errors.ConflictError)
         self._compacted = max(self._compacted, revision)
 
@@ -347,10 +347,10 @@ class EtcdStore:
         instead of being raised.
         """
         try:
-            found = await status.read(self.gateway, (await self.connected()).ours, self._compacted)
-            alarms = (*found.alarms, *((history_marks.LOST,) if self._lost else ()))
-            return msgspec.structs.replace(found, alarms=alarms)
-        except errors.TiercastError as wrong:
+            store_status = await status.read(self.gateway, (await self.connected()).ours, self._compacted)
+            alarms = (*store_status.alarms, *((history_marks.LOST,) if self._lost else ()))
+            return msgspec.structs.replace(store_status, alarms=alarms)
+        except errors.TiercastError as error:
             return port.StoreStatus(
                 backend="etcd",
                 members=(),
@@ -360,7 +360,7 @@ class EtcdStore:
                 size_bytes=0,
                 keys=0,
                 shared=True,
-                alarms=(wrong.message,),
+                alarms=(error.message,),
             )
 
     async def members(self) -> tuple[port.MemberStatus, ...]:
@@ -398,8 +398,8 @@ class EtcdStore:
         guard = keys.Guard(
             keys.format_of(level), self._cluster, self._random.token(administration.ROOT_BYTES)
         )
-        made = administration.Found(guard, 0 if before is None else before.revision)
-        self._opened = administration.Opened.of(self.gateway, prefix, made)
+        new_guard = administration.Found(guard, 0 if before is None else before.revision)
+        self._opened = administration.Opened.of(self.gateway, prefix, new_guard)
         await administration.copied(self, items)
         await administration.put_in_force(self.gateway, self._opened.ours, self._cluster, level)
         self._opened = None

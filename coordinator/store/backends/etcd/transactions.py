@@ -83,28 +83,28 @@ def encoded(parted: large_values.Parted, ours: Ours) -> messages.Message:
             hint="split the transaction into several smaller ones",
         )
     guard = keys.guard(ours.prefix)
-    mine = [compared(guard, commands.Target.MOD, commands.Relation.EQUAL, ours.guard_revision)]
+    internal_compares = [compared(guard, commands.Target.MOD, commands.Relation.EQUAL, ours.guard_revision)]
     arguments = [ranged(guard)]
     before: list[messages.Message] = []
     records: list[list[messages.Message]] = [[], []]
     request = txn.request
     if request is not None:
         session, record = root.session(request.session), root.request(request.session, request.number)
-        mine.append(compared(record, commands.Target.CREATE, commands.Relation.EQUAL, 0))
-        mine.append(
+        internal_compares.append(compared(record, commands.Target.CREATE, commands.Relation.EQUAL, 0))
+        internal_compares.append(
             compared(session, commands.Target.VALUE, commands.Relation.LESS, settled(request.number + 1))
         )
         arguments += [ranged(session), ranged(record)]
-        before = [_settling(root, request)]
+        before = [_delete_settled(root, request)]
         records = [[put(record, DONE)], [put(record, NOT_DONE)]]
-    compare = [*mine, *(_compare(root, item) for item in txn.compare)]
-    room = MAX_OPERATIONS - max(len(compare), WIDTH + 2)
-    success = [*before, *outermost(_branch(txn.success, parted, root, records[0]), room)]
-    failure = [*before, *nested(_branch(txn.failure, parted, root, records[1]), room - 2)]
+    compare = [*internal_compares, *(_compare(root, item) for item in txn.compare)]
+    nested_limit = MAX_OPERATIONS - max(len(compare), WIDTH + 2)
+    success = [*before, *outermost(_branch(txn.success, parted, root, records[0]), nested_limit)]
+    failure = [*before, *nested(_branch(txn.failure, parted, root, records[1]), nested_limit - 2)]
     return {
         "compare": compare,
         "success": success,
-        "failure": [*arguments, {"request_txn": {"compare": mine, "success": failure}}],
+        "failure": [*arguments, {"request_txn": {"compare": internal_compares, "success": failure}}],
     }
 
 
@@ -131,7 +131,7 @@ def nested(operations: list[messages.Message], room: int) -> list[messages.Messa
     return _grouped(operations, room // 2, room - room // 2)
 
 
-def _grouped(operations: list[messages.Message], groups: int, room: int) -> list[messages.Message]:
+def _grouped(operations: list[messages.Message], groups: int, limit: int) -> list[messages.Message]:
     if groups < 2:
         raise errors.TooLargeError(
             "the transaction has too many operations for etcd",
@@ -139,7 +139,7 @@ def _grouped(operations: list[messages.Message], groups: int, room: int) -> list
         )
     size = -(-len(operations) // groups)
     return [
-        {"request_txn": {"success": nested(operations[position : position + size], room)}}
+        {"request_txn": {"success": nested(operations[position : position + size], limit)}}
         for position in range(0, len(operations), size)
     ]
 
@@ -177,15 +177,15 @@ def _branch(
     """Return the etcd operations for the success or failure branch of a transaction. The operations record the
     request's result, run the caller's operations, and detach the chunks of large values from their lease.
     """
-    made = [*record, *(_operation(root, delete) for delete in operations)]
-    if not parted.pieces or not any(isinstance(delete, commands.Put) for delete in operations):
-        return made
-    held = [
+    requests = [*record, *(_operation(root, operation) for operation in operations)]
+    if not parted.pieces or not any(isinstance(operation, commands.Put) for operation in operations):
+        return requests
+    detach_chunks = [
         {"request_put": {"key": root.piece(parted.group, number), "ignore_value": True, "lease": 0}}
         for number in range(len(parted.pieces))
     ]
     names = msgspec.msgpack.encode(parted.holders)
-    return [*made, *held, put(root.holders(parted.group), names)]
+    return [*requests, *detach_chunks, put(root.holders(parted.group), names)]
 
 
 def _operation(root: keys.Root, operation: commands.Operation) -> messages.Message:
@@ -211,15 +211,20 @@ def _compare(root: keys.Root, compare: commands.Compare) -> messages.Message:
     return compared(key, compare.target, compare.relation, stored)
 
 
-def _settling(root: keys.Root, request: commands.RequestId) -> messages.Message:
+def _delete_settled(root: keys.Root, request: commands.RequestId) -> messages.Message:
     """Return the etcd operation that deletes the recorded results of a session's earlier requests, as far as the
     client has confirmed that it received them.
     """
     session = root.session(request.session)
     lower = compared(session, commands.Target.VALUE, commands.Relation.LESS, settled(request.settled))
     start = root.requests(request.session)
-    gone = deleted(start, root.request(request.session, request.settled))
-    return {"request_txn": {"compare": [lower], "success": [put(session, settled(request.settled)), gone]}}
+    delete_results = deleted(start, root.request(request.session, request.settled))
+    return {
+        "request_txn": {
+            "compare": [lower],
+            "success": [put(session, settled(request.settled)), delete_results],
+        }
+    }
 
 
 # --- answers -------------------------------------------------------------------------------------------------------------

@@ -86,9 +86,9 @@ class EtcdWatch:
         if self._closed:
             raise _ended()
         if self._kept is not None:
-            kept, self._kept = self._kept, None
-            self._told = kept.revision
-            return kept
+            saved_batch, self._kept = self._kept, None
+            self._told = saved_batch.revision
+            return saved_batch
         waiting = self._waiting = asyncio.ensure_future(self._advance())
         try:
             batch = await waiting
@@ -101,8 +101,8 @@ class EtcdWatch:
             raise
         except errors.NoQuorumError:
             raise
-        except errors.TiercastError as wrong:
-            raise errors.NoQuorumError(wrong.message, hint=wrong.hint) from wrong
+        except errors.TiercastError as error:
+            raise errors.NoQuorumError(error.message, hint=error.hint) from error
         finally:
             self._waiting = None
         self._told = batch.revision
@@ -138,14 +138,14 @@ class EtcdWatch:
                 if self._whole:
                     return await self._snapshot(opened)
                 if self._stream is None:
-                    self._stream = await self._opened(opened)
+                    self._stream = await self._open_stream(opened)
                 events = await self._stream.changes()
                 if events is None:
                     self._oldest = self._stream.compacted
                     self._drop()
                     self._whole = True
                 elif events:
-                    return await self._batched(opened, events)
+                    return await self._batch_or_restart(opened, events)
                 else:
                     self._seen = self._told = max(self._seen, self._stream.idle_at)
             except _LOST:
@@ -161,7 +161,9 @@ class EtcdWatch:
         oldest, self._oldest = self._oldest, 0
         return port.Batch(scan.revision, reset=scan, oldest=oldest)
 
-    async def _batched(self, opened: administration.Opened, changes: list[messages.Change]) -> port.Batch:
+    async def _batch_or_restart(
+        self, opened: administration.Opened, changes: list[messages.Change]
+    ) -> port.Batch:
         """Convert etcd's changes to a batch of events, and fetch any large values. If the conversion fails or is
         cancelled, the watch stream restarts after the last delivered batch.
         """
@@ -172,17 +174,17 @@ class EtcdWatch:
             raise
 
     async def _batch(self, opened: administration.Opened, changes: list[messages.Change]) -> port.Batch:
-        made = []
+        events = []
         for change in changes:
             if change.type == "DELETE":
-                gone = port.KeyValue(opened.root.key(change.kv.key), b"", 0, change.kv.mod_revision, 0)
-                made.append(port.Event(gone, deleted=True))
+                tombstone = port.KeyValue(opened.root.key(change.kv.key), b"", 0, change.kv.mod_revision, 0)
+                events.append(port.Event(tombstone, deleted=True))
             else:
-                made.append(port.Event(await opened.reader.item(change.kv, change.kv.mod_revision)))
+                events.append(port.Event(await opened.reader.item(change.kv, change.kv.mod_revision)))
         self._seen = changes[-1].kv.mod_revision
-        return port.Batch(self._seen, tuple(made))
+        return port.Batch(self._seen, tuple(events))
 
-    async def _opened(self, opened: administration.Opened) -> "_Stream":
+    async def _open_stream(self, opened: administration.Opened) -> "_Stream":
         """Open a watch stream to etcd. The method first does a quorum read, in order to detect an etcd cluster that
         has lost data.
         """
@@ -240,8 +242,8 @@ class _Stream:
         line = await self._line()
         try:
             watch_line = messages.watch_line(line)
-        except msgspec.MsgspecError as wrong:
-            raise errors.NoQuorumError("cannot read the watch stream from etcd") from wrong
+        except msgspec.MsgspecError as error:
+            raise errors.NoQuorumError("cannot read the watch stream from etcd") from error
         if watch_line.result is None:
             raise self._ended(watch_line.error.message if watch_line.error is not None else "no reason")
         if watch_line.result.compact_revision:
@@ -267,7 +269,7 @@ class _Stream:
 
     async def _line(self) -> bytes:
         while (position := self._buffer.find(b"\n")) < 0:
-            data = await self._some()
+            data = await self._read_some()
             if not data or len(self._buffer) > LINE_BYTES:
                 raise errors.NoQuorumError("the watch stream from etcd has ended")
             self._buffer += data
@@ -275,7 +277,7 @@ class _Stream:
         del self._buffer[: position + 1]
         return line
 
-    async def _some(self) -> bytes:
+    async def _read_some(self) -> bytes:
         """Read the next bytes from the watch stream. While the stream is silent, check the etcd member regularly,
         and raise an error if the member does not respond.
         """

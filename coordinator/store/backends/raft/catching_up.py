@@ -44,11 +44,11 @@ def mark(directory: files.Files, end: log.Position | None = None) -> None:
     """Durably write the marker file that says that the member is catching up. `end` is the position that the
     member's log had reached before it lost entries, if known. Raises `OSError` on failure.
     """
-    made = directory.open(MARK, 0)
-    made.cut(0)
-    made.write([msgspec.msgpack.encode(end)])
-    made.sync()
-    made.close()
+    marker = directory.open(MARK, 0)
+    marker.cut(0)
+    marker.write([msgspec.msgpack.encode(end)])
+    marker.sync()
+    marker.close()
     directory.sync_directory()
 
 

@@ -74,10 +74,10 @@ class GroupCalls:
 
     async def carry(self, command: commands.Command) -> mvcc.Result:
         if not isinstance(command, commands.Txn):
-            result, doubtful = await self._persist(command)
-            return _made_good(command, result) if doubtful else result
+            result, doubtful = await self._retry(command)
+            return _reconcile_retry(command, result) if doubtful else result
         if command.request is not None:
-            return (await self._persist(command))[0]
+            return (await self._retry(command))[0]
         async with self._slots:
             return await self._once(command)
 
@@ -104,7 +104,7 @@ class GroupCalls:
             session = await self._open_session()
             request = session.begin()
             try:
-                result, doubtful = await self._persist(msgspec.structs.replace(txn, request=request))
+                result, doubtful = await self._retry(msgspec.structs.replace(txn, request=request))
             finally:
                 session.under_way.discard(request.number)
             if not isinstance(result, mvcc.Rejected) or result.code != "session_unknown" or doubtful:
@@ -114,7 +114,7 @@ class GroupCalls:
 
     async def _open_session(self) -> "_Session":
         while self._session is None:
-            result, _doubtful = await self._persist(commands.SessionOpen())
+            result, _doubtful = await self._retry(commands.SessionOpen())
             if isinstance(result, mvcc.Rejected):
                 raise errors.RefusedError(result.detail)
             assert isinstance(result.answer, int)
@@ -122,7 +122,7 @@ class GroupCalls:
                 self._session = _Session(result.answer)
         return self._session
 
-    async def _persist(self, command: commands.Command) -> tuple[mvcc.Result, bool]:
+    async def _retry(self, command: commands.Command) -> tuple[mvcc.Result, bool]:
         """Retry the command until it has a result. Return the result, and whether an earlier attempt may have
         been applied.
         """
@@ -160,7 +160,7 @@ class _Session:
         return commands.RequestId(self._session, self._last, min(self.under_way))
 
 
-def _made_good(command: commands.Command, result: mvcc.Result) -> mvcc.Result:
+def _reconcile_retry(command: commands.Command, result: mvcc.Result) -> mvcc.Result:
     """Correct the result of a command that was retried after an attempt with an unknown outcome.
 
     Some rejections prove that the earlier attempt succeeded, for example when a lease that was to be revoked no

@@ -90,8 +90,7 @@ class Giver:
         return self._have.end
 
     def next(self, source: Source) -> Frame | None:
-        """Return the next frame to send to the server that is copying the store, or None if its copy is up to date.
-        """
+        """Return the next frame to send to the server that is copying the store, or None if its copy is up to date."""
         if self._parts is not None:
             data = next(self._parts, b"")
             if not data:

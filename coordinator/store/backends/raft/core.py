@@ -102,22 +102,22 @@ class Core:
         if now < self.deadline:
             return []
         if self.lead is None:
-            return self._stand(now)
+            return self._start_pre_vote(now)
         if not self.lead.has_quorum(now - QUORUM_S):
             return self._follow(self.term, None, now)
         self.deadline = now + HEARTBEAT_S if self._others else float("inf")
-        return [*self.lead.heartbeat(self.commit), *self._make_way(now)]
+        return [*self.lead.heartbeat(self.commit), *self._transfer_if_full(now)]
 
     def _wait_for_election(self, now: float) -> None:
         self.deadline = now + ELECTION_S * (1 + self._jitter() + FULL_WAITS * self.full)
 
     # Disks without room.
 
-    def _space(self, given: messages.Space, now: float) -> list[messages.Output]:
-        self.full = given.full
-        return self._make_way(now)
+    def _space(self, event: messages.Space, now: float) -> list[messages.Output]:
+        self.full = event.full
+        return self._transfer_if_full(now)
 
-    def _make_way(self, now: float) -> list[messages.Output]:
+    def _transfer_if_full(self, now: float) -> list[messages.Output]:
         """Hand leadership to a member with free space if this leader's disk is full."""
         heir = self.heir(now)
         return [] if heir is None else [messages.Send(heir, messages.Succeed(self.term))]
@@ -134,7 +134,7 @@ class Core:
 
     # Elections.
 
-    def _stand(self, now: float) -> list[messages.Output]:
+    def _start_pre_vote(self, now: float) -> list[messages.Output]:
         if not self.votes:
             self._wait_for_election(now)
             return self._office(None)
@@ -160,7 +160,7 @@ class Core:
         return outputs + [messages.Send(other, ask) for other in self._others]
 
     def _succeed(self, sender: str, sent: messages.Succeed, now: float) -> list[messages.Output]:
-        outputs = self._heed(sender, sent.term, now)
+        outputs = self._accept_leader(sender, sent.term, now)
         if outputs is None:
             return []
         if not self.votes:
@@ -182,7 +182,7 @@ class Core:
         return [messages.Office(self.term, self.leader, leading=True), persist, *beats]
 
     def _vote_asked(self, sender: str, ask: messages.Vote, now: float) -> list[messages.Output]:
-        if ask.term > self.term and self._led(now) and not ask.bidden:
+        if ask.term > self.term and self._has_live_leader(now) and not ask.bidden:
             return []  # a member that was disconnected must not replace a leader that the others hear
         current = (ask.last.term, ask.last.index) >= (self.log.last.term, self.log.last.index)
         owed = self.owed is not None and (ask.last.term, ask.last.index) >= (
@@ -203,7 +203,7 @@ class Core:
             self._wait_for_election(now)
         return [*outputs, messages.Send(sender, messages.Voted(self.term, granted))]
 
-    def _led(self, now: float) -> bool:
+    def _has_live_leader(self, now: float) -> bool:
         return self.lead is not None or (self.leader is not None and now < self._heard + ELECTION_S)
 
     def _voted(self, sender: str, answer: messages.Voted, now: float) -> list[messages.Output]:
@@ -237,12 +237,12 @@ class Core:
 
     # Follower.
 
-    def _received(self, given: messages.Received, now: float) -> list[messages.Output]:
-        if given.sender not in self._others or given.sender in self.apart:
+    def _received(self, event: messages.Received, now: float) -> list[messages.Output]:
+        if event.sender not in self._others or event.sender in self.apart:
             return []
-        return _MESSAGES[type(given.message)](self, given.sender, given.message, now)
+        return _MESSAGES[type(event.message)](self, event.sender, event.message, now)
 
-    def _heed(self, sender: str, term: int, now: float) -> list[messages.Output] | None:
+    def _accept_leader(self, sender: str, term: int, now: float) -> list[messages.Output] | None:
         """Accept the sender as the leader of `term`, and return the resulting outputs. If this member knows a newer
         term, reject the sender and return None.
         """
@@ -256,7 +256,7 @@ class Core:
         return self._follow(term, sender, now)
 
     def _append(self, sender: str, sent: messages.Append, now: float) -> list[messages.Output]:
-        outputs = self._heed(sender, sent.term, now)
+        outputs = self._accept_leader(sender, sent.term, now)
         if outputs is None:
             return [self._answer(sender, success=False)]
         prev, entries = sent.prev, sent.entries
@@ -277,16 +277,16 @@ class Core:
         return [*outputs, self._answer(sender, last, sent.round)]
 
     def _answer(
-        self, sender: str, index: int = 0, asked: int = 0, *, success: bool = True
+        self, sender: str, index: int = 0, heartbeat_round: int = 0, *, success: bool = True
     ) -> messages.Output:
-        return messages.Send(sender, messages.Appended(self.term, success, index, asked, self.full))
+        return messages.Send(sender, messages.Appended(self.term, success, index, heartbeat_round, self.full))
 
     def _contradicts(self, sender: str, prev: log.Position, entries: Sequence[log.Entry]) -> bool:
         """Return whether the sender's log conflicts with an entry that this member knows to be committed. If there
         is a conflict, the sender's messages are ignored from now on.
         """
-        shown = (prev, *(entry.position for entry in entries[: max(self._floor - prev.index, 0)]))
-        differs = next((one for one in shown if self._differs(one)), None)
+        positions = (prev, *(entry.position for entry in entries[: max(self._floor - prev.index, 0)]))
+        differs = next((one for one in positions if self._differs(one)), None)
         if differs is not None:
             self.apart[sender] = differs
         return differs is not None
@@ -296,9 +296,9 @@ class Core:
         """Return the highest index that this member knows to be committed."""
         return min(max(self.commit, self.known), self.log.last.index)
 
-    def _differs(self, shown: log.Position) -> bool:
-        held = self.log.past_term(shown.index)
-        return shown.index <= self._floor and held is not None and held != shown.term
+    def _differs(self, position: log.Position) -> bool:
+        local_term = self.log.past_term(position.index)
+        return position.index <= self._floor and local_term is not None and local_term != position.term
 
     @property
     def outvoted(self) -> bool:
@@ -314,8 +314,8 @@ class Core:
         caller must complete a read barrier that it requested after it saw the entry. If the entry is older than the
         terms that the log remembers, the result is False.
         """
-        held = self.log.past_term(committed.index)
-        return committed.index > self.commit or (held is not None and held != committed.term)
+        local_term = self.log.past_term(committed.index)
+        return committed.index > self.commit or (local_term is not None and local_term != committed.term)
 
     def claim(self) -> messages.Claim:
         """Return the summary of this member's log that is sent to each peer on connecting: the term, the last index
@@ -326,9 +326,11 @@ class Core:
         return messages.Claim(self.term, self.log.last.index, committed)
 
     def _outdated(self, sender: str, sent: messages.Outdated, now: float) -> list[messages.Output]:
-        outputs = self._heed(sender, sent.term, now)
-        held = self.log.past_term(sent.index) == sent.held if sent.held else self.log.last.index >= sent.index
-        if outputs is None or not self.votes or held:
+        outputs = self._accept_leader(sender, sent.term, now)
+        has_entry = (
+            self.log.past_term(sent.index) == sent.held if sent.held else self.log.last.index >= sent.index
+        )
+        if outputs is None or not self.votes or has_entry:
             return outputs or []
         self.votes, self.owed = False, log.Position(sent.index, sent.term)
         return [*outputs, messages.CatchUp()]
@@ -357,7 +359,7 @@ class Core:
         return [messages.Persist(self.term, self._vote, cut, added)]
 
     def _install(self, sender: str, piece: messages.Install, now: float) -> list[messages.Output]:
-        outputs = self._heed(sender, piece.term, now)
+        outputs = self._accept_leader(sender, piece.term, now)
         if outputs is None:
             return [self._answer(sender, success=False)]
         if piece.end.index <= max(self.commit, self.known) and self._contradicts(sender, piece.end, ()):
@@ -374,13 +376,13 @@ class Core:
         term = log.term_in(terms, place)
         return term is not None and self._contradicts(sender, log.Position(place, term), ())
 
-    def _replaced(self, given: messages.Replaced, _now: float) -> list[messages.Output]:
-        assert given.end.index > self.commit, "an installed snapshot must be ahead of the commit index"
-        self.log.replace(given.end, given.terms)
-        self.commit = given.end.index
-        if self.leader != given.leader:
+    def _replaced(self, event: messages.Replaced, _now: float) -> list[messages.Output]:
+        assert event.end.index > self.commit, "an installed snapshot must be ahead of the commit index"
+        self.log.replace(event.end, event.terms)
+        self.commit = event.end.index
+        if self.leader != event.leader:
             return []
-        return [self._answer(given.leader, self.commit)]
+        return [self._answer(event.leader, self.commit)]
 
     def _committed(self, index: int) -> list[messages.Output]:
         if index <= self.commit:
@@ -391,31 +393,31 @@ class Core:
 
     # Leader.
 
-    def _propose(self, given: messages.Propose, _now: float) -> list[messages.Output]:
+    def _propose(self, event: messages.Propose, _now: float) -> list[messages.Output]:
         if self.lead is None:
-            return [messages.Declined(ticket) for ticket, _data in given.items]
+            return [messages.Declined(ticket) for ticket, _data in event.items]
         first = self.log.last.index + 1
         entries = tuple(
             log.Entry(first + position, self.term, log.COMMAND, data)
-            for position, (_ticket, data) in enumerate(given.items)
+            for position, (_ticket, data) in enumerate(event.items)
         )
         self.log.append(entries)
         accepted = [
             messages.Accepted(ticket, entry.position)
-            for (ticket, _data), entry in zip(given.items, entries, strict=True)
+            for (ticket, _data), entry in zip(event.items, entries, strict=True)
         ]
         persist = messages.Persist(self.term, self._vote, entries=entries)
         return [persist, *accepted, *self.lead.replicate(self.commit)]
 
-    def _read(self, given: messages.Read, _now: float) -> list[messages.Output]:
+    def _read(self, event: messages.Read, _now: float) -> list[messages.Output]:
         if self.lead is None:
-            return [messages.Declined(given.ticket)]
-        return [*self.lead.ask(given.ticket, self.commit), *self.lead.confirmed(self.commit)]
+            return [messages.Declined(event.ticket)]
+        return [*self.lead.ask(event.ticket, self.commit), *self.lead.confirmed(self.commit)]
 
-    def _persisted(self, given: messages.Persisted, _now: float) -> list[messages.Output]:
-        if self.lead is None or self.log.term_at(given.position.index) != given.position.term:
+    def _persisted(self, event: messages.Persisted, _now: float) -> list[messages.Output]:
+        if self.lead is None or self.log.term_at(event.position.index) != event.position.term:
             return []
-        self.lead.persisted(given.position.index)
+        self.lead.persisted(event.position.index)
         return [*self._advance(self.lead), *self.lead.announce(self.commit)]
 
     def _appended(self, sender: str, answer: messages.Appended, now: float) -> list[messages.Output]:
@@ -434,38 +436,38 @@ class Core:
             return []
         return self.lead.installed(sender, answer, now)
 
-    def _resign(self, given: messages.Resign, _now: float) -> list[messages.Output]:
-        heir = None if self.lead is None else self.lead.heir(given.to)
+    def _resign(self, event: messages.Resign, _now: float) -> list[messages.Output]:
+        heir = None if self.lead is None else self.lead.heir(event.to)
         return [] if heir is None else [messages.Send(heir, messages.Succeed(self.term))]
 
     def _advance(self, lead: leadership.Leading) -> list[messages.Output]:
         outputs = self._committed(lead.commit())
         return [*outputs, *lead.confirmed(self.commit)]
 
-    def _reconnected(self, given: messages.Reconnected, _now: float) -> list[messages.Output]:
-        if self.lead is None or given.member not in self.lead.others:
+    def _reconnected(self, event: messages.Reconnected, _now: float) -> list[messages.Output]:
+        if self.lead is None or event.member not in self.lead.others:
             return []
-        return self.lead.lost(given.member, self.commit)
+        return self.lead.lost(event.member, self.commit)
 
-    def _claimed(self, given: messages.Claimed, _now: float) -> list[messages.Output]:
-        shown, before = given.claim.committed, self.apart.get(given.member)
-        self.greeted.add(given.member)
-        if self._differs(shown):
-            self.apart[given.member] = shown
-        elif before and (shown.index < before.index or not self.lacks(shown)):
-            del self.apart[given.member]  # it has given up what it had, or shares this history again
-        if self.lead is None or given.member not in self.lead.others:
+    def _claimed(self, event: messages.Claimed, _now: float) -> list[messages.Output]:
+        peer_commit, before = event.claim.committed, self.apart.get(event.member)
+        self.greeted.add(event.member)
+        if self._differs(peer_commit):
+            self.apart[event.member] = peer_commit
+        elif before and (peer_commit.index < before.index or not self.lacks(peer_commit)):
+            del self.apart[event.member]  # it has given up what it had, or shares this history again
+        if self.lead is None or event.member not in self.lead.others:
             return []
-        if given.member in self.apart:
-            self.lead.parted(given.member, self.apart[given.member].index)
+        if event.member in self.apart:
+            self.lead.parted(event.member, self.apart[event.member].index)
             return []
-        if given.claim.term > self.term:
+        if event.claim.term > self.term:
             return []
-        return self.lead.claimed(given.member, given.claim.last, self.commit)
+        return self.lead.claimed(event.member, event.claim.last, self.commit)
 
-    def _snapshotted(self, given: messages.Snapshotted, now: float) -> list[messages.Output]:
-        assert given.keep <= self.commit, "a snapshot contains only committed entries"
-        keep = given.keep if self.lead is None else self.lead.wanted(now - QUORUM_S, given.keep)
+    def _snapshotted(self, event: messages.Snapshotted, now: float) -> list[messages.Output]:
+        assert event.keep <= self.commit, "a snapshot contains only committed entries"
+        keep = event.keep if self.lead is None else self.lead.wanted(now - QUORUM_S, event.keep)
         self.log.compact(max(keep, self.log.prev.index))
         return []
 

@@ -63,7 +63,7 @@ class Levels:
         """Return the command that raises the Raft group's feature level if the leader should propose it now, and
         None otherwise. `present` is the group's current level.
         """
-        common, now_s = self.common, self.rises_at(present)
-        if now_s is not None and now < now_s:
+        common, upgrade_at = self.common, self.rises_at(present)
+        if upgrade_at is not None and now < upgrade_at:
             common = commands.RELEASED
         return commands.RaiseLevel(common) if common > present else None

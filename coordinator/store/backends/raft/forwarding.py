@@ -264,6 +264,6 @@ def _resolve(
     waiting: dict[int, tuple[str, "asyncio.Future[T]"]], sender: str, ticket: int, answer: T
 ) -> None:
     """Complete a pending request, provided that the response comes from the member to which it was sent."""
-    request, future = waiting.get(ticket, ("", None))
-    if future is not None and request == sender and not future.done():
+    recipient, future = waiting.get(ticket, ("", None))
+    if future is not None and recipient == sender and not future.done():
         future.set_result(answer)

@@ -68,12 +68,12 @@ class Progress(msgspec.Struct):
     @property
     def note(self) -> str:
         """Return the problems with the member's disk, for the store's status."""
-        said = [FULL] if self.full else []
+        notes = [FULL] if self.full else []
         if self.relapsed:
-            said.append("reconnected with an outdated disk")
+            notes.append("reconnected with an outdated disk")
         if self.match < self.relapsed:
-            said.append("has no vote until it has caught up")
-        return ", ".join(said)
+            notes.append("has no vote until it has caught up")
+        return ", ".join(notes)
 
 
 class _Barrier(msgspec.Struct, frozen=True):
@@ -106,8 +106,8 @@ class Leading:
         """Return the index up to which the leader may commit: the highest index that a majority has stored. Return
         0 if the entry at that index is not from the current term.
         """
-        held = sorted([self._own, *(p.match for p in self.others.values())], reverse=True)
-        index = held[self._majority - 1]
+        match_indexes = sorted([self._own, *(p.match for p in self.others.values())], reverse=True)
+        index = match_indexes[self._majority - 1]
         return index if self._log.term_at(index) == self._term else 0
 
     def has_quorum(self, since: float) -> bool:
@@ -123,8 +123,12 @@ class Leading:
         """
         close = {m: p for m, p in self.others.items() if p.mode is Mode.STREAM}
         if wanted is not None:
-            held = close.get(wanted)
-            return wanted if held and held.match == self._log.last.index and not held.full else None
+            candidate = close.get(wanted)
+            return (
+                wanted
+                if candidate and candidate.match == self._log.last.index and not candidate.full
+                else None
+            )
         return max(close, key=lambda m: (close[m].match, not close[m].full, m)) if close else None
 
     def roomier(self, since: float) -> str | None:
@@ -219,16 +223,16 @@ class Leading:
         progress.parted = 0
         if last >= progress.match:
             return []
-        return self._relapsed(member, progress, commit)
+        return self._handle_lost_entries(member, progress, commit)
 
-    def _relapsed(self, member: str, progress: Progress, commit: int) -> list[messages.Output]:
+    def _handle_lost_entries(self, member: str, progress: Progress, commit: int) -> list[messages.Output]:
         """Handle a member that lost acknowledged entries: probe its log, and tell it not to vote until it has
         caught up.
         """
-        found, progress.match, progress.mode, progress.denied = progress.match, 0, Mode.PROBE, 0
+        acknowledged, progress.match, progress.mode, progress.denied = progress.match, 0, Mode.PROBE, 0
         if member not in self.greeted:
             return self.lost(member, commit)
-        progress.relapsed = found
+        progress.relapsed = acknowledged
         return [self._outdated(member, progress), *self.lost(member, commit)]
 
     def parted(self, member: str, place: int) -> None:
@@ -240,8 +244,8 @@ class Leading:
         progress.next = place + 1
 
     def _outdated(self, member: str, progress: Progress) -> messages.Output:
-        held = self._log.past_term(progress.relapsed) or 0
-        return messages.Send(member, messages.Outdated(self._term, progress.relapsed, held), early=True)
+        entry_term = self._log.past_term(progress.relapsed) or 0
+        return messages.Send(member, messages.Outdated(self._term, progress.relapsed, entry_term), early=True)
 
     def appended(
         self, member: str, answer: messages.Appended, now: float, commit: int
@@ -269,8 +273,8 @@ class Leading:
                 return [messages.SendPiece(member, self._term, 0, None)]
             return []
         if progress.mode is Mode.PROBE and 0 < progress.match == progress.next - 1:
-            return self._denied(member, progress, answer.round, commit)
-        return self._disagreed(member, progress, answer.index, commit)
+            return self._confirm_loss(member, progress, answer.round, commit)
+        return self._handle_mismatch(member, progress, answer.index, commit)
 
     def installed(self, member: str, answer: messages.Installed, now: float) -> list[messages.Output]:
         """Handle a follower's acknowledgement of a snapshot chunk, and return the output that sends the next chunk.
@@ -315,7 +319,9 @@ class Leading:
         """Decline the pending read barriers, because this member is no longer the leader."""
         return [messages.Declined(barrier.ticket) for barrier in self._barriers]
 
-    def _denied(self, member: str, progress: Progress, asked: int, commit: int) -> list[messages.Output]:
+    def _confirm_loss(
+        self, member: str, progress: Progress, heartbeat_round: int, commit: int
+    ) -> list[messages.Output]:
         """Handle a member that seems to lack entries that it acknowledged. The response may be stale, so the
         member is asked once more.
         """
@@ -323,9 +329,13 @@ class Leading:
             self._round += 1
             progress.denied = self._round
             return [self._beat(member, progress, commit)]
-        return self._relapsed(member, progress, commit) if asked >= progress.denied else []
+        return (
+            self._handle_lost_entries(member, progress, commit) if heartbeat_round >= progress.denied else []
+        )
 
-    def _disagreed(self, member: str, progress: Progress, index: int, commit: int) -> list[messages.Output]:
+    def _handle_mismatch(
+        self, member: str, progress: Progress, index: int, commit: int
+    ) -> list[messages.Output]:
         """Handle a follower that rejected an `Append` because its log is shorter than the leader's log or differs
         from it. The leader retries from `index`, where the two logs may match.
         """

@@ -89,14 +89,14 @@ class Log:
         """Return the position of the first entry of each recent term, up to `index`. `index` must not be before
         `prev`.
         """
-        found = list(self._removed)
+        term_starts = list(self._removed)
         after = 0
         while after < len(self._entries) and self._entries[after].index <= index:
             first = self._entries[after]
-            if first.term != found[-1].term:
-                found.append(first.position)
+            if first.term != term_starts[-1].term:
+                term_starts.append(first.position)
             after = bisect.bisect_right(self._entries, first.term, lo=after, key=lambda one: one.term)
-        return tuple(found[-TERMS:])
+        return tuple(term_starts[-TERMS:])
 
     def recall(self, terms: Sequence[Position]) -> None:
         """Restore the positions at which recent terms began, from the header of a snapshot that ends at `prev`.

@@ -39,16 +39,16 @@ def missing(
     The result has one message for each other member that has reported such an entry in `claims`. It has one more
     message if a position in `seen`, which Tiercast servers have recorded, is missing from the log.
     """
-    found = [
+    losses = [
         f"store member {other} has acknowledged changes that the other members have lost"
-        for other, said in claims.items()
-        if held.lacks(said.committed)
+        for other, claim in claims.items()
+        if held.lacks(claim.committed)
     ]
     if any(held.lacks(log.Position(one.index, one.term)) for one in seen):
-        found.append(
+        losses.append(
             "servers have seen a newer store than this one, so the store has lost acknowledged writes"
         )
-    return tuple(found)
+    return tuple(losses)
 
 
 def alarms(held: core.Core, lost: tuple[str, ...]) -> tuple[str, ...]:
@@ -70,5 +70,5 @@ def point(held: core.Core, of: str) -> port.Point:
     """Return this member's commit position in the Raft group with the id `of`. Servers remember the position, so
     that a later loss of data can be detected.
     """
-    said = held.claim().committed
-    return port.Point(of, said.index, said.term)
+    committed = held.claim().committed
+    return port.Point(of, committed.index, committed.term)

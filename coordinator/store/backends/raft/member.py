@@ -274,7 +274,7 @@ class Member:
             return None
         following = None
         if batch.durable is not None:
-            await self._written(batch.durable)
+            await self._wait_until_durable(batch.durable)
             if batch.last is not None:
                 batch.late += self.core.handle(messages.Persisted(batch.last), self._clock.monotonic())
             if not self._closing and not any(
@@ -293,11 +293,11 @@ class Member:
         the new batch, or None if there is nothing to do.
         """
         self._wake.clear()
-        given = await self._take()
+        inputs = await self._take()
         now = self._clock.monotonic()
-        if not given and not self._proposals:
+        if not inputs and not self._proposals:
             return _Batch([], None, self._write([])) if now >= self._notes.at else None
-        outputs = [output for one in given for output in self.core.handle(one, now)]
+        outputs = [output for one in inputs for output in self.core.handle(one, now)]
         outputs += await self._propose_batch()
         late = self._send_early(outputs)
         written = [output for output in late if isinstance(output, messages.Persist)]
@@ -309,7 +309,7 @@ class Member:
         last = next((p.entries[-1].position for p in reversed(written) if p.entries), None)
         return _Batch(late, last, self._write(written))
 
-    async def _written(self, durable: "asyncio.Future[None]") -> None:
+    async def _wait_until_durable(self, durable: "asyncio.Future[None]") -> None:
         """Wait until the batch is durable. A leader keeps sending heartbeats during the wait."""
         self._writing = True
         self._set_timer()
@@ -336,14 +336,14 @@ class Member:
         return late
 
     async def _take(self) -> list[messages.Input]:
-        given = list(self._inputs)
+        inputs = list(self._inputs)
         self._inputs.clear()
         if self._clock.monotonic() >= self.core.deadline:
-            given.append(messages.Tick())
+            inputs.append(messages.Tick())
         for expire in self.machine.due():
             self._queue(expire)
-        size = sum(proposal_queue.entries_bytes(one) for one in given)
-        return await self._make_room(size) + self.room.fitting(given, size, self.core.term)
+        size = sum(proposal_queue.entries_bytes(one) for one in inputs)
+        return await self._make_room(size) + self.room.fitting(inputs, size, self.core.term)
 
     def _queue(self, data: bytes) -> pending.Proposal:
         self._wake.set()
@@ -354,9 +354,9 @@ class Member:
         batch, size = self._proposals.batch()
         if not batch:
             return []
-        told = await self._make_room(size)
+        space_inputs = await self._make_room(size)
         now = self._clock.monotonic()
-        outputs = [output for one in told for output in self.core.handle(one, now)]
+        outputs = [output for one in space_inputs for output in self.core.handle(one, now)]
         batch = self.room.admitted(batch, self.core, now)
         if not batch:
             return outputs
@@ -403,7 +403,7 @@ class Member:
         for output in outputs:
             _PERFORM[type(output)](self, output)
 
-    def _took_office(self, output: messages.Office) -> None:
+    def _on_leader_change(self, output: messages.Office) -> None:
         self.machine.took_office(output)
         self._liveness.leader_changed(output.leader, self._clock.monotonic(), leading=output.leading)
         self._doubt()
@@ -472,11 +472,11 @@ class Member:
                 self._send(wanted.to, piece)
         while self._to_keep:
             sender, arrived = self._to_keep.popleft()
-            kept = await self.keeper.keep(self.core.term, arrived)
-            if isinstance(kept, messages.Installed):
-                self._send(sender, kept)
-            elif kept is not None and kept.header.end.index > self.core.commit:
-                await self._install(sender, kept)
+            result = await self.keeper.keep(self.core.term, arrived)
+            if isinstance(result, messages.Installed):
+                self._send(sender, result)
+            elif result is not None and result.header.end.index > self.core.commit:
+                await self._install(sender, result)
 
     async def _install(self, sender: str, loaded: snapshot.Loaded) -> None:
         end, terms = loaded.header.end, loaded.header.terms
@@ -538,6 +538,6 @@ _PERFORM: Final[dict[type[messages.Output], Callable[[Member, Any], None]]] = {
     messages.Accepted: lambda member, output: member.machine.pending.accepted(output),
     messages.Declined: lambda member, output: member.machine.pending.declined(output),
     messages.Readable: lambda member, output: member.machine.pending.readable(output),
-    messages.Office: Member._took_office,  # noqa: SLF001
+    messages.Office: Member._on_leader_change,  # noqa: SLF001
     messages.CatchUp: lambda member, _output: member._catch_up(),  # noqa: SLF001
 }

@@ -80,28 +80,28 @@ class Room:
         """
         if self.full and not self._writer.spare(VITAL_BYTES):
             given = [one for one in given if not _writes_office(one, term)]
-        return list(given) if self._writer.room(size_bytes) or not size_bytes else self._shortened(given)
+        return list(given) if self._writer.room(size_bytes) or not size_bytes else self._shorten(given)
 
-    def _shortened(self, given: Iterable[messages.Input]) -> list[messages.Input]:
+    def _shorten(self, inputs: Iterable[messages.Input]) -> list[messages.Input]:
         """Shorten incoming `Append` messages to the entries that fit on the disk. A shortened message is still
         useful, because it may let the leader commit an entry of its own term.
         """
         result: list[messages.Input] = []
         size = 0
-        for one in given:
+        for one in inputs:
             if not proposal_queue.entries_bytes(one):
                 result.append(one)
                 continue
             assert isinstance(one, messages.Received)
             assert isinstance(one.message, messages.Append)
-            kept = []
+            entries = []
             for entry in one.message.entries:
                 size += proposal_queue.entry_bytes(entry)
                 if not self._writer.room(size):
                     break
-                kept.append(entry)
-            if kept:
-                shorter = msgspec.structs.replace(one.message, entries=tuple(kept))
+                entries.append(entry)
+            if entries:
+                shorter = msgspec.structs.replace(one.message, entries=tuple(entries))
                 result.append(messages.Received(one.sender, shorter))
         return result
 
@@ -149,10 +149,10 @@ def _keeps(data: bytes) -> bool:
     return isinstance(commands.decode(data), commands.LeaseKeepalive | commands.LeaseExpire)
 
 
-def _writes_office(given: messages.Input, term: int) -> bool:
+def _writes_office(event: messages.Input, term: int) -> bool:
     """Return whether a Raft input could force a member whose current term is `term` to write a new term or vote to
     disk.
     """
-    if not isinstance(given, messages.Received):
+    if not isinstance(event, messages.Received):
         return False
-    return given.message.term > term or not isinstance(given.message, _IN_TERM)
+    return event.message.term > term or not isinstance(event.message, _IN_TERM)

@@ -5,7 +5,7 @@
 Invariants:
 
 - If an error reports that nothing was done, the call had no effect.
-- An unknown result raises `UnknownOutcomeError`.
+- If the outcome of a call is unknown, the call raises `UnknownOutcomeError`.
 """
 
 import asyncio
@@ -111,7 +111,7 @@ class RaftStore:
 
     async def commit(self, txn: commands.Txn) -> port.TxnResult:
         commands.check(txn)
-        answer = await self._done(txn)
+        answer = await self._execute(txn)
         assert isinstance(answer, port.TxnResult)
         return answer
 
@@ -122,15 +122,15 @@ class RaftStore:
         return await self._number(commands.SessionOpen())
 
     async def grant(self, ttl_s: float, guard: commands.Guard = ()) -> int:
-        return await self._number(commands.LeaseGrant(ttl_s, self._bound(guard)))
+        return await self._number(commands.LeaseGrant(ttl_s, self._supported_guard(guard)))
 
     async def keep_alive(self, lease: int, guard: commands.Guard = ()) -> None:
-        await self._done(commands.LeaseKeepalive(lease, self._bound(guard)))
+        await self._execute(commands.LeaseKeepalive(lease, self._supported_guard(guard)))
 
     async def revoke(self, lease: int, guard: commands.Guard = ()) -> None:
-        await self._done(commands.LeaseRevoke(lease, self._bound(guard)))
+        await self._execute(commands.LeaseRevoke(lease, self._supported_guard(guard)))
 
-    def _bound(self, guard: commands.Guard) -> commands.Guard:
+    def _supported_guard(self, guard: commands.Guard) -> commands.Guard:
         """Return the conditions to send with a lease command: `guard` if the store's feature level supports
         conditional lease commands, and no conditions otherwise. At a lower level, conditions would make renewals
         fail, so leases would expire.
@@ -146,11 +146,11 @@ class RaftStore:
         there is no higher level.
         """
         raising = await self._member.levels.now()
-        await self._done(raising)
+        await self._execute(raising)
         return raising.level
 
     async def compact(self, revision: int) -> None:
-        await self._done(commands.Compact(revision))
+        await self._execute(commands.Compact(revision))
 
     async def status(self) -> port.StoreStatus:
         core = self._member.core
@@ -205,15 +205,17 @@ class RaftStore:
         """Close (seal) this Raft group permanently, so that a new group of `members` can take over. Return the
         revision of this group's final snapshot.
         """
-        await self._done(commands.Seal(members))
+        await self._execute(commands.Seal(members))
         await self._member.snapshot_now()
         return self._state.revision
 
     def source(self) -> copying.Source:
         """Return this member's current log and state, from which another server can copy the store."""
-        held = self._member
-        held.core.log.copied = member.KEEP_ENTRIES
-        return copying.Source(held.opened.identity.members, held.core.log, held.applied, held.state)
+        running = self._member
+        running.core.log.copied = member.KEEP_ENTRIES
+        return copying.Source(
+            running.opened.identity.members, running.core.log, running.applied, running.state
+        )
 
     async def moved(self) -> None:
         """Wait until this member may have applied more log entries."""
@@ -252,11 +254,11 @@ class RaftStore:
         await self.close()
 
     async def _number(self, command: commands.Command) -> int:
-        answer = await self._done(command)
+        answer = await self._execute(command)
         assert isinstance(answer, int)
         return answer
 
-    async def _done(self, command: commands.Command) -> port.TxnResult | int:
+    async def _execute(self, command: commands.Command) -> port.TxnResult | int:
         if commands.level(command) > self._state.level:
             raise errors.RefusedError(
                 "some members of the store do not support this operation yet (the store's feature level is "
@@ -296,22 +298,22 @@ async def open_store(  # noqa: PLR0913 everything a store is given of its world
 
     Raises `InUseError` if another process has the store open. The errors of `recovery.resume` are propagated.
     """
-    held = await asyncio.to_thread(files.DiskFiles, directory)
+    store_files = await asyncio.to_thread(files.DiskFiles, directory)
     try:
-        opened = await asyncio.to_thread(_open, held, cluster, random, create)
+        opened = await asyncio.to_thread(_open, store_files, cluster, random, create)
         _check_group(opened.identity, group)
     except BaseException:
-        held.close()
+        store_files.close()
         raise
     running = member.Member(opened, clock, random, halt)
     if group is None:
-        store = RaftStore(running, held, clock, client_calls.AloneCalls(running))
+        store = RaftStore(running, store_files, clock, client_calls.AloneCalls(running))
         await _or_close(store, running.barrier_with_leader())
         return store
     route = forwarding.Forwarding(running, random)
     links = transport.Transport(opened.identity.member, cluster, group, route, random)
     route.attach(links)
-    store = RaftStore(running, held, clock, client_calls.GroupCalls(route, clock), (links, route))
+    store = RaftStore(running, store_files, clock, client_calls.GroupCalls(route, clock), (links, route))
     await _or_close(store, links.start())
     return store
 
@@ -324,15 +326,15 @@ async def create_member(
     """
 
     def act() -> None:
-        held = files.DiskFiles(directory)
+        store_files = files.DiskFiles(directory)
         try:
             if snapshot_file is None:
-                recovery.begin(held, identity, random)
+                recovery.begin(store_files, identity, random)
             else:
                 loaded = snapshot.decode(snapshot_file.name, snapshot_file.read_bytes())
-                recovery.begin_from(held, identity, random, loaded)
+                recovery.begin_from(store_files, identity, random, loaded)
         finally:
-            held.close()
+            store_files.close()
 
     await asyncio.to_thread(act)
 
@@ -347,22 +349,22 @@ async def _or_close(store: RaftStore, act: Awaitable[None]) -> None:
 
 def _check_group(identity: journal.Identity, group: transport.Group | None) -> None:
     """Raise `IdentityError` unless `group` has exactly the members that the journal lists."""
-    given = set(group.addresses) if group is not None else {identity.member}
-    if given != set(identity.members):
+    configured = set(group.addresses) if group is not None else {identity.member}
+    if configured != set(identity.members):
         raise errors.IdentityError(
-            f"the configured members {sorted(given)} differ from those in the store's journal, "
+            f"the configured members {sorted(configured)} differ from those in the store's journal, "
             f"{sorted(identity.members)}",
             hint="use `tiercast store members` to change the members of the store",
         )
 
 
 def _open(
-    held: files.Files, cluster: names.ClusterId, random: effects.Random, create: bool
+    store_files: files.Files, cluster: names.ClusterId, random: effects.Random, create: bool
 ) -> recovery.Opened:
-    if create and not journal.exists(held):
+    if create and not journal.exists(store_files):
         name = random.token(8)
-        recovery.begin(held, journal.Identity(cluster, name, (name,)), random)
-    return recovery.resume(held, cluster, random)
+        recovery.begin(store_files, journal.Identity(cluster, name, (name,)), random)
+    return recovery.resume(store_files, cluster, random)
 
 
 def _export(target: Path, header: snapshot.Header, state: mvcc.State) -> None:

@@ -127,7 +127,7 @@ class Transport:
         self._accepting = listener.Accepting(
             place, self._group.server_context, lambda: peer_connection.Incoming(self)
         )
-        self._spawn(self._keep_looking())
+        self._spawn(self._keep_verifying_peers())
         for other, outgoing in self._outgoing.items():
             self._spawn(self._dial(other, outgoing))
 
@@ -164,7 +164,7 @@ class Transport:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _keep_looking(self) -> None:
+    async def _keep_verifying_peers(self) -> None:
         """Keep checking that the peers of open connections are still members."""
         while True:
             await asyncio.sleep(LOOK_S)

@@ -41,7 +41,7 @@ class Keeper:
 
         async with self._moving:
             await asyncio.to_thread(write)
-            await self._disk.run(lambda: self._let_go(header.end.index))
+            await self._disk.run(lambda: self._remove_covered_files(header.end.index))
 
     async def keep_before(self, level: int, header: snapshot.Header, state: mvcc.State) -> None:
         """Save a snapshot that older versions of Tiercast can read, because the Raft group is being raised to
@@ -75,7 +75,7 @@ class Keeper:
 
         async with self._moving:
             await self._disk.run(act)
-            await self._disk.run(lambda: self._let_go(end.index))
+            await self._disk.run(lambda: self._remove_covered_files(end.index))
 
     async def close(self) -> None:
         async with self._moving:
@@ -83,7 +83,7 @@ class Keeper:
         self._incoming.close()
         self._outgoing.close()
 
-    def _let_go(self, index: int) -> None:
+    def _remove_covered_files(self, index: int) -> None:
         self._opened.writer.roll()
         self._opened.writer.drop_before(index)
         snapshot.drop_before(self._opened.directory, index)

@@ -2,7 +2,8 @@
 
 Invariants:
 
-- Operations run in the order in which they were submitted, and an exception is passed to the caller.
+- Operations run in the order in which they were submitted.
+- An exception in an operation is passed to the caller.
 """
 
 import asyncio

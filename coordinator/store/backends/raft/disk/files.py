@@ -123,11 +123,11 @@ class DiskAppender:
         return self._reserved
 
     def write(self, parts: Sequence[bytes]) -> None:
-        waiting = _gathered(parts)
+        waiting = _coalesce(parts)
         while waiting:
             written = os.pwritev(self._fd, waiting[:IOV_MAX], self._offset)
             self._offset += written
-            waiting = _behind(waiting, written)
+            waiting = _remaining(waiting, written)
         self._reserved = max(self._reserved, self._offset)
 
     def sync(self) -> None:
@@ -157,7 +157,7 @@ class DiskAppender:
         os.close(self._fd)
 
 
-def _gathered(parts: Sequence[bytes]) -> list[bytes | memoryview]:
+def _coalesce(parts: Sequence[bytes]) -> list[bytes | memoryview]:
     """Concatenate adjacent small buffers, so that a vectored write needs fewer buffers. Large buffers are not
     copied.
     """
@@ -172,7 +172,7 @@ def _gathered(parts: Sequence[bytes]) -> list[bytes | memoryview]:
     return [part for part in (*result, b"".join(small)) if part]
 
 
-def _behind(parts: list[bytes | memoryview], written: int) -> list[bytes | memoryview]:
+def _remaining(parts: list[bytes | memoryview], written: int) -> list[bytes | memoryview]:
     """Return the buffers that remain to be written after a partial write of `written` bytes."""
     for position, part in enumerate(parts):
         if written < len(part):

@@ -245,7 +245,7 @@ class Journal:
     def _begin(self, header: Header) -> None:
         name = _name(header.seq)
         try:
-            fresh = self._made(name + UNFINISHED, header)
+            fresh = self._create_file(name + UNFINISHED, header)
             self._files.rename(name + UNFINISHED, name)
         except OSError as error:
             if error.errno in files.SCARCE and self._file is not None:
@@ -265,7 +265,7 @@ class Journal:
         self._file, self._header, self._base = fresh, header, fresh.offset
         self._starts.append((name, header.prev))
 
-    def _made(self, name: str, header: Header) -> files.Appender:
+    def _create_file(self, name: str, header: Header) -> files.Appender:
         fresh = self._files.open(name, 0)
         try:
             if fresh.reserved:
@@ -353,15 +353,15 @@ class _Reader:
         self.committed = 0
 
     def read(self, name: str, data: bytes, *, newest: bool) -> None:
-        text = records.read(data, 0, 0)
-        if text is None or text.record.kind != records.HEADER:
+        parsed = records.read(data, 0, 0)
+        if parsed is None or parsed.record.kind != records.HEADER:
             raise _damaged(name, 0, "the file header is invalid")
-        self._take_header(name, text.record.payload)
+        self._take_header(name, parsed.record.payload)
         assert self.header is not None
-        salt, offset = self.header.salt, text.end
-        while (text := records.read(data, offset, salt)) is not None:
-            self._take(name, offset, text.record)
-            offset = text.end
+        salt, offset = self.header.salt, parsed.end
+        while (parsed := records.read(data, offset, salt)) is not None:
+            self._take(name, offset, parsed.record)
+            offset = parsed.end
             self.records += 1
         damage = records.damage(data, offset, salt)
         if damage and (damage.promised or not newest):

@@ -72,7 +72,7 @@ def resume(directory: files.Files, cluster: names.ClusterId, random: effects.Ran
             "there is no store in this directory",
             hint="check that this is the right directory; a store member cannot start from an empty disk",
         )
-    written, recovered = journal.open_journal(directory, random)
+    writer, recovered = journal.open_journal(directory, random)
     if recovered.identity.cluster != cluster:
         raise errors.IdentityError(
             f"the store belongs to another cluster: {recovered.identity.cluster} (expected {cluster})",
@@ -85,17 +85,17 @@ def resume(directory: files.Files, cluster: names.ClusterId, random: effects.Ran
         loaded = load(directory)
     transfer.drop(directory)
     end = loaded.header.end if loaded else log.NOTHING
-    held = join(recovered, end)
-    held.recall(loaded.header.terms if loaded else ())
+    raft_log = join(recovered, end)
+    raft_log.recall(loaded.header.terms if loaded else ())
     snapshot.drop_before(directory, end.index)
     state = loaded.state if loaded else mvcc.State()
     return Opened(
         directory,
-        written,
+        writer,
         recovered.identity,
         recovered.term,
         recovered.vote,
-        held,
+        raft_log,
         state,
         recovered.committed,
     )
@@ -113,15 +113,15 @@ def join(recovered: journal.Recovered, end: log.Position) -> log.Log:
     """Return the part of the journal's log that follows the snapshot ending at `end`. Raises `DamagedError` if the
     journal does not continue from that snapshot.
     """
-    held = recovered.held
-    if held.term_at(end.index) != end.term:
+    raft_log = recovered.held
+    if raft_log.term_at(end.index) != end.term:
         raise errors.DamagedError(
             "the store's journal and its snapshot do not line up: the journal has entries "
-            f"{held.prev.index + 1} to {held.last.index}, and the snapshot ends at {end.index}",
+            f"{raft_log.prev.index + 1} to {raft_log.last.index}, and the snapshot ends at {end.index}",
             hint="a file of the store is missing; restore it, or run `tiercast store recover`",
         )
-    held.compact(end.index)
-    return held
+    raft_log.compact(end.index)
+    return raft_log
 
 
 def lock(path: Path) -> files.DiskFiles:

@@ -92,7 +92,7 @@ def write(directory: files.Files, header: Header, pieces: Iterable[bytes], name:
     """
     name = name or name_of(header.end.index)
     try:
-        _written(directory.open(name + UNFINISHED, 0), pieces)
+        _write_file(directory.open(name + UNFINISHED, 0), pieces)
         directory.rename(name + UNFINISHED, name)
     except OSError:
         # On a full disk, the journal needs the space.
@@ -101,7 +101,7 @@ def write(directory: files.Files, header: Header, pieces: Iterable[bytes], name:
     directory.sync_directory()
 
 
-def _written(file: files.Appender, pieces: Iterable[bytes]) -> None:
+def _write_file(file: files.Appender, pieces: Iterable[bytes]) -> None:
     try:
         file.cut(0)
         synced = 0
@@ -132,24 +132,24 @@ def drop_before(directory: files.Files, index: int) -> None:
 
 def _header(name: str, data: bytes) -> tuple[Header, int]:
     """Decode the header of a snapshot file. Return the header and the offset at which it ends."""
-    text = records.read(data, 0, 0)
-    if text is None or text.record.kind != records.HEADER:
+    parsed = records.read(data, 0, 0)
+    if parsed is None or parsed.record.kind != records.HEADER:
         raise _damaged(name, "the file header is invalid")
-    format_number.check(name, format_number.of(text.record.payload), FORMAT)
+    format_number.check(name, format_number.of(parsed.record.payload), FORMAT)
     try:
-        header = _DECODER.decode(text.record.payload)
+        header = _DECODER.decode(parsed.record.payload)
     except msgspec.MsgspecError as error:
         raise _damaged(name, f"the file header cannot be decoded: {redaction.reason(error)}") from error
     if header.format != FORMAT:
         raise _damaged(name, f"the file has the unknown format {header.format} (expected {FORMAT})")
-    return header, text.end
+    return header, parsed.end
 
 
 def _chunks(name: str, data: bytes, offset: int) -> Iterator[bytes]:
     digest = hashlib.sha256()
     count = 0
-    while (text := records.read(data, offset, 0)) is not None:
-        record, offset = text
+    while (parsed := records.read(data, offset, 0)) is not None:
+        record, offset = parsed
         if record.kind == records.END:
             if (record.number, record.payload) != (count, digest.digest()) or offset != len(data):
                 raise _damaged(name, "the content of the snapshot does not match the digest at its end")

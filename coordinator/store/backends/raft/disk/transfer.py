@@ -46,19 +46,19 @@ class Outgoing:
             return None
 
     def _piece(self, wanted: messages.SendPiece) -> messages.Install | None:
-        held = self._open.get(wanted.to)
+        transfer = self._open.get(wanted.to)
         offset = wanted.offset
-        if held is None or held.end != wanted.end:
-            held, offset = self._begin(wanted.to), 0
-        if held is None:
+        if transfer is None or transfer.end != wanted.end:
+            transfer, offset = self._begin(wanted.to), 0
+        if transfer is None:
             return None
-        data = held.reader.read(offset, self._piece_bytes + 1)
+        data = transfer.reader.read(offset, self._piece_bytes + 1)
         last = len(data) <= self._piece_bytes
-        return messages.Install(wanted.term, held.end, offset, data[: self._piece_bytes], last)
+        return messages.Install(wanted.term, transfer.end, offset, data[: self._piece_bytes], last)
 
     def close(self) -> None:
-        for held in self._open.values():
-            held.reader.close()
+        for transfer in self._open.values():
+            transfer.reader.close()
         self._open.clear()
 
     def _begin(self, to: str) -> _Open | None:
@@ -69,9 +69,9 @@ class Outgoing:
         if before is not None:
             before.reader.close()
         reader = self._files.reader(name)
-        held = _Open(snapshot.end_of(name, reader.read(0, snapshot.HEADER_BYTES)), reader)
-        self._open[to] = held
-        return held
+        transfer = _Open(snapshot.end_of(name, reader.read(0, snapshot.HEADER_BYTES)), reader)
+        self._open[to] = transfer
+        return transfer
 
 
 class Incoming:
