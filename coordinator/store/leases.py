@@ -53,8 +53,8 @@ class LeaseClock:
                 pass
 
     def due(self, now: float) -> tuple[commands.LeaseExpire, ...]:
-        """Return the expiry commands to propose now. If a proposal is lost, its command is returned again after
-        `RETRY_S`.
+        """Return the commands that expire the leases whose time is up. If a lease still exists `RETRY_S` later
+        because the proposal was lost, its command is returned again.
         """
         result: list[commands.LeaseExpire] = []
         while self._order and self._order[0][0] <= now:

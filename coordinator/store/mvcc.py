@@ -88,7 +88,9 @@ MALFORMED: Final = Rejected("malformed", "the store's log contains an entry that
 
 
 def apply(state: State, command: commands.Command | None) -> tuple[State, Result]:
-    """Return the next state and the command's result. None stands for a command that could not be decoded."""
+    """Apply a command to the state, and return the new state and the command's result. `command` is None for a log
+    entry that could not be decoded.
+    """
     if command is None:
         return state, MALFORMED
     if state.sealed:

@@ -48,11 +48,11 @@ class Scan(msgspec.Struct, frozen=True):
 
 
 class PutDone(msgspec.Struct, frozen=True):
-    """The result of one Put."""
+    """The result of a `Put` operation in a transaction."""
 
 
 class Deleted(msgspec.Struct, frozen=True):
-    """The result of one Delete: the number of deleted keys."""
+    """The result of a `Delete` operation in a transaction: the number of deleted keys."""
 
     count: int
 
@@ -190,7 +190,7 @@ class Replicated(Protocol):
         ...
 
     def has_failed(self, server: names.ServerId) -> bool:
-        """Return whether this member is the leader and has stopped hearing from the member on that server."""
+        """Return whether this member is the Raft leader and has stopped hearing from the store member on `server`."""
         ...
 
     def restart_lease_timers(self) -> None:
@@ -251,8 +251,9 @@ class Store(Protocol):
         """Read the keys that have the prefix and are greater than `after`, at the current revision or at an older
         `revision`.
 
-        `between` narrows the scan to a range of keys, and makes the result include their `count`. Raises
-        `NoQuorumError`, or `ConflictError` if the revision is compacted or in the future.
+        `between` narrows the scan to a range of keys, and makes the result include the number of keys in that
+        range. Raises `NoQuorumError` if the store has no quorum, and `ConflictError` if the revision is compacted
+        or in the future.
         """
         ...
 
@@ -297,16 +298,16 @@ class Store(Protocol):
 
     @property
     def level(self) -> int:
-        """Return the feature level. A new kind of value, key or command must not be stored before the store has
-        reached the level that introduced it.
+        """Return the store's feature level, which determines which versions of Tiercast can open the store. A new
+        kind of value, key or command must not be stored before the store has reached the level that introduced it.
         """
         ...
 
     async def raise_level(self) -> int:
-        """Raise the feature level to the highest that all members support, and return it.
+        """Raise the store's feature level to the highest level that all members support, and return the new level.
 
-        A copy that older versions can read is kept next to the store. Raises `RefusedError` if there is no higher
-        level, or the errors of `commit`.
+        A snapshot that older versions can read is kept next to the store. Raises `RefusedError` if there is no
+        higher level. The call can also raise the same errors as `commit`.
         """
         ...
 

@@ -145,8 +145,8 @@ class Hub:
         return watchers
 
     def restart(self, state: mvcc.State) -> list[Watcher]:
-        """Make every watcher's next batch a reset with all current keys of its prefix, because a snapshot has
-        replaced the whole state.
+        """Reset all watchers after a snapshot has replaced the whole state. Each watcher's next batch contains all
+        current keys of its prefix.
         """
         self.history = history.History(state)
         watchers = [watcher for same in self._watchers.values() for watcher in same]

@@ -61,7 +61,7 @@ async def test_a_member_that_comes_back_says_what_the_others_have_lost_and_keeps
     async def noticed() -> bool:
         return all(
             [
-                " ".join(await group.stores[one].lost()).startswith("m1 has acknowledged")
+                " ".join(await group.stores[one].lost()).startswith("store member m1 has acknowledged")
                 for one in ("m2", "m3")
             ]
         )

@@ -113,7 +113,9 @@ class AtCoordinator:
         moving.artifacts = self._intact
 
     def _intact(self) -> tuple[tuple[str, str], ...]:
-        """Return the digests and names of the artifacts that a future coordinator server must copy from this one."""
+        """Return the digests and names of the artifacts that a new coordinator server must copy from this server
+        during a store move.
+        """
         ctx = self._leader()
         stored = () if ctx is None else catalogue.of(ctx).stored
         return tuple((one.digest, one.name) for one in stored if self.depot.store.has(one.digest))

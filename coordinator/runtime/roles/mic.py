@@ -357,7 +357,9 @@ class MicRole:
         return role.Report(health, problem.code, problem.message)
 
     async def _serve(self, store: engine.MicStore) -> None:
-        """Acquire leadership and serve. Raises `HeldError` or the errors of `startup.open_mic`."""
+        """Make this coordinator the leader and start serving. Raises `HeldError` if another coordinator holds the
+        leader lease. The errors of `startup.open_mic` are propagated.
+        """
         context = self._context
         home = msgspec.structs.replace(server_state.find(context), own=self._home.own)
         identity = home.own.identity

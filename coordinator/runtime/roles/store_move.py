@@ -76,8 +76,8 @@ class StoreMove:
         return copies.Late(store.group, b"" if box is None else box.value)
 
     async def _external(self, store: engine.MicStore, server: names.ServerId) -> copies.External:
-        """Return the etcd settings and the encrypted authority keys for a server. Raises `NotFoundError` or a
-        store error.
+        """Return the etcd settings and the encrypted authority keys that a new coordinator server needs. Raises
+        `NotFoundError` if either is missing. Store errors are propagated.
         """
         used, box = engine.load(self._home.root), await store.get(keys.sealed(server))
         if used is None or box is None:

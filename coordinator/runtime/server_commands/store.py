@@ -147,11 +147,11 @@ def restore(file: pathlib.Path, directory: str | None) -> None:
 def members(wanted: str, output: pathlib.Path | None, directory: str | None) -> None:
     """Hand the store over to a new set of members.
 
-    The coordinator on this server must be stopped. If the store has several members, enough of the others must be
-    running to form a majority with this one.
+    The coordinator on this server must be stopped. If the store has several members, enough of the other members
+    must be running to form a majority together with this server's member.
 
-    If the store is in etcd, no data is moved. The listed servers are only allowed to run the coordinator, and
-    this server's coordinator can keep running.
+    If the store is in etcd, no data is moved. The command then only allows the listed servers to run the
+    coordinator, and this server's coordinator can keep running.
     """
     from coordinator.runtime.store import etcd, handover  # noqa: PLC0415 as above
     from coordinator.store import membership  # noqa: PLC0415

@@ -91,7 +91,9 @@ def find(layout: settings.Layout) -> inspect.StoreAt:
 
 
 def done(used: access.Access, cluster: names.ClusterId, act: Callable[[etcd.EtcdStore], Awaitable[R]]) -> R:
-    """Run `act` on the store in etcd and return its result. A missing store is not created."""
+    """Connect to the store in etcd, call the async function `act` with the store, and return the function's result.
+    A missing store is not created.
+    """
 
     async def main() -> R:
         async with etcd.EtcdStore(

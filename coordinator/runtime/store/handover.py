@@ -248,7 +248,9 @@ def write(
     data: bytes,
     used: access.Access | None = None,
 ) -> None:
-    """Write the handover file. Raises `OSError`, or `NotFoundError` if this server has no authority keys."""
+    """Write the handover file that the other members need for `tiercast store join`. Raises `NotFoundError` if this
+    server has no authority keys, and `OSError` if the file cannot be written.
+    """
     own = authority.Authority.load(here.root)
     content = HandOver(
         here.identity.cluster,
@@ -373,7 +375,7 @@ async def serve(ground: StoreEnv) -> names.Version | None:
 
 
 def placed(here: server_state.Home) -> bool:
-    """Return whether the document that this server has accepted assigns it the `mic` role."""
+    """Return whether this server has the `mic` role in the configuration document that it has accepted."""
     own = here.content.admissions.get(here.identity.server_id)
     if own is None or here.body is None:
         return False

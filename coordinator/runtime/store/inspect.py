@@ -171,7 +171,9 @@ def _has_published_keys(items: Sequence[port.KeyValue]) -> bool:
 
 
 def make_room(file: pathlib.Path) -> None:
-    """Create the parent directory for a new file. Raises `OSError`, or `InUseError` if the file exists."""
+    """Prepare to write a new file, by creating its parent directory. Raises `InUseError` if the file already
+    exists, and `OSError` if the directory cannot be created.
+    """
     if file.exists():
         raise errors.InUseError(f"{file} already exists", hint="choose a different file name")
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

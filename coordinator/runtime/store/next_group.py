@@ -272,5 +272,5 @@ def forget(layout: settings.Layout, member: str) -> None:
 
 
 def placed(layout: settings.Layout) -> bool:
-    """Return whether the document that this server has accepted assigns it the `mic` role."""
+    """Return whether this server has the `mic` role in the configuration document that it has accepted."""
     return handover.placed(server_state.load(layout, clock.SystemClock()))

@@ -27,7 +27,9 @@ _LOG = logs.Log("mic")
 
 
 async def behind(ctx: context.RequestContext) -> tuple[names.ServerName, ...]:
-    """Return the other servers with access to the store that are offline or run an older version."""
+    """Return the other coordinator servers that block an upgrade of the store, because they are offline or run an
+    older version.
+    """
     away = plan.absent(ctx, ctx.state.document) | plan.older(ctx).keys()
     return tuple(sorted((await plan.members(ctx) - {ctx.deps.server}) & away))
 

@@ -73,8 +73,8 @@ def parse_address(text: str) -> Address:
 
 
 def parse_user(text: str) -> tuple[str, str]:
-    """Parse `user:password` from the first line of a file. Raises `UsageError`, whose message contains neither
-    the user name nor the password.
+    """Parse `user:password` from the first line of a file. Raises `UsageError` if the line is malformed. The error
+    message contains neither the user name nor the password.
     """
     user, colon, password = text.split("\n", 1)[0].rstrip("\r").partition(":")
     if not user or not colon or not password:

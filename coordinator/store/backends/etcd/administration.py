@@ -66,7 +66,7 @@ class Opened(msgspec.Struct, frozen=True):
 
 
 class Whole(Protocol):
-    """The store methods that this module calls."""
+    """The store methods that are needed to export, check or fill a whole store."""
 
     async def scan(self, prefix: bytes) -> port.Scan: ...
 

@@ -193,8 +193,8 @@ class Gateway:
         return sent
 
     async def stream_headers(self, member: members.Member) -> dict[str, str]:
-        """Check the member and return the request headers for a watch. Raises the errors of `members.ask` and
-        `members.look`.
+        """Return the HTTP headers for a watch request to an etcd member. If the member's version and cluster have
+        not been checked yet, check them first. Raises the errors of `members.ask` and `members.look`.
         """
         call = _Call(self, Sending.READ)
         if not member.known:

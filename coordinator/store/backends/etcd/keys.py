@@ -78,7 +78,9 @@ class Root:
 
     @property
     def mark(self) -> bytes:
-        """Return the etcd key of the write counter (see `history_marks`)."""
+        """Return the etcd key of the write counter, which reveals whether etcd was restored from an older copy (see
+        `history_marks`).
+        """
         return self.all + b"mark"
 
     @property

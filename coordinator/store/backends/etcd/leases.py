@@ -35,8 +35,9 @@ async def check(store: Store, guard: commands.Guard) -> None:
 async def empty(
     store: Store, through: gateway.Gateway, root: keys.Root, lease: int, guard: commands.Guard
 ) -> None:
-    """Delete the keys attached to the lease, provided that the conditions in `guard` are true. Raises
-    `NotFoundError`, `ConflictError`, or the errors of a commit.
+    """Delete the keys that are attached to a lease, provided that the conditions in `guard` are true. Raises
+    `NotFoundError` if the lease does not exist, and `ConflictError` if a condition is false or the keys keep
+    changing. Errors from the commit are propagated.
     """
     for _ in range(TRIES):
         await check(store, guard)

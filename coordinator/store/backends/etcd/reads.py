@@ -55,8 +55,8 @@ class Reader:
             return items[0] if items else None
 
     async def scan(self, wanted: Wanted) -> port.Scan:
-        """Read a range of keys. Raises `ConflictError` if the revision is compacted or in the future, or the
-        errors of `get`.
+        """Read a range of keys from etcd. Raises `ConflictError` if the revision is compacted or in the future. The
+        call can also raise the same errors as `get`.
         """
         while True:
             try:

@@ -330,8 +330,8 @@ class EtcdStore:
 
     @property
     def revision(self) -> int:
-        """Return the value of the write counter (see `history_marks`), which is incremented within a second of
-        each write.
+        """Return the value of the store's write counter in etcd (see `history_marks`). The counter is incremented
+        within a second of each write.
         """
         return 0 if self._marks.point is None else self._marks.point.index
 

@@ -38,7 +38,9 @@ class Notes:
             self.at = now + NOTE_S
 
     def take(self, committed: int, revision: int) -> int:
-        """Return the commit index to record with the next write, or 0 if none needs to be recorded."""
+        """Return the commit index that the next journal write should record, or 0 if the journal needs no new
+        commit index.
+        """
         self._revision, self.at = revision, NEVER
         if self._alone or committed <= self._noted:
             return 0

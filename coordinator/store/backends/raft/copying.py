@@ -132,8 +132,8 @@ class Taker:
         return () if self.state is None else self.state.sealed
 
     def take(self, frame: Frame) -> None:
-        """Apply a frame to the copy. Raises `DamagedError` for corrupt data, `ProtocolError` for a frame that is
-        out of order, and `AboveLevelError` for data from a newer version.
+        """Apply a received frame to the copy of the store. Raises `DamagedError` for corrupt data, `ProtocolError`
+        for a frame that is out of order, and `AboveLevelError` for data from a newer version.
         """
         match frame:
             case Begin():

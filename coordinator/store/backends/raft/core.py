@@ -49,7 +49,9 @@ class Core:
         office: tuple[int, str | None],
         jitter: Callable[[], float],
     ) -> None:
-        """Create the member. `office` is its durable (term, vote), and `jitter` returns random numbers in [0, 1)."""
+        """Create the Raft state machine for one member. `held` is the member's log, and `office` is the pair (term,
+        vote) from its disk. `jitter` returns random numbers in [0, 1) for the election timeouts.
+        """
         assert member in members, "the member must be listed in its own group"
         self.member = member
         self._others = tuple(other for other in members if other != member)

@@ -226,8 +226,8 @@ class Leading:
         return self._handle_lost_entries(member, progress, commit)
 
     def _handle_lost_entries(self, member: str, progress: Progress, commit: int) -> list[messages.Output]:
-        """Handle a member that lost acknowledged entries: probe its log, and tell it not to vote until it has
-        caught up.
+        """Handle a follower that has lost entries that it had acknowledged. The leader probes the follower's log,
+        and tells the follower not to vote until it has caught up.
         """
         acknowledged, progress.match, progress.mode, progress.denied = progress.match, 0, Mode.PROBE, 0
         if member not in self.greeted:

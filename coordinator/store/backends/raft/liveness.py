@@ -54,7 +54,9 @@ class Liveness:
         self._leading = leading
 
     def connection_changed(self, member: str, *, connected: bool) -> None:
-        """Record that the member has opened a connection to this member, or has closed its last one."""
+        """Record that the peer `member` has opened a connection to the local member, or has closed its last
+        connection.
+        """
         if not connected:
             self._disconnected.add(member)
         elif member in self._disconnected:

@@ -170,7 +170,7 @@ class Member:
             await self.machine.moved()
 
     async def applied_to(self, index: int) -> None:
-        """Return once everything up to `index` is applied."""
+        """Wait until this member has applied all log entries up to `index`."""
         while self.applied < index:
             await self.machine.moved()
             self.check()
@@ -214,7 +214,9 @@ class Member:
         self.give(messages.Snapshotted(max(keep, self.core.log.prev.index)))
 
     def understands(self, other: str, level: int | None) -> None:
-        """Record the feature level that another member supports. None means that it has disconnected."""
+        """Record the highest feature level that another member supports. A `level` of None means that the member
+        has disconnected.
+        """
         self._liveness.connection_changed(other, connected=level is not None)
         self.machine.levels.understands(other, level, self._clock.monotonic())
         self.levels.changed()
@@ -526,7 +528,9 @@ class Member:
 
 
 def _nothing() -> None:
-    """Do nothing. This is the default callback in a single-member group."""
+    """Do nothing. This function is the default callback for leader changes and lost entries, which a single-member
+    group does not need to handle.
+    """
 
 
 _PERFORM: Final[dict[type[messages.Output], Callable[[Member, Any], None]]] = {

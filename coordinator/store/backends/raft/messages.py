@@ -53,8 +53,8 @@ class Append(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 
 class Appended(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """The response to `Append`. On success, the sender's log matches the leader's up to `index`. Otherwise the
-    leader retries from `index`.
+    """A follower's response to an `Append` message. On success, the follower's log matches the leader's log up to
+    `index`. On failure, the leader should retry from `index`.
     """
 
     term: int
@@ -150,7 +150,9 @@ class Ask(msgspec.Struct, frozen=True, array_like=True, tag=9):
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True, tag=10):
-    """The response to `Ask`: the index that must be applied before reading, or None if the barrier failed."""
+    """The leader's response to a request for a read barrier (`Ask`). `index` is the log index that must be applied
+    before the read, or None if the barrier failed.
+    """
 
     ticket: int
     index: int | None

@@ -143,8 +143,8 @@ class Room:
 
 
 def _keeps(data: bytes) -> bool:
-    """Return whether a command only renews or expires a lease. Such commands are small, and the coordinator needs
-    them to stay the leader.
+    """Return whether a command only renews or expires a lease. Such commands are still accepted when too many disks
+    are full, because they are small and the coordinator needs them to stay the leader.
     """
     return isinstance(commands.decode(data), commands.LeaseKeepalive | commands.LeaseExpire)
 

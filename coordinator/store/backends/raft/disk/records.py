@@ -90,7 +90,9 @@ def damage(data: bytes, offset: int, salt: int) -> Damage | None:
 
 
 def _read(data: bytes, offset: int, salt: int) -> tuple[Found, int] | None:
-    """Return the record at `offset` and its `base`, or None if there is no valid record there."""
+    """Decode the record at `offset`. Return the record and the offset up to which the file had been synced when the
+    record was written. Return None if there is no valid record at `offset`.
+    """
     body = offset + HEAD_BYTES
     if body > len(data):
         return None

@@ -137,7 +137,9 @@ class Incoming:
 
 
 def install(directory: files.Files, writer: journal.Journal, end: log.Position, last: log.Position) -> None:
-    """Replace the log up to `end` with the received snapshot. Afterwards, the log ends at `last`."""
+    """Replace the log up to the position `end` with the snapshot that was received from the leader. `last` is the
+    position at which the log ends afterwards.
+    """
     directory.sync_directory()
     writer.replace(end, last)
     finish(directory, end)
