@@ -119,7 +119,9 @@ async def _serve_connection(served: Served, stream: anyio.abc.SocketStream) -> N
         except errors.TiercastError as problem:
             _LOG.warning("denied a control-socket request from another user", reason=problem.message)
             return
-        with contextlib.suppress(anyio.BrokenResourceError, anyio.EndOfStream, anyio.IncompleteRead):
+        with contextlib.suppress(
+            anyio.BrokenResourceError, anyio.EndOfStream, anyio.IncompleteRead, anyio.DelimiterNotFound
+        ):
             with anyio.move_on_after(ANSWER_S):
                 line = await buffered.BufferedByteReceiveStream(stream).receive_until(b"\n", LINE_BYTES)
                 await stream.send(msgspec.json.encode(await _answer(served, line)) + b"\n")

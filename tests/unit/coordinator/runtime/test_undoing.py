@@ -145,6 +145,16 @@ async def test_what_the_disk_of_mic_refuses_comes_over_the_socket_as_a_sentence(
         tasks.cancel_scope.cancel()
 
 
+async def test_an_overlong_request_ends_only_its_own_connection(tmp_path):
+    path = str(tmp_path / "s.sock")
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(control_socket.serve, path, served_by(UNDONE))
+        with pytest.raises(errors.TiercastError):
+            await asked(path, control_socket.Ask("snapshot", "x" * 32 * control_socket.LINE_BYTES))
+        assert (await asked(path, ASK)).undone == UNDONE
+        tasks.cancel_scope.cancel()
+
+
 async def test_another_user_is_not_answered(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def stranger(_connected: object) -> link.UnixPeer:
         raise errors.IdentityError("the process at the socket is another user's")
