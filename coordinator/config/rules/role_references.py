@@ -15,7 +15,7 @@ def resolve(judged: rule_input.Scope, collector: findings.Findings) -> None:
     if not references.in_body(judged.body) or judged.doubt.names_of("roles"):
         return
     for placed in rule_input.enabled(judged):
-        if placed.type != references.PROCESS:
+        if placed.type not in references.PROGRAMS:
             continue
         for below, text in references.texts(placed.params):
             for reference in references.found(text):

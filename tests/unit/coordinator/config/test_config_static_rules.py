@@ -419,3 +419,9 @@ def test_a_parameter_without_a_value_is_told_where_it_takes_nothing_away() -> No
         ("warning", "B", 'remove the key, or write "" for an empty string'),
         ("warning", "T", 'remove the key, or write "" for an empty string'),
     ]
+
+
+@pytest.mark.parametrize("role_type", ["process", "job"])
+def test_a_reference_to_a_missing_role_is_reported_in_every_kind_of_program(role_type):
+    program = {"type": role_type, "params": {"command": ["ping", "{address:web9}"]}}
+    assert any("{address:web9}" in finding.message for finding in judge(put("roles.web1", program)))
