@@ -224,6 +224,31 @@ async def test_older_data_under_a_store_that_has_seen_newer_is_refused_by_name(
             assert history_marks.LOST in (await later.status()).alarms
 
 
+async def test_a_token_from_after_the_backup_does_not_hide_that_etcd_was_restored(
+    tmp_path: pathlib.Path,
+) -> None:
+    """etcd does not answer a request until its log has reached the index in the request's auth token."""
+    with etcd_cluster.running(tmp_path / "c") as one:
+        etcd_cluster.guard(one, "mic", "s3cret")
+        async with await one.store("/mine", user="mic", password="s3cret") as store:
+            await store.commit(put(b"/k", b"old"))
+            one.kill("e0")
+            shutil.copytree(one.data("e0"), tmp_path / "copy")
+            one.start("e0")
+            one.ready()
+            for _ in range(50):
+                await until_written(store, b"/k", b"new")
+            store.gateway.forget_token()
+            await until_answered(store)
+            one.kill("e0")
+            shutil.rmtree(one.data("e0"))
+            shutil.copytree(tmp_path / "copy", one.data("e0"))
+            one.start("e0")
+            one.ready()
+            with pytest.raises(errors.NeedsRecoveryError, match="older data"):
+                await until_answered(store)
+
+
 async def marked(store: etcd.EtcdStore) -> port.Point:
     """What the next sign of life says of the store."""
     assert await store.lost() == ()

@@ -131,14 +131,21 @@ class Gateway:
             await self.members.look(member, call.turn_s)
             guard = {"key": keys.guard(self.access.address.prefix), "keys_only": True, "serializable": True}
             headers = await self.headers(call, member)
-            answer = await self.members.ask(
-                member,
-                messages.RANGE,
-                messages.encode(guard),
-                messages.Answer,
-                headers=headers,
-                limit_s=call.turn_s,
-            )
+            try:
+                answer = await self.members.ask(
+                    member,
+                    messages.RANGE,
+                    messages.encode(guard),
+                    messages.Answer,
+                    headers=headers,
+                    limit_s=call.turn_s,
+                )
+            except members.UnansweredError:
+                # The member has just reported its version, and this read needs no quorum, so suspect the token.
+                # etcd delays a request until its log reaches the index in the token, and an etcd that was
+                # restored from a backup may never reach that index.
+                self.forget_token()
+                raise
             self.members.check_cluster(member, answer.header.cluster_id)
             member.known = True
 
