@@ -52,6 +52,7 @@ def pages(servers: int, sites: int, changes: int, runs: int, output: str) -> Non
     """Measure the web UI of a large system in Chromium: the time to the first data, the numbers of elements and
     bytes, and the frame times.
     """
+    _find_chromium()  # inside the coordinator's task group, the error would be reported as a bug
     watch = cpu_load.Watch()
     figures = asyncio.run(_measured(servers, min(sites, servers), changes, runs))
     case, foreign = f"{servers} servers", round(watch.beside_children(), 3)
@@ -66,17 +67,23 @@ def pages(servers: int, sites: int, changes: int, runs: int, output: str) -> Non
         click.echo(f"{name:<24} {value:>12,.1f}")
 
 
+def _find_chromium() -> str:
+    """Return the path of the installed browser. Raises `UsageError` if the browser or its driver is missing."""
+    path = shutil.which("chromium") or shutil.which("google-chrome")
+    if path is None or importlib.util.find_spec("playwright") is None:
+        raise errors.UsageError(
+            "Chromium or the Python package playwright is not installed",
+            hint="install Chromium with your package manager, and run `pip install playwright`",
+        )
+    return path
+
+
 @contextlib.asynccontextmanager
 async def _chromium() -> AsyncIterator[Any]:
-    """Return a browser that is installed on this machine. Raises `UsageError` if the browser or its driver is
-    missing.
-    """
-    place = shutil.which("chromium") or shutil.which("google-chrome")
-    if place is None or importlib.util.find_spec("playwright") is None:
-        raise errors.UsageError("this needs Chromium and the Python package playwright")
+    """Start the installed browser, and close it when the context exits."""
     driver = importlib.import_module("playwright.async_api")  # only this command needs it
     async with driver.async_playwright() as player:
-        browser = await player.chromium.launch(executable_path=place, args=["--no-sandbox"])
+        browser = await player.chromium.launch(executable_path=_find_chromium(), args=["--no-sandbox"])
         try:
             yield browser
         finally:

@@ -107,4 +107,6 @@ async def _worked(work: Callable[[Line], Awaitable[None]]) -> None:
 
 def _save(profile: cProfile.Profile) -> None:
     name = f"{pathlib.Path(sys.argv[0]).stem}-{os.getpid()}.pstats"
-    profile.dump_stats(pathlib.Path(os.environ[PROFILE]) / name)
+    directory = pathlib.Path(os.environ[PROFILE])
+    directory.mkdir(parents=True, exist_ok=True)
+    profile.dump_stats(directory / name)

@@ -1,5 +1,6 @@
 """What a bench says before it starts anything, and what it shows when it does not come to its end; nothing is started."""
 
+import cProfile
 import os
 import pathlib
 import resource
@@ -13,7 +14,7 @@ from click import testing
 
 from bench import commands, measures, showing, signals
 from bench.peers import crowd, systems
-from bench.propagation import checks, programs, run, running_system
+from bench.propagation import checks, program, programs, run, running_system
 from bench.propagation.report import results
 from coordinator import errors
 
@@ -48,6 +49,17 @@ def test_too_few_descriptors_are_said_with_the_command_that_helps(monkeypatch: p
     assert "open-file limit" in refused("propagation", "--servers", "1000", "--sites", "2").message
     assert "open-file limit" in refused("herd", "--servers", "1000").message
     assert "open-file limit" in refused("growth", "--servers", "10,1000").message
+
+
+def test_a_missing_browser_is_reported_before_anything_starts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", "")
+    assert "Chromium" in refused("pages", "--servers", "10").message
+
+
+def test_a_profile_creates_its_directory(monkeypatch: pytest.MonkeyPatch, tmp_path: pathlib.Path) -> None:
+    monkeypatch.setenv(program.PROFILE, str(tmp_path / "new"))
+    program._save(cProfile.Profile())
+    assert len(list((tmp_path / "new").glob("*.pstats"))) == 1
 
 
 def test_a_peer_without_tiers_needs_a_descriptor_for_every_agent(monkeypatch: pytest.MonkeyPatch) -> None:
