@@ -389,7 +389,7 @@ class Shell:
         relays = {(relay.address, relay.port) for relay in topology.ics(expanded, own.name)}
         link = self.subscriber.link if parent and (parent.address, parent.port) in relays else None
         owner, data = requests.Owner(None, -due[0]), msgspec.msgpack.encode(due[1])
-        return self._through(self.asks.ask(owner, link, requests.PERMIT, "", data, now), now)
+        return self._route_outputs(self.asks.ask(owner, link, requests.PERMIT, "", data, now), now)
 
     def _permit_answered(self, answer: requests.Answered, now: float) -> list[Output]:
         replicas_down = None if answer.code else answer.data.decode(errors="replace")
