@@ -103,7 +103,7 @@ async def _check_schema(ctx: context.RequestContext) -> None:
     if await kept_source.last_source_revision(ctx) or any(map(kept_source.is_source, upcoming)):
         raise errors.RefusedError(
             f"the compatibility mode cannot be turned on, because the system uses a {model.SOURCE_SCHEMA} document",
-            hint=f"to give only a script the behaviour of 0.1.0, set {compatibility.VARIABLE}={compatibility.MODE} for that script",
+            hint=f"if only one script needs the behaviour of release 0.1.0, set {compatibility.VARIABLE}={compatibility.MODE} for that script",
         )
 
 
@@ -111,6 +111,6 @@ def _check_freezes(ctx: context.RequestContext, sites: set[str]) -> None:
     for freeze in holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE):
         if not freeze.site or freeze.site in sites:
             raise errors.RefusedError(
-                f"the mode cannot be switched while {f'site {freeze.site}' if freeze.site else 'the system'} is frozen",
+                f"the compatibility mode cannot be switched while {f'site {freeze.site}' if freeze.site else 'the system'} is frozen",
                 hint=f"wait until the freeze ends, or run `tiercast thaw{freeze.site and f' --site {freeze.site}'}`",
             )

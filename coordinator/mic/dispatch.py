@@ -36,7 +36,7 @@ def _verb(route: routes.Route) -> Verb:
             raise errors.UsageError(f"invalid request: {redaction.reason(error)}") from error
         if not all(-MOST <= number < MOST for number in _numbers(request)):
             raise errors.UsageError(
-                "a number in the request is too large", hint=f"numbers must not exceed {MOST - 1}"
+                "a number in the request is too large", hint=f"use numbers from {-MOST} to {MOST - 1}"
             )
         response = await act(ctx, caller, request)
         return response if keys else program_output.visible_part(ctx, caller, response)

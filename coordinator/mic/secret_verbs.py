@@ -52,7 +52,7 @@ async def put(ctx: context.RequestContext, caller: context.Caller, arguments: se
         applied = await submit.submit(ctx, caller, change)
     if applied.unchanged and rotation.operations and not arguments.dry_run:
         raise errors.ConflictError(
-            f"another change has just removed the roles that use {name}", hint="try again"
+            f"another change has just removed the roles that use the secret {name}", hint="try again"
         )
     return secrets.Stored(name, number, applied.unchanged, applied, active.version)
 
@@ -61,10 +61,12 @@ def _check(caller: context.Caller, arguments: secrets.Put) -> None:
     access.check(caller, arguments.name)
     if len(arguments.value) > limits.SECRET_BYTES:
         raise errors.TooLargeError(
-            f"the value is too large: {len(arguments.value):,} bytes (limit {limits.SECRET_BYTES:,})"
+            f"the secret's value is too large: {len(arguments.value):,} bytes (limit {limits.SECRET_BYTES:,})"
         )
     if not arguments.value:
-        raise errors.UsageError("the value is empty", hint="check the command or the file that provides it")
+        raise errors.UsageError(
+            "the secret's value is empty", hint="check the command or the file that provides the value"
+        )
     overrides = arguments.replace or arguments.at_once or arguments.window
     if overrides and caller.person.rank < accounts.Rank.ADMINISTRATOR:
         raise errors.NotAllowedError("only an administrator can use --replace, --now or --window")
@@ -112,7 +114,7 @@ def _check_quota(stored: dict[str, secret_index.Secret]) -> None:
     total = sum(version.stored_bytes for secret in stored.values() for version in secret.versions)
     if total > limits.SECRETS_TOTAL_BYTES:
         raise errors.NoSpaceError(
-            f"all versions of all secrets are too large: {total:,} bytes (limit {limits.SECRETS_TOTAL_BYTES:,})",
+            f"the total size of all stored secret versions is too large: {total:,} bytes (limit {limits.SECRETS_TOTAL_BYTES:,})",
             hint=hint,
         )
 
@@ -163,7 +165,7 @@ async def remove(
         if roles := sorted(set().union(*(await _live_references(ctx, name)).values())):
             raise errors.RefusedError(
                 f"the secret {name} is used by {wording.listing(roles)}",
-                hint="first apply a document in which no role names it",
+                hint="first apply a document in which no role uses the secret",
             )
         if (settings := await sso.load(ctx.store)) is not None and settings.secret_name == name:
             raise errors.RefusedError(
@@ -195,7 +197,7 @@ async def reveal(
             kept = ", ".join(str(one.number) for one in secret.versions)
             raise errors.NotFoundError(
                 f"the coordinator does not have version {number} of the secret {name}",
-                hint=f"it keeps: {kept}",
+                hint=f"choose one of the stored versions: {kept}",
             )
         await ctx.commit(
             context.Change((), ctx.state, caller=caller, detail=f"secret {name}: version {number}")
@@ -206,5 +208,7 @@ async def reveal(
 async def _existing(ctx: context.RequestContext, name: str) -> secret_index.Secret:
     secret = await records.get(ctx, name)
     if secret is None:
-        raise errors.NotFoundError(f"the secret {name} does not exist", hint="tiercast secret list")
+        raise errors.NotFoundError(
+            f"the secret {name} does not exist", hint="run `tiercast secret list` to see the existing secrets"
+        )
     return secret

@@ -69,7 +69,7 @@ async def _renew_lease(ctx: context.RequestContext) -> float | None:
         with anyio.fail_after(ctx.office.left_s):
             await _renewed(ctx.office)
     except TimeoutError:
-        ctx.step_down(leadership.DeposedError("the lease could not be renewed in time"))
+        ctx.step_down(leadership.DeposedError("the leadership lease could not be renewed in time"))
     except errors.TiercastError as problem:
         ctx.step_down(problem)
     return leadership.RENEW_S

@@ -130,7 +130,7 @@ def _recovering(
         content = bootstrap.content(memory.seed, means.cluster)
         past = state.unloaded(mirror.Content(content.trust), None)
     if past is None:
-        raise errors.NeedsRecoveryError(reason, hint="see `tiercast store recover`")
+        raise errors.NeedsRecoveryError(reason, hint="recover the store with `tiercast store recover`")
     token = None if memory.seed is None else memory.seed.token
     ctx = context.RequestContext(means, store, None, past, reason, mark=memory.mark, fallback=token)
     return service.Mic(ctx)

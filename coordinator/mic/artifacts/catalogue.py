@@ -43,7 +43,7 @@ class Catalogue:
         """
         if self.attached is None:
             raise errors.NoCoordinatorError(
-                "the coordinator has not opened its artifacts yet", hint="try again"
+                "the coordinator has not opened its artifact storage yet", hint="try again"
             )
         return self.attached
 

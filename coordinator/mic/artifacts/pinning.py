@@ -58,6 +58,6 @@ def check(ctx: context.RequestContext, document: document_source.Prepared) -> No
         if reference.digest != record.digest:
             raise errors.RefusedError(
                 f"the role {placed.name} expects {reference.name} to have the digest {reference.digest[:12]}, "
-                f"but its digest is {record.digest[:12]}",
-                hint=f"check which content is meant, and write the name without {artifact_references.PINNED}",
+                f"but the stored artifact has the digest {record.digest[:12]}",
+                hint=f"to use the stored artifact, write its name without {artifact_references.PINNED} and the digest",
             )

@@ -53,7 +53,9 @@ async def upload(
     if request.size > PACK_BYTES:
         raise errors.TooLargeError(f"the upload is too large: {request.size} bytes (limit {PACK_BYTES})")
     if not 0 <= request.offset <= request.offset + len(request.data) <= request.size:
-        raise errors.UsageError("the uploaded chunk lies outside the declared size of the upload")
+        raise errors.UsageError(
+            f"the uploaded chunk of {len(request.data)} bytes at offset {request.offset} lies outside the declared size of the upload ({request.size} bytes)"
+        )
     store.checked_digest(request.pack)
     ctx.may_change()
     artifact_store = catalogue.of(ctx).depot.store
@@ -126,14 +128,14 @@ def _check(ctx: context.RequestContext, request: artifacts.Put) -> None:
     record = known.records.get(request.name)
     if record is not None and record.digest != request.digest:
         raise errors.ConflictError(
-            f"the name {request.name} {'belonged' if record.removed else 'already belongs'} to other content "
+            f"the artifact name {request.name} {'belonged' if record.removed else 'already belongs'} to other content "
             f"(digest {record.digest[:12]}, uploaded by {record.author})",
-            hint="a name always means the same content, so choose a new name",
+            hint="choose a new name, because the content of an artifact name can never change",
         )
     if (record is None or record.removed) and len(known.stored) >= limits.ARTIFACTS:
         raise errors.NoSpaceError(
             f"the system has reached its limit of {limits.ARTIFACTS:,} artifacts",
-            hint="remove old ones with `tiercast artifact rm`",
+            hint="remove old artifacts with `tiercast artifact rm`",
         )
 
 
@@ -170,7 +172,9 @@ async def _store(artifact_depot: depot.Depot, request: artifacts.Put) -> content
         task = worker.Task("import", request.digest, pack_id=request.pack, name=request.name)
         return await artifact_depot.perform(task)
     except errors.DamagedError as error:
-        raise errors.UsageError(f"the upload is invalid: {error.message}", hint="upload it again") from error
+        raise errors.UsageError(
+            f"the upload is invalid: {error.message}", hint="upload the artifact again"
+        ) from error
     finally:
         path.unlink(missing_ok=True)
 
@@ -192,6 +196,6 @@ async def _replicate(ctx: context.RequestContext, request: artifacts.Put) -> int
         raise errors.NoQuorumError(
             f"only {copies + 1} of {len(others) + 1} coordinator servers have the artifact, "
             f"but {needed + 1} must have it ({reasons})",
-            hint="repeat the command once these servers work again; it does not upload the content a second time",
+            hint="repeat the command once the listed servers work again; the content is not uploaded a second time",
         )
     return copies + 1

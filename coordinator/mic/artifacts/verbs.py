@@ -111,7 +111,7 @@ async def download(
     depot = catalogue.of(ctx).depot
     if request.offset < 0 or not 0 < request.length <= artifacts.CHUNK_BYTES:
         raise errors.UsageError(
-            f"offset must not be negative, and length must be from 1 to {artifacts.CHUNK_BYTES}"
+            f"cannot download {request.length} bytes at offset {request.offset}: the offset must not be negative, and the length must be from 1 to {artifacts.CHUNK_BYTES}"
         )
     path = depot.store.pack(record.digest)
     if depot.store.has(record.digest) and (request.offset == 0 or not path.exists()):
@@ -122,8 +122,8 @@ async def download(
             raise job.error
     if not depot.store.has(record.digest):
         raise errors.NotFoundError(
-            f"the active coordinator has no intact copy of {record.name}",
-            hint="wait until it has fetched one from another coordinator, or upload the same content again",
+            f"the active coordinator has no intact copy of the artifact {record.name}",
+            hint="wait until the artifact has been fetched from another coordinator, or upload the same content again",
         )
     try:
         return await anyio.to_thread.run_sync(_read, path, record.digest, request)
@@ -147,7 +147,8 @@ async def remove(
         record = catalogue.of(ctx).find(request.name)
         if reason := await _use_of(ctx, Reference(record.name, record.digest)):
             raise errors.RefusedError(
-                f"{record.name} is in use: {reason}", hint=f"see `tiercast artifact status {record.name}`"
+                f"the artifact {record.name} is in use: {reason}",
+                hint=f"run `tiercast artifact status {record.name}` to see where the artifact is used",
             )
         await catalogue.commit(ctx, caller, msgspec.structs.replace(record, removed=True))
     return catalogue.of(ctx).view(record)

@@ -123,7 +123,7 @@ def _check_names(called: Sequence[str]) -> None:
     if odd is not None:
         raise errors.UsageError(
             f"{odd[:80]!r} is not a valid file name",
-            hint=f"a name must have 1 to {NAME_CHARACTERS} printable characters",
+            hint=f"a file name must have 1 to {NAME_CHARACTERS} printable characters",
         )
 
 
@@ -163,7 +163,7 @@ async def _compared_with_source(
         return with_warning(
             ready,
             f"this flat document replaces the {model.SOURCE_SCHEMA} source of revision {replaced}",
-            f"to keep its templates and variables, edit the output of `tiercast show {replaced} --document` instead",
+            f"to keep the templates and variables of that source, edit the output of `tiercast show {replaced} --document` instead",
         )
     may_replace = is_source or (replaced and is_revision and ready.texts)
     if (
@@ -173,9 +173,9 @@ async def _compared_with_source(
     ):
         return ready
     if ctx.state.latest_rollout.in_progress is not None:
-        message = "only the source text differs, and it cannot be stored while a rollout is in progress"
-        return with_warning(ready, message, "apply it again afterwards")
-    message = "only the source text differs; an apply stores it as a new revision and restarts nothing"
+        message = "only the source text differs from the active revision, and the new text cannot be stored while a rollout is in progress"
+        return with_warning(ready, message, "apply the document again after the rollout has ended")
+    message = "only the source text differs from the active revision; applying the document stores the text as a new revision and restarts nothing"
     return with_warning(msgspec.structs.replace(ready, has_new_source=True), message, "")
 
 
@@ -197,7 +197,7 @@ def _compatibility_warnings(document: model.Document) -> list[findings.Finding]:
         return []
     listed = wording.listing(sorted({text for found in texts.values() for text in found}))
     message = f"the compatibility mode is on, so release 0.1.0 defines the meaning of {listed} in {wording.listing(texts)}"
-    hint = "for the current meaning of placeholders, run `tiercast compat off`"
+    hint = "to give placeholders their current meaning, run `tiercast compat off`"
     return [
         findings.Finding(
             rule="S08", severity="warning", path=("roles", next(iter(texts))), message=message, hint=hint
@@ -232,7 +232,7 @@ async def _named(ctx: context.RequestContext, source: base.Source) -> Prepared:
     given = [bool(source.files), bool(source.draft), bool(source.revision)]
     if sum(given) != 1:
         raise errors.UsageError(
-            f"the request must have exactly one of files, draft and revision, but has {sum(given)}"
+            f"the request must set exactly one of the fields files, draft and revision, but sets {sum(given)}"
         )
     if source.revision:
         return await of_revision(ctx, source.revision)
@@ -264,7 +264,8 @@ async def draft(ctx: context.RequestContext, draft_id: str) -> tuple[base.File, 
     """Return the files of a draft. Raises `NotFoundError` if the draft does not exist."""
     if draft_id not in ctx.state.drafts:
         raise errors.NotFoundError(
-            f"there is no draft {draft_id[:64]}", hint="upload it again; only the most recent drafts are kept"
+            f"there is no draft {draft_id[:64]}",
+            hint="upload the document again; only the most recent drafts are kept",
         )
     return await texts(ctx, keys.draft_text(draft_id))
 
@@ -283,7 +284,8 @@ async def kept_revision(ctx: context.RequestContext, revision: int) -> Prepared:
     body = await ctx.body(revision)
     if body is None:
         raise errors.NotFoundError(
-            f"there is no revision {revision}, or it is no longer kept", hint="tiercast history"
+            f"there is no revision {revision}, or it is no longer kept",
+            hint="run `tiercast history` to see the stored revisions",
         )
     document = await anyio.to_thread.run_sync(model.decode_by_parts, body)
     return Prepared(document, body, model.digest(body), (), await kept_source.of_revision(ctx, revision))
@@ -297,7 +299,8 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> Prepared:
     body = await ctx.body(revision)
     if body is None:
         raise errors.NotFoundError(
-            f"there is no revision {revision}, or it is no longer kept", hint="tiercast history"
+            f"there is no revision {revision}, or it is no longer kept",
+            hint="run `tiercast history` to see the stored revisions",
         )
     held = ctx.state.prepared
     is_known = (held is not None and held.record.revision == revision) or rollout.was_never_active(
@@ -305,7 +308,8 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> Prepared:
     )
     if revision > ctx.state.version.revision and not is_known:
         raise errors.NotFoundError(
-            f"revision {revision} was prepared and withdrawn", hint="apply its document again"
+            f"revision {revision} was prepared and withdrawn",
+            hint="apply the document of that revision again",
         )
     document = model.decode(body)
     result = await anyio.to_thread.run_sync(validation.validate, document, ctx.catalogue)

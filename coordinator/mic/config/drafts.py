@@ -52,7 +52,7 @@ def _repeated(ctx: context.RequestContext, caller: context.Caller, request: str)
     for draft in ctx.state.drafts.values():
         if (draft.request, draft.author) == (caller.request, caller.name):
             if draft.request_digest != request:
-                raise idempotency.reused(f"it created {draft.id}")
+                raise idempotency.reused(f"the first request created draft {draft.id}")
             return draft
     return None
 
@@ -202,7 +202,8 @@ async def show(ctx: context.RequestContext, _caller: context.Caller, request: ba
     record = ctx.state.records.get(number)
     if record is None:
         raise errors.NotFoundError(
-            f"there is no revision {number}, or it is no longer kept", hint="tiercast history"
+            f"there is no revision {number}, or it is no longer kept",
+            hint="run `tiercast history` to see the stored revisions",
         )
     files = await _files(ctx, number) if request.document else ()
     return base.Shown(_revision(ctx, record), files)

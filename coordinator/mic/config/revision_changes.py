@@ -42,7 +42,8 @@ def check_server(ctx: context.RequestContext, name: str) -> None:
     known = {*membership.by_name(ctx.state.content), *ctx.state.document.servers}
     if names.ServerName(name) not in known:
         raise errors.NotFoundError(
-            f"there is no server {name[:64]}", hint=findings.near(name[:64], list(known), "tiercast servers")
+            f"there is no server {name[:64]}",
+            hint=findings.near(name[:64], list(known), "run `tiercast servers` to see the existing servers"),
         )
 
 

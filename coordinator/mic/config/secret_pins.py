@@ -111,18 +111,23 @@ def _problems(
             elif not version.fits_environment and _is_in_environment(placed, key):
                 unfit.append((name, placed))
     if missing:
-        yield _finding(missing, "missing", f"create it with `tiercast secret put {min(dict(missing))}`")
+        yield _finding(
+            missing, "missing", f"create the secret with `tiercast secret put {min(dict(missing))}`"
+        )
     if unfit:
         yield _finding(
             unfit,
             "unsuitable",
-            "remove `environment`, and let the program read the file {secret:KEY}",
+            "remove `environment` from the secret's entry, and let the program read the secret from the file {secret:KEY}",
             f": an environment variable must not contain a NUL byte or exceed {limits.SECRET_ENVIRONMENT_BYTES // 1024} KiB",
         )
     if lost:
-        hint = f"set it again with `tiercast secret put {min(dict(lost))}`"
+        hint = f"set the secret again with `tiercast secret put {min(dict(lost))}`"
         finding = _finding(
-            lost, "lost", hint, ": servers keep their copies, but the coordinator cannot send new ones"
+            lost,
+            "lost",
+            hint,
+            ": servers keep their copies, but the coordinator cannot send the value to any other server",
         )
         yield msgspec.structs.replace(finding, severity="warning")
 
@@ -134,7 +139,7 @@ def _newer_than_written(
     written = (reference for placed in roles for reference in secret_references.of_params(placed.params))
     changed = sorted({reference.name for reference in written if reference.pin != pins[reference.name]})
     if changed and rotation is None:
-        message = f"an earlier revision does not restore earlier secrets, so the current value stays for {wording.listing(changed)}"
+        message = f"restoring an earlier revision does not restore earlier secrets, so the current value stays for {wording.listing(changed)}"
         hint = "to restore a value, read it with `tiercast secret get --version` and set it again"
         yield findings.Finding(rule=RULE, severity="warning", path=(), message=message, hint=hint)
 
@@ -153,7 +158,9 @@ def _offline_and_too_old(
     ]
     if servers:
         message = f"offline servers last ran a version of Tiercast that is too old for secrets: {wording.listing(servers)}"
-        hint = "upgrade them when they return; until then, their roles keep the previous parameters"
+        hint = (
+            "upgrade these servers when they reconnect; until then, their roles keep the previous parameters"
+        )
         yield findings.Finding(rule=RULE, severity="warning", path=(), message=message, hint=hint)
 
 

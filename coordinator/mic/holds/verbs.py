@@ -71,7 +71,9 @@ async def end_maintenance(
         }
         subjects = [_held(name, current) for name in dict.fromkeys(request.names)]
         if not subjects:
-            raise errors.UsageError("name at least one server or site")
+            raise errors.UsageError(
+                "the request names no server or site", hint="name at least one server or site"
+            )
         ended = [(holds.MAINTENANCE, *subject) for subject in subjects]
         await _commit(ctx, caller, (), f"maintenance of {_listed(subjects)} ended", ended)
     return apitypes_holds.Holds(views(ctx))
@@ -87,7 +89,7 @@ def _held(name: str, current: Iterable[_Subject]) -> _Subject:
     found = [subjects[word] for word in (name, f"server:{name}", f"site:{name}") if word in subjects]
     if not found:
         known = [item[0] or item[1] for item in subjects.values()]
-        hint = findings.near(name[:64], known, "tiercast maintenance")
+        hint = findings.near(name[:64], known, "run `tiercast maintenance` to see what is in maintenance")
         raise errors.NotFoundError(f"{name[:64]} is not in maintenance", hint=hint)
     return found[0]
 
@@ -113,12 +115,18 @@ def _meant(ctx: context.RequestContext, words: Iterable[str]) -> list[_Subject]:
                 f"{name} is the name of both a server and a site", hint=f"write server:{name} or site:{name}"
             )
         if not found:
-            hint = findings.near(name[:64], [*servers, *known["site"]], "tiercast servers; tiercast sites")
+            hint = findings.near(
+                name[:64],
+                [*servers, *known["site"]],
+                "run `tiercast servers` or `tiercast sites` to see the existing names",
+            )
             sort = " and no ".join(kinds if set(kinds) <= known.keys() else known)
             raise errors.NotFoundError(f"there is no {sort} {name[:64]}", hint=hint)
         result.append((name, "") if found[0] == "server" else ("", name))
     if not result:
-        raise errors.UsageError("name at least one server or site")
+        raise errors.UsageError(
+            "the request names no server or site", hint="name at least one server or site"
+        )
     return result
 
 
@@ -140,7 +148,8 @@ async def freeze(
         until, message = _lasting(ctx, request.until, request.seconds, request.message)
         if not message:
             raise errors.UsageError(
-                "a freeze needs a reason, which is shown to anyone whom it blocks", hint="add -m REASON"
+                "a freeze needs a reason, but none was given",
+                hint="add -m REASON; users see the reason when the freeze blocks their change",
             )
         if request.site:
             _meant(ctx, (f"site:{request.site}",))
@@ -160,7 +169,11 @@ async def thaw(
         current = holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE)
         if not any(item.site == request.site for item in current):
             sites = [item.site for item in current if item.site]
-            hint = f"tiercast thaw --site {sites[0]}" if sites else "tiercast freeze"
+            hint = (
+                f"to end the freeze of site {sites[0]}, run `tiercast thaw --site {sites[0]}`"
+                if sites
+                else "run `tiercast freeze` to see the current freezes"
+            )
             raise errors.NotFoundError(f"{_subject(request.site[:64])} is not frozen", hint=hint)
         await _commit(ctx, caller, (), f"{_subject(request.site)} thawed", [(holds.FREEZE, "", request.site)])
     return apitypes_holds.Holds(views(ctx))
@@ -180,7 +193,8 @@ def _lasting(ctx: context.RequestContext, until: float, seconds: float, message:
     wall = ctx.clock.wall()
     if bool(until) == bool(seconds) or not math.isfinite(until + seconds):
         raise errors.UsageError(
-            "exactly one end time or duration is required", hint="add --until 2h or --until 18:00"
+            "a maintenance period or freeze needs either an end time or a duration, but not both",
+            hint="add --until 2h or --until 18:00",
         )
     end = until or wall + seconds
     if end <= wall:
@@ -188,7 +202,9 @@ def _lasting(ctx: context.RequestContext, until: float, seconds: float, message:
     if end > wall + limits.HOLD_S:
         raise errors.UsageError(f"the end time is more than {limits.HOLD_S / 86400:.0f} days away")
     if len(message) > limits.NOTE_CHARACTERS or not message.isprintable():
-        raise errors.UsageError(f"the reason must be one line of at most {limits.NOTE_CHARACTERS} characters")
+        raise errors.UsageError(
+            f"the reason is too long or contains unprintable characters: it must be one line of at most {limits.NOTE_CHARACTERS} characters"
+        )
     return end, message
 
 

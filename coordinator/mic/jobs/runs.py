@@ -78,12 +78,12 @@ def _jobs(ctx: context.RequestContext, caller: context.Caller, names: Iterable[s
         if role.type != references.JOB:
             raise errors.RefusedError(
                 f"{role.name} is a role of type {role.type}, and only jobs can be run",
-                hint="`tiercast jobs` lists the jobs",
+                hint="run `tiercast jobs` to see the existing jobs",
             )
         if role.name not in runnable:
             raise errors.RefusedError(
                 f"the job {role.name} is disabled or not assigned to a server",
-                hint="change it in the document",
+                hint="enable the job and assign it to a server in the document",
             )
     return selected
 

@@ -63,7 +63,8 @@ class AckKeys:
         update = next((update for update in reversed(self._updates) if update.revision <= revision), None)
         if update is None or revision > self.revision:
             raise errors.ConflictError(
-                f"the acks of revision {revision} are not available", hint="read the current acks"
+                f"the keys under /acks/ are not available at revision {revision}",
+                hint="omit the revision to read the current acks",
             )
         return watch.scan_keys(update.keys, revision, wanted)
 

@@ -45,7 +45,7 @@ def _bounded(key: bytes) -> bytes:
     if len(key) > limits.STORE_KEY_BYTES:
         raise errors.TooLargeError(
             f"the key is too long: {len(key)} bytes (limit {limits.STORE_KEY_BYTES})",
-            hint="the length includes the prefix /kv/",
+            hint="use a shorter key; the prefix /kv/ counts towards the length",
         )
     return key
 
@@ -133,7 +133,9 @@ def given(text: str, encoding: kv.Encoding) -> bytes:
             if isinstance(wrong, UnicodeError)
             else "the padding is missing or a character is invalid"
         )
-        raise errors.UsageError(f"a key or value is not {encoding or 'UTF-8'}: {why}") from None
+        raise errors.UsageError(
+            f"a key or value in the request is not {encoding or 'UTF-8'}: {why}"
+        ) from None
 
 
 def item(item: port.KeyValue, *, encoding: kv.Encoding = "", keys_only: bool = False) -> kv.Item:

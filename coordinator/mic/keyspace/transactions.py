@@ -214,7 +214,7 @@ class Keyspace:
             return msgspec.structs.replace(result, responses=result.responses[len(reads) :]), {}
         results = dict(zip(compared, map(_item, result.responses[len(reads) :]), strict=True))
         assert not all(mvcc.holds(results[compare.key], compare) for compare in request.compare), (
-            "or the branch would have been taken"
+            "the success branch would have run if all conditions held"
         )
         return None, results
 
@@ -268,7 +268,7 @@ class Keyspace:
         if doubtful:
             return errors.UnknownOutcomeError(
                 "the store did not confirm whether the transaction was committed",
-                hint="read the keys to find out, or repeat the request with the same Idempotency-Key",
+                hint="read the keys to see whether they were written, or repeat the request with the same Idempotency-Key",
             )
         return leadership.DeposedError(
             "this coordinator is no longer the leader",

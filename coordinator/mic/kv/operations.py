@@ -241,7 +241,8 @@ def check(branches: transactions.Branches) -> None:
         )
     if not operations:
         raise errors.UsageError(
-            "the transaction contains no operations", hint="add an operation to success or failure"
+            "the transaction contains no operations",
+            hint="add an operation to the list `success` or `failure`",
         )
     size = sum(len(compare.key) for compare in (*branches.compare, *operations))
     size += sum(len(put.value) for put in operations if isinstance(put, commands.Put))
@@ -259,7 +260,10 @@ async def bounded(access: Access, branches: transactions.Branches) -> None:
             case commands.Put(lease=lease) if (
                 lease and await access.space.store.get(keys.kv_lease(lease)) is None
             ):
-                raise errors.NotFoundError(f"lease {lease} does not exist", hint="tiercast kv lease list")
+                raise errors.NotFoundError(
+                    f"lease {lease} does not exist",
+                    hint="run `tiercast kv lease list` to see the existing leases",
+                )
             case commands.Delete(key, end) if end:
                 page = await access.space.store.scan(key, limit=limits.KV_DELETE_KEYS)
                 if page.more:
@@ -306,7 +310,7 @@ def _operand_fits(compare: asked_of.Compare) -> None:
     elif not compare.number and compare.value not in {"", "0"}:
         raise errors.UsageError(
             f"a condition on {compare.target} must compare with a number, but it has the value {compare.value[:40]!r}",
-            hint='write "number": 2',
+            hint='put the operand in the field `number`, for example "number": 2',
         )
 
 

@@ -159,7 +159,8 @@ def _check_quorum(present: _Present, placed: Mapping[names.ServerId, str]) -> No
     left, needed = len(placed.keys() & present.addresses.keys()), len(present.addresses) // 2 + 1
     if left < (1 if present.status.shared else needed):
         raise errors.RefusedError(
-            "the coordinator would run on too few members of the store", hint="plan again"
+            "after this change, the coordinator would run on too few members of the store",
+            hint="run `tiercast plan` again",
         )
 
 
@@ -270,7 +271,9 @@ async def followers(ctx: context.RequestContext, move: moves.Move, *, late: bool
         if seat.server != ctx.deps.server_id and not _runs_mic(ctx, seat.server):
             name = known[seat.server].content.name if seat.server in known else seat.server
             problem = await order(ctx, seat.server, seat.address) if late else ""
-            result.append(f"{name} does not run its member yet" + (f": it {problem}" if problem else ""))
+            result.append(
+                f"{name} does not run its store member yet" + (f": it {problem}" if problem else "")
+            )
     return tuple(result)
 
 
@@ -350,7 +353,7 @@ async def order(ctx: context.RequestContext, server: names.ServerId, address: st
     made = orders.StoreOrder(server, ack.epoch.boot, number, address, parents)
     code, data = await ctx.servers.ask(server, requests.STORE, orders.signed(ctx.signer, made))
     if code == "not_allowed":
-        return "runs a version that is too old for this, and must be upgraded first"
+        return "runs a version that is too old to move the store, and must be upgraded first"
     if code:
         return f"rejected the request: {data.decode(errors='replace')[:200] or code}"
     return data.decode(errors="replace")[:200]

@@ -74,7 +74,10 @@ async def _of_server(ctx: context.RequestContext, name: names.ServerName) -> tup
     server = places.server(ctx, name)
     code, data = await ctx.servers.ask(server, requests.METRICS)
     if code in places.AWAY:
-        raise errors.UnreachableError(f"{name} is not responding ({code})", hint=f"tiercast describe {name}")
+        raise errors.UnreachableError(
+            f"{name} is not responding ({code})",
+            hint=f"run `tiercast describe {name}` to see the server's state",
+        )
     if code:
         runs = places.version(ctx, server) or "0.1.0"
         raise errors.RefusedError(

@@ -95,7 +95,7 @@ def note_meant(note: str) -> str:
     """Validate a note and return it. Raises `UsageError` if the note is too long or not one printable line."""
     if len(note) > limits.NOTE_CHARACTERS or not note.isprintable():
         raise errors.UsageError(
-            f"a note must be a single line of at most {limits.NOTE_CHARACTERS} characters"
+            f"the note is too long or contains unprintable characters: it must be a single line of at most {limits.NOTE_CHARACTERS} characters"
         )
     return note
 
@@ -110,7 +110,8 @@ async def find(ctx: context.RequestContext, domain: str, name: str) -> accounts.
     person = await accounts.find(ctx.store, domain, name)
     if person is None:
         raise errors.NotFoundError(
-            f"account {name[:64]!r} does not exist in domain {domain}", hint="tiercast admin list"
+            f"account {name[:64]!r} does not exist in domain {domain}",
+            hint="run `tiercast admin list` to see the existing accounts",
         )
     return person
 
@@ -192,7 +193,8 @@ async def add(
                     f"added {name} to domain {domain} with the role {rank.word}", unchanged=True
                 )
             raise errors.ConflictError(
-                f"account {name} already exists in domain {domain}", hint="tiercast admin list"
+                f"account {name} already exists in domain {domain}",
+                hint="run `tiercast admin list` to see the existing accounts",
             )
         if len(await accounts.known(ctx.store, domain)) >= limits.PEOPLE_PER_DOMAIN:
             raise errors.NoSpaceError(
@@ -275,7 +277,7 @@ async def set_password(
     person = await find(ctx, domain, name)
     if own and not person.password and caller.person.rank < accounts.Rank.ADMINISTRATOR:
         raise errors.NotAllowedError(
-            f"{name} has no password, and a token cannot be used to set the first one",
+            f"{name} has no password, and a token cannot be used to set the first password",
             hint="ask an administrator to set the password",
         )
     if not (own and person.password):

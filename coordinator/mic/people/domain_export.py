@@ -132,7 +132,7 @@ def _read(file: apitypes_people.Carried, domain: str, wall: float, by: str) -> l
         name, role = keeping.name_meant(thing.name, "an entity"), keeping.name_meant(thing.role, "a role")
         result.append(accounts.EntityRecord(domain, name, role, keeping.note_meant(thing.note), wall, by))
     if len({_called(entity) for entity in result}) < len(result):
-        raise errors.UsageError("the file contains the same name twice")
+        raise errors.UsageError("the export file contains two accounts or two entities with the same name")
     return result
 
 
@@ -150,8 +150,8 @@ async def _judged(ctx: context.RequestContext, domain: str, new: list[_Record]) 
             and names.RoleName(entity.role) not in ctx.state.expanded.roles
         ):
             raise errors.NotFoundError(
-                f"{entity.name} is attached to the role {entity.role}, which does not exist in this system",
-                hint="add that role first",
+                f"the entity {entity.name} is attached to the role {entity.role}, which does not exist in this system",
+                hint="add the role to the document before you import the domain",
             )
     if len(here) + len(added) > 2 * limits.PEOPLE_PER_DOMAIN:
         raise errors.NoSpaceError(

@@ -21,10 +21,14 @@ OVER = frozenset({messages.ChildKind.DC})
 async def roster(ctx: context.RequestContext, child: children.Child | None) -> apitypes_people.Roster:
     """Return the domains and their accounts. Raises `NotAllowedError` or the errors of the store."""
     if child is None or child.hello.kind not in OVER:
-        raise errors.NotAllowedError("only a dc role may request the list of accounts")
+        raise errors.NotAllowedError(
+            "the caller is not a domain centre (dc role), so it may not request the list of accounts"
+        )
     placed = ctx.state.expanded.roles.get(names.RoleName(child.hello.name))
     if placed is None or placed.server != child.admit.server or placed.type != core_params.DC:
-        raise errors.NotAllowedError(f"the document does not place this dc role on {child.admit.server}")
+        raise errors.NotAllowedError(
+            f"the document does not place the calling dc role on {child.admit.server}"
+        )
     master = ctx.master_domain
     centre = accounts.Person(child.hello.name, accounts.Rank.VIEWER, "", master)
     caller = context.Caller(centre.name, child.peer, apitypes_people.ROSTER, "", centre)

@@ -91,7 +91,8 @@ def _running(ctx: context.RequestContext, caller: context.Caller, role: str) -> 
     if placed is None or not there:
         known = [item for item, held in ctx.state.expanded.roles.items() if seen is None or held.site in seen]
         raise errors.NotFoundError(
-            f"role {role[:64]!r} does not exist", hint=findings.near(role[:64], known, "tiercast roles")
+            f"role {role[:64]!r} does not exist",
+            hint=findings.near(role[:64], known, "run `tiercast roles` to see the existing roles"),
         )
     if not placed.running:
         raise errors.NotFoundError(
@@ -113,7 +114,7 @@ async def detach(
         if request.name not in held:
             raise errors.NotFoundError(
                 f"entity {request.name[:64]!r} does not exist in domain {domain}",
-                hint="tiercast domains list",
+                hint="run `tiercast domains list` to see the existing entities",
             )
         text = f"detached {request.name} of domain {domain} from {held[request.name].role}"
         await keeping.commit(ctx, caller, [commands.delete(held[request.name].key)], text)

@@ -24,7 +24,7 @@ async def not_the_last(
         return
     raise errors.RefusedError(
         f"{person.name} is the last administrator of {person.domain} who can log in",
-        hint="add another administrator first: tiercast admin add NAME --role administrator",
+        hint="add another administrator first with `tiercast admin add NAME --role administrator`",
     )
 
 
@@ -51,7 +51,7 @@ async def somebody_enters(ctx: context.RequestContext) -> None:
     """Raise `RefusedError` if no administrator of the master domain has a password."""
     if not any(_enters(ctx, person) for person in await accounts.known(ctx.store, ctx.master_domain)):
         raise errors.RefusedError(
-            "no other administrator of the master domain can log in",
+            "the one-time secret cannot be revoked, because no other administrator of the master domain can log in",
             hint="run `tiercast login` first: it uses the one-time secret to create an administrator account",
         )
 

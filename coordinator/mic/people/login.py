@@ -81,7 +81,7 @@ async def claim(
         if await accounts.find(ctx.store, domain, name) is not None:
             raise errors.ConflictError(
                 f"account {name} already exists in domain {domain}",
-                hint=f"choose another name or, if the account is yours, run: tiercast login {name}@{domain}",
+                hint=f"choose another name or, if the account is yours, run `tiercast login {name}@{domain}`",
             )
         if not await last_administrator.firsts(ctx):
             raise errors.NotAllowedError(

@@ -37,7 +37,7 @@ async def renew(
     if not _has(ctx, caller.person.token, request.certificate_pem):
         raise errors.RefusedError(
             "this certificate does not belong to the token that sent the request",
-            hint="create a token with a certificate: tiercast admin token create NAME --certificate DIR",
+            hint="create a token that has a certificate with `tiercast admin token create NAME --certificate DIR`",
         )
     async with ctx.write_lock:
         ctx.may_change()

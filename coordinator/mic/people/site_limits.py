@@ -20,8 +20,8 @@ def stored(limit: people.SiteLimit | None) -> accounts.Sites | None:
     text = limit.site + limit.label
     if len(text) > LIMIT_CHARACTERS or not text.isprintable():
         raise errors.UsageError(
-            f"the sites of an account must be a single line of at most {LIMIT_CHARACTERS} characters",
-            hint="use a pattern or a label",
+            f"the list of the account's sites is too long or contains unprintable characters: it must be a single line of at most {LIMIT_CHARACTERS} characters",
+            hint="select the sites with a name pattern or a label",
         )
     return accounts.Sites(limit.site, limit.label)
 
@@ -33,7 +33,9 @@ def requested(ctx: context.RequestContext, limit: people.SiteLimit | None) -> ac
         return None
     for pattern in sites.names.split(",") if sites.names else ():
         if not pattern or not visibility.within(document, accounts.Sites(names=pattern)):
-            hint = findings.near(pattern[:64], document.sites, "`tiercast sites` lists the sites")
+            hint = findings.near(
+                pattern[:64], document.sites, "run `tiercast sites` to see the existing sites"
+            )
             raise errors.NotFoundError(f"there is no site {pattern[:64]!r}", hint=hint)
     known = sorted(
         {f"{key}={value}" for site in document.sites.values() for key, value in site.labels.items()}

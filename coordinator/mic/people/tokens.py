@@ -104,7 +104,7 @@ def _too_many(person: accounts.PersonRecord, own: list[accounts.TokenRecord]) ->
     if not logins:
         raise errors.RefusedError(
             f"{person.name} has reached the limit of {limits.TOKENS_PER_PERSON} tokens per account",
-            hint="tiercast admin token list, then tiercast admin token revoke ID",
+            hint="list the tokens with `tiercast admin token list`, and revoke one with `tiercast admin token revoke ID`",
         )
     return logins[:1]
 
@@ -171,7 +171,7 @@ def parse_scopes(texts: tuple[str, ...], inherited: accounts.Scopes = ()) -> acc
     held = tuple(scopes.parse(text) for text in texts) or inherited
     for scope in held:
         if scope.area not in permissions.AREAS:
-            have = f"have {', '.join(sorted(permissions.AREAS))}"
+            have = f"use one of these scopes: {', '.join(sorted(permissions.AREAS))}"
             hint = findings.near(scope.area, permissions.AREAS, have)
             raise errors.UsageError(f"unknown scope {scope.area!r}", hint=hint)
         if scope.area in scopes.RANKED and scope.writes and not scope.prefix:
@@ -229,7 +229,8 @@ async def revoke(
         record = next((token for token in every if token.id == request.token), None)
         if record is None:
             raise errors.NotFoundError(
-                f"token {request.token[:64]!r} does not exist", hint="tiercast admin token list"
+                f"token {request.token[:64]!r} does not exist",
+                hint="run `tiercast admin token list` to see the existing tokens",
             )
         if (record.domain, record.name) != (mine, caller.person.name):
             keeping.check_reach(caller, record.rank)

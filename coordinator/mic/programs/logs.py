@@ -82,19 +82,20 @@ def _refuse(ctx: context.RequestContext, place: places.Place, code: str) -> None
         if placed is not None and placed.server == place.server and not placed.enabled:
             raise errors.NotFoundError(
                 f"{place.role} is disabled and has never run on {place.server}",
-                hint="enable it in the document",
+                hint="enable the role in the document",
             )
         raise errors.NotFoundError(
             f"{place.role} has no log on {place.server}: it has never run there, or its log was deleted",
-            hint=f"tiercast describe {place.role}",
+            hint=f"run `tiercast describe {place.role}` to see the role's state",
         )
     if code == requests.NO_RUN:
         raise errors.NotFoundError(
             f"{place.role} has no previous run on {place.server}, because it has been started only once",
-            hint=f"tiercast logs {place.role}",
+            hint=f"run `tiercast logs {place.role}` to read the log of the current run",
         )
     if code == requests.BAD_CURSOR:
         raise errors.UsageError(
-            "`after` is not a valid cursor", hint="use the value of `next` from the previous page"
+            "the value of `after` is not a valid cursor for this log",
+            hint="use the value of `next` from the previous page",
         )
     places.refuse(ctx, place, code, "send logs to the coordinator")

@@ -30,7 +30,7 @@ def role(ctx: context.RequestContext, caller: context.Caller, name: str) -> expa
     if found is None or (seen is not None and found.site not in seen):
         visible = [one.name for one in known.values() if seen is None or one.site in seen]
         hint = other_names.hint(ctx.state.document, name, seen) or findings.near(
-            name[:SHOWN], visible, "tiercast roles"
+            name[:SHOWN], visible, "run `tiercast roles` to see the existing roles"
         )
         raise errors.NotFoundError(f"there is no role {name[:SHOWN]}", hint=hint)
     return found
@@ -44,7 +44,9 @@ def server(ctx: context.RequestContext, name: names.ServerName) -> names.ServerI
     member = membership.by_name(ctx.state.content).get(name)
     if member is None:
         hint = other_names.hint(ctx.state.document, name, None) or findings.near(
-            name[:SHOWN], list(topology.places(ctx.state.document)), "tiercast servers"
+            name[:SHOWN],
+            list(topology.places(ctx.state.document)),
+            "run `tiercast servers` to see the existing servers",
         )
         raise errors.NotFoundError(f"there is no server {name[:SHOWN]}", hint=hint)
     return member.server_id
@@ -57,7 +59,9 @@ def find(ctx: context.RequestContext, caller: context.Caller, name: str, on: str
     if on:
         seen = visibility.sites(ctx, caller.person)
         if seen is not None and topology.places(ctx.state.document).get(names.ServerName(on)) not in seen:
-            raise errors.NotFoundError(f"there is no server {on[:SHOWN]}", hint="tiercast servers")
+            raise errors.NotFoundError(
+                f"there is no server {on[:SHOWN]}", hint="run `tiercast servers` to see the existing servers"
+            )
         return Place(names.RoleName(name), names.ServerName(on), server(ctx, names.ServerName(on)))
     found = role(ctx, caller, name)
     if found.server is None:
@@ -78,14 +82,15 @@ def refuse(ctx: context.RequestContext, place: Place, code: str, what: str) -> N
     """Raise `UnreachableError` if the server did not respond, or `RefusedError` if its version cannot do `what`."""
     if code in AWAY:
         raise errors.UnreachableError(
-            f"{place.server} is offline or did not respond ({code})", hint=f"tiercast describe {place.server}"
+            f"{place.server} is offline or did not respond ({code})",
+            hint=f"run `tiercast describe {place.server}` to see the server's state",
         )
     if code == "not_allowed":
         runs = version(ctx, place.server_id) or "0.1.0"
         if runs == program.VERSION:
             raise errors.RefusedError(
                 f"the worker process of {place.role} on {place.server} still runs an older version, which cannot {what}",
-                hint=f"on {place.server}: tiercast server refresh --all",
+                hint=f"on {place.server}, run `tiercast server refresh --all`",
             )
         raise errors.RefusedError(
             f"{place.server} runs Tiercast {runs}, which cannot {what}", hint=f"upgrade {place.server} first"

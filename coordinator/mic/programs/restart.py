@@ -21,7 +21,7 @@ async def restart(
     if not found.enabled:
         raise errors.RefusedError(
             f"{found.name} is disabled, so it cannot be restarted",
-            hint="enable it in the document and apply the change",
+            hint="enable the role in the document and apply the change",
         )
     place = places.find(ctx, caller, request.role)
     order = await _order(ctx, caller, place)
@@ -29,11 +29,12 @@ async def restart(
     if code in {"lost", "timed_out"}:
         raise errors.UnknownOutcomeError(
             f"{place.server} did not confirm the restart of {place.role}",
-            hint=f"tiercast describe {place.role}",
+            hint=f"run `tiercast describe {place.role}` to see the role's state",
         )
     if code == requests.NO_NODE:
         raise errors.RefusedError(
-            f"{place.role} is already being started on {place.server}", hint=f"tiercast describe {place.role}"
+            f"{place.role} is already being started on {place.server}",
+            hint=f"run `tiercast describe {place.role}` to see the role's state",
         )
     if code == "conflict":
         raise errors.ConflictError(f"the server agent on {place.server} has just restarted", hint="try again")
@@ -47,7 +48,8 @@ async def _order(ctx: context.RequestContext, caller: context.Caller, place: pla
     facts = ctx.master.convergence.facts.get(place.server_id)
     if facts is None or facts.ack is None:
         raise errors.UnreachableError(
-            f"{place.server} has not reported its state yet", hint=f"tiercast describe {place.server}"
+            f"{place.server} has not reported its state yet",
+            hint=f"run `tiercast describe {place.server}` to see the server's state",
         )
     async with ctx.write_lock:
         leadership = ctx.may_change()

@@ -87,18 +87,23 @@ def _contest(ctx: context.RequestContext, caller: context.Caller, group: str) ->
     if any(one.group == group for one in roles):
         raise errors.RefusedError(
             f"the group {group} has no second instance to switch to",
-            hint="give two of its roles a `standby` command and a server; see docs/how-to/standbys.md",
+            hint="give two roles of the group a `standby` command and a server; see docs/how-to/standbys.md",
         )
     named = next((one for one in roles if one.name == group), None)
     if named is None:
         groups = sorted({one.group for one in roles if one.group and one.lease})
         raise errors.NotFoundError(
             f"there is no group {group[:_SHOWN]}",
-            hint=findings.near(group[:_SHOWN], groups, "tiercast roles"),
+            hint=findings.near(group[:_SHOWN], groups, "run `tiercast roles` to see the existing roles"),
         )
     if not named.lease:
-        raise errors.RefusedError(f"{group} has no standby", hint=f"tiercast describe {group}")
-    raise errors.NotFoundError(f"{group} is a role, not a group", hint=f"tiercast switchover {named.group}")
+        raise errors.RefusedError(
+            f"{group} has no standby", hint=f"run `tiercast describe {group}` to see the role's state"
+        )
+    raise errors.NotFoundError(
+        f"{group} is a role, not a group",
+        hint=f"run `tiercast switchover {named.group}` to switch over the role's group",
+    )
 
 
 def _targets(
@@ -109,11 +114,18 @@ def _targets(
     named = named or [one for one in contest.instances if one.server == asked.to]
     if not named:
         known = [one.role if contest.grouped else one.server for one in contest.instances]
-        hint = findings.near(asked.to[:_SHOWN], known, f"tiercast describe {contest.instances[0].role}")
+        hint = findings.near(
+            asked.to[:_SHOWN],
+            known,
+            f"run `tiercast describe {contest.instances[0].role}` to see the instances",
+        )
         raise errors.NotFoundError(f"{asked.group} has no instance {asked.to[:_SHOWN]}", hint=hint)
     others = [one for one in named if one != active]
     if not others:
-        raise errors.RefusedError(f"{active} is already active", hint=f"tiercast describe {named[0].role}")
+        raise errors.RefusedError(
+            f"{active} is already active",
+            hint=f"run `tiercast describe {named[0].role}` to see the other instances",
+        )
     return others
 
 
@@ -151,7 +163,7 @@ def _synced_target(
     if not homes:
         role, server = others[0].role, others[0].server
         raise errors.RefusedError(
-            f"{role} is active on the server on which the document places it",
+            f"cannot switch {role} over to {server}, because {role} is active on the server on which the document places it",
             hint=f"place {role} on {server}, with its current server as `standby_on`, and apply the document",
         )
     synced = next((one for one in homes if states[one] == succession.SYNCED), None)
@@ -159,7 +171,8 @@ def _synced_target(
         words = {activity.STANDBY: "not synced", activity.UNKNOWN: "offline"}
         listed = ", ".join(f"{one} is {words.get(states[one], states[one])}" for one in homes)
         raise errors.RefusedError(
-            f"no standby is synced with {active}: {listed}", hint=f"tiercast describe {homes[0].role}"
+            f"no standby is synced with {active}: {listed}",
+            hint=f"run `tiercast describe {homes[0].role}` to see the state of each instance",
         )
     return synced
 

@@ -69,12 +69,12 @@ async def deliver(ctx: context.RequestContext, _caller: context.Caller, body: by
         reference in secret_references.of_server(document, server.name) for document in documents
     ):
         return secret_transfer.Piece(
-            problem="no role of this server uses this version in the current revision"
+            problem="no role of this server uses this version of the secret in the current revision"
         )
     payload = await release(ctx, server.server_id, reference)
     if payload is None:
         return secret_transfer.Piece(
-            problem="the coordinator has lost the value; set it with `tiercast secret put`"
+            problem="the coordinator has lost the value of the secret; set it with `tiercast secret put`"
         )
     _authenticated(ctx, wanted.server_id, signer)  # it may have been revoked in the meantime
     return secret_transfer.respond(wanted, payload)

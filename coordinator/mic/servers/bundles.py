@@ -107,11 +107,13 @@ def _members(ctx: context.RequestContext, site: names.SiteName) -> dict[names.Se
 
 def _raise_unknown(ctx: context.RequestContext, site: names.SiteName) -> None:
     if site not in ctx.state.document.sites:
-        hint = findings.near(site[:64], ctx.state.document.sites, "`tiercast sites` lists the sites")
+        hint = findings.near(
+            site[:64], ctx.state.document.sites, "run `tiercast sites` to see the existing sites"
+        )
         raise errors.NotFoundError(f"there is no site {site[:64]}", hint=hint)
     raise errors.RefusedError(
         f"no server of the site {site} is enrolled",
-        hint="run `tiercast server enroll` for each of its servers",
+        hint="run `tiercast server enroll` for each server of the site",
     )
 
 

@@ -46,7 +46,7 @@ def _named(ctx: context.RequestContext, wanted: str) -> objects.Admission:
     if held is None:
         raise errors.NotFoundError(
             f"server {wanted[:64]!r} does not exist",
-            hint="`tiercast servers` lists all servers with their ids",
+            hint="run `tiercast servers` to see all servers with their ids",
         )
     return held.content
 
@@ -71,7 +71,9 @@ async def leave(ctx: context.RequestContext, caller: context.Caller, body: bytes
         if held is not None:
             _check_spared(ctx, held.content)
         if held is None or not _own_word(ctx, request, held.content):
-            raise errors.UnauthenticatedError("the request is not signed by that server's key")
+            raise errors.UnauthenticatedError(
+                "the request to leave is not signed with the key of the server that it names"
+            )
         seat = held.content
         placed = topology.place(ctx.state.document, seat.name) is not None
         left = join_messages.Left(seat.name, placed, ctx.state.version)

@@ -39,7 +39,7 @@ async def create(
     if not TTL_MIN_S <= request.ttl_s <= TTL_MAX_S:
         raise errors.UsageError(
             f"invalid lifetime for a join token: {request.ttl_s:.0f} s (must be between 1 minute and 30 days)",
-            hint="--ttl 1h",
+            hint="for example, use --ttl 1h",
         )
     name, wall = names.ServerName(request.server), ctx.clock.wall()
     async with ctx.write_lock:
@@ -109,12 +109,14 @@ async def revoke(
         held = await join_tokens.read(ctx.store, request.id[: 2 * join_lines.ID_BYTES])
         if held is None or held.id != request.id:
             raise errors.NotFoundError(
-                f"join token {request.id[:40]!r} does not exist", hint="tiercast token list --all"
+                f"join token {request.id[:40]!r} does not exist",
+                hint="run `tiercast token list --all` to see the existing join tokens",
             )
         if held.key_digest:
             named = _view(ctx, held, 0.0).server
             raise errors.ConflictError(
-                f"this join token was already used by {named}", hint=f"tiercast server expel {named}"
+                f"this join token was already used by {named}",
+                hint=f"to remove that server, run `tiercast server expel {named}`",
             )
         revoked = msgspec.structs.replace(held, revoked=True)
         detail = f"revoked join token {held.id}"
@@ -140,7 +142,7 @@ async def join(ctx: context.RequestContext, caller: context.Caller, body: bytes)
     if line.id != request.line or not join_lines.same(proof, request.proof):
         raise errors.UnauthenticatedError(
             "the secret in this join token is wrong",
-            hint="copy the whole token again; if the CA has been rotated since the token was created, create a new one",
+            hint="copy the whole token again; if the CA has been rotated since the token was created, create a new token",
         )
     _check_clock(request.wall, ctx.clock.wall())
     async with ctx.write_lock:
@@ -261,7 +263,7 @@ async def accept(
             return _seat(held)
         if not membership.is_unnamed(held.name):
             raise errors.ConflictError(
-                f"cannot name server {held.server_id} {name}, because it is already named {held.name}"
+                f"cannot give server {held.server_id} the name {name}, because it is already named {held.name}"
             )
         _check_free(ctx, name)
         place = topology.place(ctx.state.document, name)
@@ -292,7 +294,7 @@ def _by_id(ctx: context.RequestContext, wanted: str) -> objects.Admission:
     if not fits:
         raise errors.NotFoundError(
             f"no server has the id {wanted[:64]!r}",
-            hint="`tiercast servers` lists the servers that are waiting for a name",
+            hint="run `tiercast servers` to see the servers that are waiting for a name",
         )
     return fits[0]
 

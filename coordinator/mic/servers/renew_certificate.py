@@ -58,13 +58,15 @@ def _after(held: objects.Admission, wanted: certificate_renewal.Wanted) -> objec
         done = wanted.uses and wanted.signer == held.key_digest
         return msgspec.structs.replace(held, former="") if done else held
     if wanted.signer != held.key_digest:
-        raise errors.UnauthenticatedError("a key that has already been replaced cannot authorise another key")
+        raise errors.UnauthenticatedError(
+            "the renewal request is signed with a key that has already been replaced, which cannot authorise another key"
+        )
     return msgspec.structs.replace(held, key_digest=wanted.digest, former=held.key_digest)
 
 
 def _change_text(held: objects.Admission, after: objects.Admission) -> str:
     if after.key_digest != held.key_digest and held.key_digest:
-        return "another key"
+        return "received a certificate for a new key"
     return "recorded its key" if not held.key_digest else "switched to its new key"
 
 

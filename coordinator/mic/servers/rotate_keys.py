@@ -84,7 +84,7 @@ async def _public_key(ctx: context.RequestContext, server: names.ServerId) -> by
     code, data = await ctx.servers.ask(server, "status")
     if code:
         raise errors.UnreachableError(
-            f"cannot encrypt the new keys for {name}, which runs a coordinator instance ({code})",
+            f"cannot encrypt the new keys for {name}, which runs a coordinator instance, because the request for its public key failed ({code})",
             hint="bring the server back online, or remove it from the store's members first",
         )
     try:
@@ -108,7 +108,7 @@ async def rotate_ca(ctx: context.RequestContext, publics: Publics, caller: conte
             raise errors.RefusedError(_too_many("CAs", len(body.roots)), hint=_EXPEL)
         after = ctx.deps.authority.with_new_ca(ctx.clock.wall())
         announced = msgspec.structs.replace(body, roots=(*body.roots, after.ca_pem))
-        await _announce(ctx, announced, after, publics, caller, "another CA")
+        await _announce(ctx, announced, after, publics, caller, "rotated the CA")
 
 
 async def rotate_keys(ctx: context.RequestContext, publics: Publics, caller: context.Caller) -> None:
@@ -126,7 +126,7 @@ async def rotate_keys(ctx: context.RequestContext, publics: Publics, caller: con
     await sign_anew(ctx)
 
 
-_EXPEL = "wait until all servers have adopted the previous rotation, or expel those that are lost; `tiercast server rotation` lists them"
+_EXPEL = "wait until all servers have adopted the previous rotation, or expel the servers that are lost; run `tiercast server rotation` to see which servers are behind"
 
 
 def _too_many(what: str, count: int) -> str:

@@ -40,10 +40,12 @@ def issue(ctx: context.RequestContext, child: children.Child | None, data: bytes
     server, and `UsageError` or `IdentityError` if the signing request is invalid.
     """
     if child is None or child.hello.kind not in OVER:
-        raise errors.NotAllowedError("only a ws or ic role may request an HTTPS certificate")
+        raise errors.NotAllowedError(
+            "the caller is neither a web role (ws) nor a site relay (ic), so it may not request an HTTPS certificate"
+        )
     placed = ctx.state.expanded.roles.get(names.RoleName(child.hello.name))
     if placed is None or placed.server != child.admit.server or placed.type != child.hello.kind.value:
-        raise errors.NotAllowedError(f"the document does not place this role on {child.admit.server}")
+        raise errors.NotAllowedError(f"the document does not place the calling role on {child.admit.server}")
     try:
         wanted = msgspec.json.decode(data, type=Wanted)
         key = enroll.proven_key(x509.load_pem_x509_csr(wanted.request_pem.encode(errors="replace")))

@@ -57,7 +57,7 @@ async def provider(
             yield await client.discover(settings)
         if deadline.cancelled_caught:
             raise client.transport.unavailable(
-                settings.issuer, f"no response within {limits.SSO_PROVIDER_S:g} s"
+                settings.issuer, f"the provider sent no response within {limits.SSO_PROVIDER_S:g} s"
             )
     finally:
         calls.running -= 1
@@ -86,7 +86,8 @@ async def client_secret(ctx: context.RequestContext, settings: sso.Settings) -> 
         return decoding.document(secret_values.value_of(payload)).strip()
     except decoding.NotTextError:
         raise errors.UsageError(
-            "the client secret must be text", hint="store it again with `tiercast secret put`"
+            "the stored client secret contains binary data, but must be text",
+            hint="store the client secret again with `tiercast secret put`",
         ) from None
 
 

@@ -36,7 +36,7 @@ async def start(ctx: context.RequestContext, caller: context.Caller, request: ap
     if origin not in current.web_urls and not _COMMAND_LINE.fullmatch(origin):
         raise errors.RefusedError(
             f"single sign-on is not enabled for the address {origin}",
-            hint="open the web UI at its usual address, or ask an administrator to add this one with "
+            hint="open the web UI at its usual address, or ask an administrator to add this address with "
             "`tiercast sso configure --web-url`",
         )
     random = ctx.deps.random
@@ -142,6 +142,6 @@ def _no_role(identity: identities.Identity, current: sso.Settings) -> authentica
     groups = wording.listing(repr(group[:80]) for group in identity.groups)
     return authentication.DeniedError(
         identity.name,
-        f"{identity.name} has no role, because none of these groups is mapped to one: {groups}",
+        f"{identity.name} has no role, because none of these groups is mapped to a role: {groups}",
         "ask an administrator to add you to a mapped group, or to run `tiercast sso map GROUP ROLE`",
     )

@@ -33,7 +33,7 @@ async def required(ctx: context.RequestContext) -> sso.Settings:
     if current is None:
         raise errors.NotFoundError(
             "single sign-on is not configured",
-            hint="an administrator can set it up with `tiercast sso configure`",
+            hint="ask an administrator to set up single sign-on with `tiercast sso configure`",
         )
     return current
 
@@ -115,7 +115,7 @@ def _validated(new: sso.Settings) -> sso.Settings:
 def _check_text(what: str, text: str) -> None:
     if not text or len(text) > TEXT_CHARACTERS or not text.isprintable() or text != text.strip():
         raise errors.UsageError(
-            f"{what} must be a single line of 1 to {TEXT_CHARACTERS} characters, without surrounding spaces"
+            f"{what} is invalid: it must be a single line of 1 to {TEXT_CHARACTERS} characters, without surrounding spaces"
         )
 
 
@@ -172,7 +172,7 @@ async def unmap_group(
         ctx.may_change()
         current, unknown = await required(ctx), request.group[:80]
         if request.group not in current.groups:
-            hint = findings.near(unknown, current.groups, "`tiercast sso show` lists the mapped groups")
+            hint = findings.near(unknown, current.groups, "run `tiercast sso show` to see the mapped groups")
             raise errors.NotFoundError(f"the group {unknown!r} is not mapped", hint=hint)
         groups = {group: grant for group, grant in current.groups.items() if group != request.group}
         after = msgspec.structs.replace(current, groups=groups)
@@ -211,7 +211,7 @@ async def revoke(ctx: context.RequestContext, caller: context.Caller, request: a
         if not ended:
             raise errors.NotFoundError(
                 f"{request.name[:130]!r} has no single sign-on session",
-                hint="`tiercast admin token list` lists the sessions",
+                hint="run `tiercast admin token list` to see the sessions",
             )
         keeping.check_reach(caller, *(session.rank for session in ended))
         user = "all single sign-on users" if request.everyone else ended[0].name

@@ -45,7 +45,7 @@ async def request(
     outgoing = urllib.request.Request(url, body, headers)  # noqa: S310 `_send` handles only HTTP and HTTPS
     response = await anyio.to_thread.run_sync(_send, outgoing, settings, abandon_on_cancel=True)
     if response.status >= 500 or response.status == 429:
-        raise unavailable(url, f"it responded with HTTP status {response.status}")
+        raise unavailable(url, f"the provider responded with HTTP status {response.status}")
     if len(response.body) > RESPONSE_BYTES:
         raise errors.ProtocolError(f"the identity provider's response from {url} is too large (limit 1 MiB)")
     return response
@@ -78,7 +78,7 @@ def _failure(url: str, cause: object) -> errors.TiercastError:
         case ssl.SSLError():
             return unavailable(url, "the TLS connection failed")
         case socket.gaierror():
-            return unavailable(url, "its host name cannot be resolved")
+            return unavailable(url, "the host name cannot be resolved")
         case OSError():
             return unavailable(url, redaction.reason(cause))
         case _:
@@ -100,8 +100,8 @@ def _tls(ca_pem: str) -> ssl.SSLContext:
         context = ssl.create_default_context(cadata=ca_pem or None)
     except (ssl.SSLError, ValueError, TypeError):
         raise errors.UsageError(
-            "the provider's CA is not a valid certificate",
-            hint="a certificate begins with -----BEGIN CERTIFICATE-----",
+            "the identity provider's CA is not a valid certificate",
+            hint="use a PEM file, which begins with -----BEGIN CERTIFICATE-----",
         ) from None
     # Python 3.13 changed both defaults. The same CA must work on every coordinator.
     context.verify_flags = context.verify_flags & ~ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN

@@ -44,14 +44,16 @@ def is_secure(url: str) -> bool:
 def check_proxy(url: str) -> None:
     """Raise `UsageError` if the text cannot be a proxy. The error omits the text, which may contain a password."""
     if _scheme(url) != "http" or urllib.parse.urlsplit(url).port is None:
-        raise errors.UsageError("the proxy must have the form http://HOST:PORT, without credentials")
+        raise errors.UsageError(
+            "the address of the proxy is invalid: it must have the form http://HOST:PORT, without credentials"
+        )
 
 
 def check_issuer(url: str) -> None:
     """Raise `UsageError` if the text cannot be an issuer. The error omits the text, which may contain a password."""
     if not is_secure(url) or "?" in url or "#" in url:
         raise errors.UsageError(
-            "the issuer must be an https:// address without credentials or a query",
+            "the issuer is invalid: it must be an https:// address without credentials or a query",
             hint="use the provider's issuer URL, such as https://login.example.com/realms/main",
         )
     if "/.well-known/" in url:
@@ -67,6 +69,6 @@ def origin(url: str) -> str:
     """
     if not is_secure(url) or (parts := urllib.parse.urlsplit(url)).path not in {"", "/"} or parts.query:
         raise errors.UsageError(
-            "the address of the web UI must have the form https://HOST or https://HOST:PORT"
+            "the address of the web UI is invalid: it must have the form https://HOST or https://HOST:PORT"
         )
     return f"{parts.scheme}://{parts.netloc.lower().removesuffix(f':{_DEFAULT_PORTS[parts.scheme]}')}"

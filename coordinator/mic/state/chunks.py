@@ -33,10 +33,12 @@ def joined(items: Iterable[port.KeyValue]) -> bytes | None:
         data = zstd.ZstdDecompressor().decompress(packed, max_length=limits.HTTP_BODY_BYTES + 1)
     except zstd.ZstdError as wrong:
         raise errors.DamagedError(
-            f"a stored text cannot be decompressed ({redaction.reason(wrong)})"
+            f"a value in the store cannot be decompressed ({redaction.reason(wrong)})"
         ) from wrong
     if len(data) > limits.HTTP_BODY_BYTES:
-        raise errors.DamagedError(f"a stored text is too large (limit {limits.HTTP_BODY_BYTES} bytes)")
+        raise errors.DamagedError(
+            f"a value in the store is too large after decompression (limit {limits.HTTP_BODY_BYTES} bytes)"
+        )
     return data
 
 

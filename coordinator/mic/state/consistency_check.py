@@ -98,15 +98,17 @@ def _verified(item: port.KeyValue, keyring: signing.Keyring) -> mirror.AnySigned
     signed = mirror.verify(item.value, keyring)
     match signed:
         case mirror.SignedTarget():
-            place = state_keys.TARGET
+            kind, place = "the target record", state_keys.TARGET
         case mirror.SignedRecord():
+            kind = f"the record of revision {signed.content.revision}"
             place = state_keys.record(signed.content.revision)
         case mirror.SignedAdmission():
+            kind = f"the membership record of server {signed.content.name}"
             place = state_keys.admission(signed.content.server_id)
         case _:
-            place = state_keys.TRUST
+            kind, place = "the trust record", state_keys.TRUST
     if place != item.key:
-        raise errors.SignatureError(f"the object must be stored under {place.decode()}")
+        raise errors.SignatureError(f"this key contains {kind}, which must be stored under {place.decode()}")
     return signed
 
 
@@ -125,14 +127,18 @@ def _version(signed: Iterable[mirror.AnySigned], items: list[str]) -> names.Vers
         return names.NO_VERSION
     record = records.get(target.version.revision)
     if record is None:
-        items.append(f"the target refers to revision {target.version.revision}, which has no record")
+        items.append(
+            f"the target record makes revision {target.version.revision} active, but that revision has no record"
+        )
     elif record.digest != target.active.digest:
-        items.append(f"the target and the record of revision {record.revision} refer to different documents")
+        items.append(
+            f"the target record and the record of revision {record.revision} refer to different documents"
+        )
     prepared = target.prepared
     waiting = None if prepared is None else records.get(prepared.revision)
     if prepared is not None and (waiting is None or waiting.digest != prepared.digest):
         items.append(
-            f"the target refers to the prepared revision {prepared.revision}, but no record matches its document"
+            f"the target record refers to the prepared revision {prepared.revision}, but no record matches its document"
         )
     return target.version
 
@@ -180,6 +186,6 @@ def _tried(key: bytes, items: list[str], act: Callable[[], Any]) -> Any:  # noqa
     except errors.TiercastError as problem:
         reason = problem.message
     except (msgspec.MsgspecError, ValueError) as problem:
-        reason = f"it cannot be read: {redaction.reason(problem)}"
+        reason = f"the value cannot be read: {redaction.reason(problem)}"
     items.append(f"{key.decode(errors='replace')}: {reason}")
     return None

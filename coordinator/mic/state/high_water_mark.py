@@ -182,7 +182,7 @@ def judge(
 
 def _empty(mark: HighWater, known: names.Serial, seed: mirror.Content | None) -> TakeSeed | Recover:
     if mark.mark is not None or mark.damaged:
-        issued = "something" if mark.mark is None else str(mark.mark.version)
+        issued = "a revision" if mark.mark is None else str(mark.mark.version)
         return Recover(f"the store is empty, although {issued} was issued from it")
     if seed is None:
         return Recover("the store is empty, and the initial configuration from `server init` is missing")
@@ -197,5 +197,5 @@ def refuse(reason: str) -> errors.NeedsRecoveryError:
     """Return the error that every change receives until the store is recovered."""
     return errors.NeedsRecoveryError(
         f"nothing can be changed: {reason}",
-        hint="see `tiercast store recover`; programs keep running in the meantime",
+        hint="recover the store with `tiercast store recover`; programs keep running in the meantime",
     )

@@ -122,7 +122,9 @@ class Office:
                 made = cls(store, means.clock, entry, await store.open_session())
                 await made._hold(lease, begun)
                 return made
-        raise errors.ConflictError("other coordinators keep competing for the leadership")
+        raise errors.ConflictError(
+            "this coordinator could not become the leader, because other coordinators keep competing for the leadership"
+        )
 
     async def _hold(self, lease: int, begun: float) -> None:
         self._lease, self._until = lease, begun + ACTS_S

@@ -236,7 +236,7 @@ async def status(
     if only is not None:
         sites = {site: servers for site, servers in sites.items() if site in only}
     if request.site and request.site not in sites:
-        hint = findings.near(request.site[:64], list(sites), "tiercast sites")
+        hint = findings.near(request.site[:64], list(sites), "run `tiercast sites` to see the existing sites")
         raise errors.NotFoundError(f"there is no site {request.site[:64]}", hint=hint)
     wanted = [request.site] if request.site else sorted(sites)
     held = past.rollouts.get(past.rollout)
@@ -445,7 +445,9 @@ def _near(ctx: context.RequestContext, name: str) -> str:
     similar server name.
     """
     known = [item.name for item in ctx.master.convergence.asked.values()]
-    return other_names.hint(ctx.state.document, name, None) or findings.near(name, known, "tiercast servers")
+    return other_names.hint(ctx.state.document, name, None) or findings.near(
+        name, known, "run `tiercast servers` to see the existing servers"
+    )
 
 
 def _find(ctx: context.RequestContext, name: names.ServerName) -> tuple[base.ServerView, names.ServerId]:

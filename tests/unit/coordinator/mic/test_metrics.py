@@ -97,7 +97,7 @@ async def test_a_server_answers_for_itself_or_it_is_said_why_not() -> None:
         code, answer = await world.ask(served, Verb.METRICS, views.Metrics(server="c1"))
         assert code == expected, answer
     code, answer = await world.ask(served, Verb.METRICS, views.Metrics(server="c2"))
-    assert (code, answer["hint"]) == ("not_found", "tiercast servers")
+    assert (code, answer["hint"]) == ("not_found", "run `tiercast servers` to see the existing servers")
 
 
 def facts(seq: int) -> dict[names.ServerId, convergence.Facts]:

@@ -148,7 +148,10 @@ async def test_a_frozen_site_is_protected_and_others_are_not() -> None:
     code, _answer = await world.apply(at, described("the first"))
     assert code == ""
     code, answer = await world.ask(at, Verb.THAW, holds.Thaw())
-    assert (code, answer["hint"]) == ("not_found", "tiercast thaw --site north")
+    assert (code, answer["hint"]) == (
+        "not_found",
+        "to end the freeze of site north, run `tiercast thaw --site north`",
+    )
     await asked(world, at, Verb.THAW, holds.Thaw("north"))
     code, _answer = await world.apply(at, changed(81))
     assert code == ""

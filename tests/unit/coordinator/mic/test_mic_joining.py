@@ -357,7 +357,10 @@ def test_a_line_that_was_used_is_not_revoked_but_its_server_expelled() -> None:
         served, _ = await world.open()
         machine, _ = await joined(world, served, "n1")
         code, problem = await world.ask(served, Verb.LINE_REVOKE, servers.RevokeLine(machine.line.id))
-        assert (code, problem["hint"]) == ("conflict", "tiercast server expel n1")
+        assert (code, problem["hint"]) == (
+            "conflict",
+            "to remove that server, run `tiercast server expel n1`",
+        )
         code, _ = await world.ask(served, Verb.LINE_REVOKE, servers.RevokeLine("nobody"))
         assert code == "not_found"
 

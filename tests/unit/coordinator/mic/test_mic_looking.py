@@ -244,13 +244,17 @@ async def test_whoever_sees_some_sites_only_is_told_nothing_of_the_others(
     [
         (Verb.DESCRIBE, base.Describe("n11"), "did you mean 'n1'?"),
         (Verb.DESCRIBE, base.Describe("web1"), "web1 is a role on n1: tiercast describe n1"),
-        (Verb.DESCRIBE, base.Describe("zzz"), "tiercast servers"),
+        (Verb.DESCRIBE, base.Describe("zzz"), "run `tiercast servers` to see the existing servers"),
         (Verb.DESCRIBE, base.Describe("north"), "north is a site: tiercast status --site north"),
         (Verb.DESCRIBE, base.Describe("n1.branch.acme.example"), "did you mean 'n1'?"),
         (Verb.STATUS, base.Status(site="nrth"), "did you mean 'north'?"),
         (Verb.ROLLOUT, base.WaitRollout(rollout="r9"), "tiercast history"),
-        (Verb.SHOW, base.Show(revision=99), "tiercast history"),
-        (Verb.PLAN, base.Plan(base.Source(revision=99)), "tiercast history"),
+        (Verb.SHOW, base.Show(revision=99), "run `tiercast history` to see the stored revisions"),
+        (
+            Verb.PLAN,
+            base.Plan(base.Source(revision=99)),
+            "run `tiercast history` to see the stored revisions",
+        ),
     ],
 )
 async def test_a_name_that_is_not_there_is_told_with_what_is_near(
