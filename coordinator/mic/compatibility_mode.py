@@ -40,7 +40,9 @@ async def settle(ctx: context.RequestContext) -> None:
 
 
 async def _ran_later_release(store: port.Store) -> bool:
-    """Return whether the store has any of the keys that only coordinators since 0.2.0 write."""
+    """Return whether a coordinator of release 0.2.0 or later has used the store, judging by the keys that only
+    those releases write.
+    """
     for prefix in (keys.EVENTS, keys.TRACES, keys.HOLDS, keys.TRIES):
         if (await store.scan(prefix)).items:
             return True
@@ -71,9 +73,10 @@ def _change(ctx: context.RequestContext, caller: context.Caller | None, *, enabl
 async def switch(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes.SetCompatibility
 ) -> apitypes.CompatibilitySet:
-    """Turn the mode on or off for the whole system.
+    """Turn the compatibility mode on or off for the whole system.
 
-    Raises `RefusedError` if that would restart roles during a freeze, or change the meaning of a `tiercast/2` document.
+    Raises `RefusedError` if the switch would restart roles during a freeze, or would change the meaning of a
+    `tiercast/2` document.
     """
     async with ctx.write_lock:
         ctx.may_change()
@@ -95,7 +98,9 @@ async def switch(
 
 
 async def _check_schema(ctx: context.RequestContext) -> None:
-    """Reject the mode if the system runs a `tiercast/2` document, or is about to run one."""
+    """Raise `RefusedError` if the compatibility mode cannot be turned on, because the system runs a `tiercast/2`
+    document or is about to run one.
+    """
     prepared = ctx.state.prepared
     upcoming = [*await kept_source.of_migration(ctx)]
     if prepared is not None:

@@ -1,4 +1,4 @@
-"""Maps each API operation to the handler that its row in `apitypes.routes` specifies."""
+"""Maps each API operation to its handler function, as listed in the route table `apitypes.routes`."""
 
 import importlib
 from collections.abc import Awaitable, Callable, Iterator, Mapping

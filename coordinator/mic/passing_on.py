@@ -1,8 +1,8 @@
-"""Keeps sending the last configuration to servers while the store moves to new members, until a coordinator on
-one of those members is the leader.
+"""Keeps sending the last configuration to servers while the store moves to new members, until a coordinator on one
+of those members is the leader.
 
-Without this, the new members' servers would never learn that they must run the coordinator. The module sends only
-objects that were signed earlier. It changes nothing and rejects every request.
+Otherwise, the new members' servers would never learn that they must run the coordinator. During the move, the
+former coordinator sends only objects that were signed earlier, changes nothing and rejects every request.
 """
 
 from collections.abc import Callable, Iterable
@@ -26,7 +26,7 @@ _MOVES = errors.NoCoordinatorError(
 
 
 class PassingOn:
-    """The state machine that serves the last configuration, together with the handling of its outputs."""
+    """Serves the last configuration to the connected servers and relays while the store moves to new members."""
 
     def __init__(
         self, cluster: names.ClusterId, server: names.ServerId, past: state.State, clock: effects.Clock
@@ -46,7 +46,9 @@ class PassingOn:
         """
 
     def attach(self, act: Callable[[Iterable[object]], None]) -> None:
-        """Send the machine's outputs to `act`."""
+        """Start serving the configuration. `act` is the driver's callback, which carries out the outputs of the
+        state machine.
+        """
         self._act = act
         act(self.machine.serve(self._served, self._clock.monotonic()))
 
@@ -63,8 +65,8 @@ class PassingOn:
                 pass  # the next MIC sees it too
 
     async def drain(self) -> None:
-        """Wait until every connected server has accepted the configuration (at most `limits.DRAIN_S`) and the
-        expected servers have connected (at most `COME_BACK_S`).
+        """Wait up to `COME_BACK_S` seconds for the previously connected site relays to reconnect. Then wait up to
+        `limits.DRAIN_S` seconds for every connected server to accept the configuration.
         """
         missing = set(self.expected)
         with anyio.move_on_after(COME_BACK_S):
@@ -75,7 +77,7 @@ class PassingOn:
             await self._drained.wait()
 
     def _informed(self) -> frozenset[names.ServerId]:
-        """Return the servers of the connected site relays that have the document."""
+        """Return the ids of the servers whose site relay is connected and already has the active document."""
         children, digest = self.machine.publisher.children.values(), self._served.content.digest
         return frozenset(child.peer for child in children if child.holds == digest)
 

@@ -22,8 +22,9 @@ from coordinator.trust import secret_values
 
 
 async def put(ctx: context.RequestContext, caller: context.Caller, arguments: secrets.Put) -> secrets.Stored:
-    """Set a secret, and roll it out if it is in use. Raises `TooLargeError`, `NoSpaceError` or the errors of an
-    apply.
+    """Set a secret's value. If the active revision uses the secret, roll the new value out as a new revision.
+    Raises `TooLargeError` if the value is too large, `NoSpaceError` if the quota for secrets is exhausted, or any
+    error of applying a revision.
     """
     name, options = arguments.name, msgspec.convert(arguments, stages.Options, from_attributes=True)
     _check(caller, arguments)
@@ -145,7 +146,9 @@ async def _store_unused(
 async def _live_references(
     ctx: context.RequestContext, name: str
 ) -> dict[secret_references.Reference, set[str]]:
-    """Return the versions of a secret that current revisions use, each with the names of its roles."""
+    """Return the versions of a secret that the active revision, a prepared revision or the rollout in progress
+    uses. Each version is mapped to the names of the roles that use it.
+    """
     roles: dict[secret_references.Reference, set[str]] = {}
     for document in await revisions.live(ctx):
         for reference, placed in secret_references.users(document):
@@ -157,7 +160,9 @@ async def _live_references(
 async def remove(
     ctx: context.RequestContext, caller: context.Caller, arguments: secrets.Remove
 ) -> secrets.Removed:
-    """Delete a secret with all of its versions. Raises `NotFoundError`, or `RefusedError` if it is in use."""
+    """Delete a secret with all of its versions. Raises `NotFoundError` if the secret does not exist, and
+    `RefusedError` if it is in use.
+    """
     name = arguments.name
     access.check(caller, name)
     async with ctx.component(records.Lock).writing, ctx.write_lock:

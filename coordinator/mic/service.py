@@ -1,9 +1,9 @@
 """The active coordinator, which publishes to the tree of servers, responds to requests and runs the controllers.
 
-This is the I/O around the state machine `propagation.master`. It has no sockets of its own, because the role
-`mic` attaches a driver. The coordinator commits nothing unless it is the leader and its store is the newest copy
-(invariants I1 and I7). If it has any doubt about that, it steps down, and the next coordinator reads the store
-again.
+This module performs the I/O for the state machine `propagation.master`. The network connections belong to a driver,
+which the role `mic` attaches. The coordinator commits nothing unless it is the leader and its store is the newest
+copy (invariants I1 and I7). If the coordinator is unsure of either condition, it steps down, and the next
+coordinator reads the store again.
 """
 
 import contextlib
@@ -103,8 +103,8 @@ keep their own state.
 
 
 class _Noticing:
-    """Wraps the state machine for its driver, and wakes the waiting tasks after each input that changes
-    something.
+    """Passes the connection driver's events to the coordinator's state machine, and wakes the waiting tasks
+    whenever an event changes the observed state of the servers.
     """
 
     def __init__(self, ctx: context.RequestContext) -> None:
@@ -145,7 +145,9 @@ class Mic:
 
     @property
     def recovery(self) -> str:
-        """Why nothing can be changed, or an empty string in normal operation."""
+        """The reason why the store needs recovery and all changes are rejected, or an empty string in normal
+        operation.
+        """
         return self.ctx.recovery
 
     @property
@@ -154,7 +156,9 @@ class Mic:
         return self.ctx.step_down_reason
 
     def attach(self, act: Act) -> None:
-        """Attach the driver: outputs of the state machine go to `act` from here on."""
+        """Attach the connection driver. From now on, the outputs of the state machine are passed to the callback
+        `act`.
+        """
         self.ctx.attach(act)
         wall, now = self.ctx.clock.wall(), self.ctx.clock.monotonic()
         self.ctx.master.convergence.seen(
@@ -339,10 +343,11 @@ class Mic:
         over: str | None = messages.ChildKind.WS,
         certified: str = "",
     ) -> _Answer:
-        """Run a request as the owner of its token if the permission table allows that, and audit a denial.
+        """Authenticate a request by its token, check the caller's permission for the operation `verb`, and then
+        call `act`. A denial is recorded in the audit log.
 
-        If the caller presented a client certificate instead, `certified` is the id of its token. Raises
-        `TiercastError` if the request is denied or fails.
+        If the caller presented a client certificate instead of a token, `certified` is the id of the token that the
+        certificate represents. Raises `TiercastError` if the request is denied or fails.
         """
         arrived = self.ctx.clock.monotonic()
         caller = context.Caller(

@@ -1,7 +1,7 @@
 """The state machine of a standby coordinator, which responds to every connection with `bye`.
 
-The child then tries the next coordinator. The `bye` message lists the addresses of all coordinators, in case the
-child does not know them yet, and contains nothing else from the configuration.
+The connecting relay or server (the child) then tries the next coordinator. The `bye` message lists the addresses of
+all coordinators, in case the child does not know them yet, and contains nothing else from the configuration.
 """
 
 from collections.abc import Callable
@@ -23,7 +23,9 @@ class Standby:
 
     @property
     def deadline(self) -> float:
-        """Return infinity, because a standby has no timers."""
+        """Return the time at which the driver should next call `handle`. A standby has no timers, so the deadline
+        is an hour after the last event.
+        """
         return self._deadline
 
     def handle(self, event: events.Input, now: float) -> tuple[object, ...]:

@@ -1,5 +1,5 @@
-"""Starts the coordinator on a store. It either becomes the leader, or serves read-only and reports that the store
-needs recovery.
+"""Starts the coordinator on a store. The coordinator either becomes the leader, or serves read-only and reports
+that the store needs recovery.
 """
 
 import contextlib
@@ -42,10 +42,12 @@ class Memory(msgspec.Struct, frozen=True):
 
 
 async def open_mic(means: context.Dependencies, store: port.Store, memory: Memory) -> service.Mic:
-    """Become the leader, or find that the store needs recovery.
+    """Load the store and return a coordinator that is the leader. If the store needs recovery, return a coordinator
+    that serves read-only instead.
 
-    Raises `HeldError` if another coordinator is the leader. Also raises `NoSpaceError`, `DamagedError`,
-    `SignatureError`, `DeposedError` and the errors of the store.
+    Raises `HeldError` if another coordinator is the leader, `NoSpaceError` if the disk cannot be written,
+    `DamagedError` or `SignatureError` if the store's content is invalid, `DeposedError` if the leadership is lost
+    during the start, or any error of the store.
     """
     past = await state.load(store, means.cluster)
     first = None if memory.seed is None else bootstrap.content(memory.seed, means.cluster)
@@ -73,7 +75,9 @@ async def open_mic(means: context.Dependencies, store: port.Store, memory: Memor
 
 
 async def _serve_previous(ctx: context.RequestContext) -> None:
-    """Load the document that an unconfirmed revision reverts to, because a server that lacks it will request it."""
+    """Load into the cache the document to which an unconfirmed revision would revert, because servers that lack
+    that document will request it.
+    """
     target = ctx.state.content.target
     unconfirmed = None if target is None else target.content.unconfirmed
     if unconfirmed is not None and (body := await ctx.body(unconfirmed.previous.revision)) is not None:
@@ -100,8 +104,8 @@ async def _remember(
 
 
 async def _keep(held: leadership.Office) -> None:
-    """Renew the lease, because reading the store on a slow machine can take most of the lease's time to live.
-    Raises `DeposedError` if the lease has already expired.
+    """Renew the leadership lease during startup, because reading the store on a slow machine can take most of the
+    lease's time to live. Raises `DeposedError` if the lease has already expired.
     """
     if math.isfinite(held.left_s):
         with contextlib.suppress(errors.NoQuorumError, errors.NoSpaceError, errors.UnknownOutcomeError):
@@ -121,7 +125,9 @@ def _check_key(ctx: context.RequestContext) -> None:
 def _recovering(
     means: context.Dependencies, store: port.Store, memory: Memory, past: state.State | None, reason: str
 ) -> service.Mic:
-    """Serve the newest known configuration read-only; the store is not changed."""
+    """Return a coordinator for a store that needs recovery. That coordinator serves the newest known configuration
+    read-only, and does not change the store.
+    """
     _LOG.error("needs recovery", reason=reason)
     known = memory.ledger
     if known is not None and (past is None or known.numbers.target > past.content.numbers.target):

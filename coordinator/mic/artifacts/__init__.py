@@ -1,3 +1,3 @@
-"""Handles artifacts on the coordinator: their names and uploads, the digests that documents record for them, and
-where they run.
+"""Handles artifacts on the coordinator. This package stores uploaded artifacts under their names, records their
+digests in documents, and reports which roles run them.
 """

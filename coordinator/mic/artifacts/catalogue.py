@@ -60,7 +60,9 @@ class Catalogue:
         return record
 
     def not_found(self, name: str, user: str = "") -> errors.NotFoundError:
-        """Return the error for a name that does not exist. `user` is the role that refers to it."""
+        """Return the error for an artifact that does not exist or was removed. `user` is the name of the role that
+        refers to the artifact, if any.
+        """
         subject = f"the artifact {name[:140]!r}" + (f", which the role {user} uses," if user else "")
         upload = f"upload it with `tiercast artifact put PATH --name {name[:140] or 'NAME'}`"
         if name in self.records:
@@ -88,7 +90,9 @@ def of(ctx: context.RequestContext) -> Catalogue:
 
 
 async def read(store: port.Store) -> dict[str, Record]:
-    """Read all records, on the leader or on a standby. Raises the errors of the store."""
+    """Read all artifact records from the store, keyed by name. This works on the leader and on a standby. Errors of
+    the store are passed on to the caller.
+    """
     records = (msgspec.json.decode(item.value, type=Record) for item in (await store.scan(PREFIX)).items)
     return {record.name: record for record in records}
 
@@ -99,7 +103,7 @@ async def attach(ctx: context.RequestContext, content: depot.Depot) -> None:
 
 
 async def commit(ctx: context.RequestContext, caller: context.Caller, record: Record) -> None:
-    """Store a record with an audit entry. The caller must hold the write lock."""
+    """Store an artifact's record together with an audit entry. The caller must hold the write lock."""
     operation = commands.put(PREFIX + record.name.encode(), msgspec.json.encode(record))
     detail = f"{'removed' if record.removed else 'stored'} artifact {record.name} (sha256:{record.digest})"
     await ctx.commit(context.Change((operation,), ctx.state, caller=caller, detail=detail))

@@ -1,5 +1,5 @@
-"""Adds the digest of each artifact to its references in a document (pins the artifact), and rejects a document
-whose artifacts do not exist.
+"""Pins artifacts, which means adding each artifact's digest to the places in a document that refer to the artifact.
+Also rejects a document that refers to a missing artifact.
 """
 
 import anyio.to_thread
@@ -13,8 +13,8 @@ from coordinator.mic.request import context
 
 
 def _active(ctx: context.RequestContext) -> set[artifact_references.Reference]:
-    """Return the artifact references of the active document. They stay valid even if the store was restored from
-    a backup that lacks these artifacts.
+    """Return the artifact references of the active document. These references stay valid even if the store was
+    restored from a backup that lacks these artifacts.
     """
     return {reference for _, reference in artifact_references.in_use(ctx.state.expanded)}
 
@@ -22,7 +22,9 @@ def _active(ctx: context.RequestContext) -> set[artifact_references.Reference]:
 async def resolve(
     ctx: context.RequestContext, document: document_source.Prepared
 ) -> document_source.Prepared:
-    """Return the document with the digests of all known artifacts. `check` reports the unknown ones."""
+    """Return the document with a digest added to each reference to a known artifact. References to unknown
+    artifacts are left for `check` to report.
+    """
     if not artifact_references.may_be_in(document.body):
         return document
     digests = {reference.name: reference.digest for reference in _active(ctx)}

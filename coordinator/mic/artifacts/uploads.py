@@ -1,4 +1,5 @@
-"""Receives an artifact in parts, verifies it, copies it to the other coordinators, and then gives it its name.
+"""Receives an uploaded artifact in chunks, verifies the content, copies it to the other coordinators, and then
+records the artifact's name.
 
 Invariant: a name is committed only after a majority of the coordinator servers have the verified content on disk.
 """
@@ -153,7 +154,9 @@ async def _admit(
 
 
 async def _store(artifact_depot: depot.Depot, request: artifacts.Put) -> content.Summary | None:
-    """Make sure that this server has intact content. Return None if the content must be uploaded first."""
+    """Verify an artifact's content on this server, importing the uploaded pack first if the request has one. Return
+    a summary of the content, or None if the client must upload the content first.
+    """
     folder = artifact_depot.store.folder(request.digest)
     store.touch(folder)  # removed content that is being uploaded again must not be cleaned up now
     if not request.pack:
@@ -180,7 +183,7 @@ async def _store(artifact_depot: depot.Depot, request: artifacts.Put) -> content
 
 
 async def _replicate(ctx: context.RequestContext, request: artifacts.Put) -> int:
-    """Wait until a majority of the coordinator servers have the content, and return the number of copies."""
+    """Wait until a majority of the coordinator servers have an artifact's content, and return the number of copies."""
     others: dict[str, tuple[str, int]] = {
         parent.server: (parent.address, parent.port)
         for parent in topology.coordinator_parents(ctx.state.expanded)

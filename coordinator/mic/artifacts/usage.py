@@ -1,7 +1,8 @@
 """Determines from the servers' acks which artifacts each role is really running.
 
-For the roles that an ack lists, the ack reports the artifacts itself. The server's other roles run the artifacts
-that the acknowledged revision specifies. If neither rule applies to a role, its version is reported as unknown.
+If a server's ack lists a role, the ack also reports that role's artifacts. A role that the ack omits normally runs
+the artifacts of the acknowledged revision. If the ack does not show that the role has reached that revision, the
+role's artifact version is reported as unknown.
 """
 
 import collections
@@ -46,7 +47,9 @@ class _Layouts:
 
 
 async def layout(ctx: context.RequestContext, revision: int) -> Layout:
-    """Return the references of a revision by server and role. A revision that has been pruned has none."""
+    """Return the artifacts that a revision refers to, by server and role. The result is empty if the revision has
+    been pruned.
+    """
     record, cache = ctx.state.records.get(revision), ctx.component(_Layouts).by_digest
     if record is None:
         return {}
@@ -152,8 +155,8 @@ def is_downloading(facts: convergence.Facts) -> bool:
 
 
 def downloads(ctx: context.RequestContext, servers: Iterable[names.ServerId]) -> dict[str, str]:
-    """Return the download progress of one server per site. One is enough, because all servers of a site wait for
-    the same relay.
+    """Return the progress of artifact downloads at each site, as one of the site's servers reports it. One server
+    is enough, because all servers of a site wait for the same relay.
     """
     view = ctx.master.convergence
     downloading = (

@@ -20,7 +20,7 @@ from coordinator.propagation.protocol import effective
 from coordinator.support import wording
 
 _Waiting = tuple[str, str, str]
-"""The site, the state and the detail of a role that does not run an artifact yet."""
+"""The site, the state and the detail text of a role that is waiting for an artifact."""
 
 
 async def listed(
@@ -35,7 +35,9 @@ async def listed(
 async def status(
     ctx: context.RequestContext, _caller: context.Caller, request: artifacts.Named
 ) -> artifacts.ArtifactStatus:
-    """Describe an artifact site by site. Raises `NotFoundError` if the artifact does not exist."""
+    """Report, for each site, how many roles run an artifact and how many are waiting for it. Raises `NotFoundError`
+    if the artifact does not exist.
+    """
     record = catalogue.of(ctx).find(request.name)
     reference, uses = Reference(record.name, record.digest), await usage.uses(ctx)
     running: dict[str, list[usage.Use]] = collections.defaultdict(list)
@@ -74,7 +76,9 @@ def _pending(use: usage.Use) -> _Waiting:
 async def _prepared(
     ctx: context.RequestContext, reference: Reference, counted: set[tuple[str, str]]
 ) -> list[_Waiting]:
-    """Return the roles that get the artifact with the prepared revision, except those that are already counted."""
+    """Return the download state of the roles that will use an artifact once the prepared revision is active. The
+    (server, role) pairs in `counted` are omitted.
+    """
     prepared = ctx.state.prepared
     if prepared is None:
         return []
@@ -155,7 +159,7 @@ async def remove(
 
 
 async def _use_of(ctx: context.RequestContext, reference: Reference) -> str:
-    """Return why an artifact is needed, or an empty string."""
+    """Return why an artifact cannot be removed, or an empty string if nothing uses the artifact."""
     for revision, purpose in _needed_revisions(ctx):
         by_server = (await usage.layout(ctx, revision)).values()
         if roles := sorted(

@@ -44,7 +44,7 @@ class FoundError(errors.TiercastError):
 
 
 class InvalidError(FoundError):
-    """The document breaks static rules."""
+    """The document failed validation."""
 
     code = "invalid"
 
@@ -94,8 +94,8 @@ def judged(files: Sequence[tuple[str, bytes]], catalogues: Callable[[], role.Cat
 
 
 async def read(ctx: context.RequestContext, files: Sequence[base.File]) -> reading.Reading:
-    """Parse the files and check all static rules. Raises `UsageError` if their names are not unique or not
-    printable.
+    """Parse the files of a document and validate the document. Raises `UsageError` if the file names are not unique
+    or not printable.
     """
     _check_names([file.name for file in files])
     data = tuple((file.name, file.text.encode(errors="surrogatepass")) for file in files)
@@ -105,8 +105,8 @@ async def read(ctx: context.RequestContext, files: Sequence[base.File]) -> readi
 
 
 def _check_names(called: Sequence[str]) -> None:
-    """Raise `UsageError` for invalid file names. Names matter because files are stored and errors are reported by
-    name.
+    """Raise `UsageError` if a document has too many files, or if a file name is duplicated or invalid. The names
+    identify the files in the store and in error messages.
     """
     if len(called) > FILES:
         raise errors.UsageError(
@@ -154,8 +154,9 @@ async def prepared(ctx: context.RequestContext, source: base.Source) -> Prepared
 async def _compared_with_source(
     ctx: context.RequestContext, ready: Prepared, *, is_revision: bool
 ) -> Prepared:
-    """Compare the uploaded files with the stored source, and record whether they replace it. Warn if a flat
-    document would replace a `tiercast/2` source.
+    """Compare the uploaded files with the source files that are stored for the active revision. If only the source
+    text differs, mark the document as needing a new revision. Add a warning if a flat document would replace a
+    `tiercast/2` source.
     """
     is_source = kept_source.is_source(ready.texts)
     replaced = 0 if is_source else await kept_source.last_source_revision(ctx)
@@ -180,14 +181,14 @@ async def _compared_with_source(
 
 
 def with_warning(ready: Prepared, message: str, hint: str) -> Prepared:
-    """Add a warning about the source of a document."""
+    """Return the document with an added warning about its source files."""
     warning = findings.Finding("S01", "warning", ("schema",), message, hint)
     return msgspec.structs.replace(ready, warnings=(*ready.warnings, *faults([warning])))
 
 
 def _compatibility_warnings(document: model.Document) -> list[findings.Finding]:
-    """Return a single warning about all placeholders that, because of the compatibility mode, keep their meaning
-    from release 0.1.0.
+    """Warn if the document has placeholders that keep their meaning from release 0.1.0 because the compatibility
+    mode is on. A single warning covers all such placeholders.
     """
     roles = expansion.expand(document).roles.values()
     texts = {
@@ -218,8 +219,8 @@ def _with_active_pins(ctx: context.RequestContext, ready: Prepared) -> Prepared:
 
 
 def as_written_now(ctx: context.RequestContext, ready: Prepared) -> Prepared:
-    """Return the document in the notation of the active document, so that a difference in notation alone does not
-    count as a change.
+    """Rewrite a document to use the active document's notation wherever the two mean the same. A difference in
+    notation alone then does not count as a change.
     """
     document = equivalence.kept(ctx.state.document, ready.document, (file.text for file in ready.texts))
     if document is ready.document:
@@ -271,7 +272,7 @@ async def draft(ctx: context.RequestContext, draft_id: str) -> tuple[base.File, 
 
 
 async def texts(ctx: context.RequestContext, prefix: bytes) -> tuple[base.File, ...]:
-    """Return the files that are stored under a prefix, if any."""
+    """Return the uploaded files that are stored under a key prefix, or an empty tuple if there are none."""
     data = await chunks.read(ctx.store, prefix)
     result = () if data is None else records.TEXTS.decode(data)
     return tuple(base.File(text.name, text.text) for text in result)
@@ -321,13 +322,17 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> Prepared:
 
 
 def of_document(document: model.Document, files: tuple[records.Text, ...] = ()) -> Prepared:
-    """Prepare a document for planning that the coordinator has generated itself, such as a step of a migration."""
+    """Wrap a document that the coordinator generated, such as a step of a migration, so that the document can be
+    planned like an uploaded one.
+    """
     body = model.canonical(document)
     return Prepared(document, body, model.digest(body), (), files)
 
 
 def valid(read_: reading.Reading) -> Prepared:
-    """Return the parsed document. Raises `InvalidError` if it has errors."""
+    """Convert the result of parsing and validation into a document that is ready for planning. Raises
+    `InvalidError` if the document has errors.
+    """
     if read_.document is None or not read_.valid:
         wrong = sum(finding.severity == "error" for finding in read_.findings)
         raise InvalidError(

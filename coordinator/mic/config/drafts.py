@@ -22,7 +22,9 @@ PAGE = 500  # the maximum of the API and the command line
 async def upload(
     ctx: context.RequestContext, caller: context.Caller, arguments: base.Upload
 ) -> base.Uploaded:
-    """Save a draft. Raises `InvalidError` if the text contains no document, or any error of the commit."""
+    """Save the uploaded files as a draft. Raises `InvalidError` if the files contain no document, or the error of a
+    failed commit.
+    """
     ctx.may_change()
     read = await document_source.read(ctx, arguments.files)
     result = document_source.faults(read.findings, read.texts)
@@ -102,8 +104,8 @@ async def validate(
 async def history(
     ctx: context.RequestContext, _caller: context.Caller, request: base.History
 ) -> base.HistoryView:
-    """List the revisions, newest first. If `server` is `*`, each entry includes a summary of all changes in that
-    revision.
+    """List the revisions, newest first. If the request names a server, list only the revisions that changed
+    something on that server. If the server is `*`, list all revisions, each with a summary of its changes.
     """
     await long_poll.until_above(ctx, request.index, request.wait_s)
     limit = min(max(request.limit, 1), PAGE)
@@ -168,9 +170,9 @@ def _in_stages(ctx: context.RequestContext, version: names.Version) -> str:
 
 
 def _state(ctx: context.RequestContext, version: names.Version) -> str:
-    """Return the state of a revision in one word.
+    """Return the state of a revision: `active`, `prepared`, `withdrawn` or `superseded`.
 
-    A revision that was withdrawn or lost in a recovery is inactive even if no newer revision exists.
+    A revision that was withdrawn or lost in a recovery is not active, even if no newer revision exists.
     """
     if version == ctx.state.version:
         return "active"
@@ -216,7 +218,9 @@ def _draft(draft: records.Draft) -> base.DraftView:
 
 
 async def _files(ctx: context.RequestContext, revision: int) -> tuple[base.File, ...]:
-    """Return the uploaded files, or the canonical form if the document was not uploaded."""
+    """Return the files that were uploaded for a revision. If the revision has no uploaded files, return its
+    document as one file of canonical JSON.
+    """
     is_active = revision == ctx.state.version.revision
     files = await (kept_source.current(ctx) if is_active else kept_source.of_revision(ctx, revision))
     if files:

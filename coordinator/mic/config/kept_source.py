@@ -27,7 +27,9 @@ def differ(old: Sequence[records.Text], new: Sequence[records.Text]) -> bool:
 
 
 def joined(texts: Sequence[records.Text]) -> str:
-    """Return the files as one text, for a comparison by lines."""
+    """Concatenate a document's files in the order of their names, so that two documents can be compared line by
+    line.
+    """
     return "---\n".join(file.text for file in sorted(texts, key=lambda file: file.name))
 
 
@@ -37,7 +39,9 @@ async def _stored(ctx: context.RequestContext, revision: int) -> Texts:
 
 
 async def of_revision(ctx: context.RequestContext, revision: int) -> Texts:
-    """Return the revision's own files, or else the source of the newest earlier revision with the same digest."""
+    """Return the files that were uploaded for a revision. If there are none, return the `tiercast/2` source of the
+    newest earlier revision that has the same document.
+    """
     known = ctx.state.records
     if (texts := await _stored(ctx, revision)) or revision not in known:
         return texts
@@ -49,7 +53,9 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> Texts:
 
 
 async def of_migration(ctx: context.RequestContext) -> tuple[Texts, Texts]:
-    """Return the files of the origin and of the destination of the migration in progress."""
+    """Return the source files of the two documents between which the current migration moves, as (origin,
+    destination). Both are empty if no migration is in progress.
+    """
     latest = ctx.state.latest_rollout
     record = latest.in_progress
     if record is None or record.migration is None or latest.documents is None:
@@ -62,17 +68,18 @@ async def of_migration(ctx: context.RequestContext) -> tuple[Texts, Texts]:
 
 
 async def current(ctx: context.RequestContext) -> Texts:
-    """Return the files that the next change should start from. During a migration, these are the files of the
-    migration's destination.
+    """Return the source files that a user should edit to make the next change. These are normally the files of the
+    active revision. During a migration to a `tiercast/2` document, they are the files of that document.
     """
     _origin, destination = await of_migration(ctx)
     return destination if is_source(destination) else await of_revision(ctx, ctx.state.version.revision)
 
 
 async def last_source_revision(ctx: context.RequestContext) -> int:
-    """Return the newest revision that has uploaded files and is not newer than the active revision.
+    """Return the number of the revision that holds the current `tiercast/2` source, or 0 if there is no such
+    source.
 
-    Return 0 if there is no such revision, or if its files are not a `tiercast/2` document.
+    Only the most recent upload up to and including the active revision is considered.
     """
     for revision in sorted(ctx.state.records, reverse=True):
         if revision <= ctx.state.version.revision and (texts := await _stored(ctx, revision)):

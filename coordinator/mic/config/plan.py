@@ -50,7 +50,9 @@ def ranges(ctx: context.RequestContext) -> dict[int, frozenset[names.ServerName]
 
 
 def _oldest(ctx: context.RequestContext, facts: convergence.Facts, *, leaving: bool) -> int | None:
-    """Return the oldest revision that a server may run, 0 if it is unknown, or None if the server runs nothing."""
+    """Return the oldest revision that a server may still be running. Return 0 if that revision is unknown, and None
+    if the server runs nothing.
+    """
     ack, oldest = facts.ack, facts.oldest
     if oldest == names.NO_VERSION and ack is not None:
         if ack.level is messages.Level.RELEASED and leaving:
@@ -61,8 +63,8 @@ def _oldest(ctx: context.RequestContext, facts: convergence.Facts, *, leaving: b
 
 
 async def held(ctx: context.RequestContext) -> dict[int, frozenset[names.ServerName]]:
-    """Return the servers that may run each revision. If the change rules cannot tell several revisions apart
-    (they have the same outline), only the oldest is listed.
+    """Map each revision to the servers that may be running it. If several revisions are equal in all the parts that
+    the change rules read, only the oldest of them is listed.
     """
     result: dict[int, frozenset[names.ServerName]] = {}
     active, kept = ctx.state.version.revision, sorted(ctx.state.records)
@@ -77,7 +79,9 @@ async def held(ctx: context.RequestContext) -> dict[int, frozenset[names.ServerN
 
 
 async def _outline(ctx: context.RequestContext, revision: int) -> names.Digest | None:
-    """Return the digest of a revision's outline, or None if its document has been pruned."""
+    """Return the digest of those parts of a revision's document that the change rules read (the outline). Return
+    None if the document has been pruned.
+    """
     digest = ctx.state.records[revision].digest
     outlines = ctx.component(_Outlines)
     if digest not in outlines:
@@ -91,8 +95,7 @@ async def _outline(ctx: context.RequestContext, revision: int) -> names.Digest |
 async def live(ctx: context.RequestContext, target: model.Document) -> tuple[transition.Live, ...]:
     """Return the active document, followed by the older documents that some server may still run.
 
-    Of several documents that the change rules cannot tell apart (they have the same outline), only one is
-    returned.
+    If several documents are equal in all the parts that the change rules read, only one of them is returned.
     """
     current = ctx.state
     active = await _outline(ctx, current.version.revision)
@@ -169,8 +172,8 @@ async def members(ctx: context.RequestContext) -> frozenset[names.ServerName]:
 
 
 async def _placed(ctx: context.RequestContext) -> frozenset[names.ServerName]:
-    """Return the servers that have the settings of the external store. If no server was sent the settings, return
-    only this server.
+    """Return the servers that may run a coordinator if the store is external, because they were sent the store's
+    settings. If no server was sent the settings, return only this server.
     """
     admissions = ctx.state.content.admissions
     result = {
@@ -186,7 +189,9 @@ async def plan(
     prepared_document: document_source.Prepared,
     entry: document_pair.Entry | None = None,
 ) -> transition.Plan:
-    """Return the plan for activating a document. `entry` is how the request reached the coordinator."""
+    """Return the plan for activating a document. `entry` identifies the web role through which the request reached
+    the coordinator.
+    """
     offline = absent(ctx, prepared_document.document)
     compute = functools.partial(
         transition.plan,
@@ -207,5 +212,7 @@ async def plan(
 async def beside(
     prepared_document: document_source.Prepared | state.State, compute: Callable[[], _Result]
 ) -> _Result:
-    """Run a computation on a document, in a thread if the document is large."""
+    """Call `compute` and return its result. If the document is large, the call runs in a thread so that it does not
+    block the event loop.
+    """
     return compute() if len(prepared_document.body) < LARGE_BYTES else await anyio.to_thread.run_sync(compute)

@@ -26,9 +26,10 @@ _Whom = TypeVar("_Whom")
 
 
 async def ask(ctx: context.RequestContext, prepared: state_state.Prepared) -> None:
-    """Ask the connected servers whether they have stored the prepared revision, at most once per `LOOK_S`.
+    """Ask the connected servers whether they have stored the prepared revision. Calls within `LOOK_S` seconds of
+    the previous round of requests do nothing.
 
-    Servers that have already confirmed it are not asked again.
+    Servers that have already confirmed the revision are not asked again.
     """
     known, digest = ctx.component(prepare_answers.Looks), prepared.record.digest
     async with known.turn:
@@ -93,7 +94,9 @@ def _state(answer: prepare_answers.Answer | str | None, digest: str) -> str:
 
 
 def view(ctx: context.RequestContext, prepared: state_state.Prepared) -> prepare.PreparedView:
-    """Return the responses so far, with the problems first."""
+    """Summarise which servers and relays have stored the prepared revision, from the responses so far. Servers with
+    problems are listed first.
+    """
     digest, record = prepared.record.digest, prepared.record
     checks = servers(ctx, prepared)
     counts: Mapping[str, int] = {
@@ -112,19 +115,21 @@ def view(ctx: context.RequestContext, prepared: state_state.Prepared) -> prepare
 
 
 def servers(ctx: context.RequestContext, prepared: state_state.Prepared) -> list[prepare.Checked]:
-    """Return the state of every server, from the answers so far."""
+    """Return for every enrolled server whether it has stored the prepared revision, according to the responses so
+    far.
+    """
     refusing = _refusing(ctx, prepared.record.digest)
     return [_server(ctx, server, prepared.record.digest, refusing) for server in _everybody(ctx)]
 
 
 def _refusing(ctx: context.RequestContext, digest: str) -> Mapping[names.LinkId, master.Relay]:
-    """Return the relays that cannot store the revision, by their connection."""
+    """Return the site relays that cannot store the prepared revision, keyed by connection id."""
     relays, values = ctx.master.relays, ctx.component(prepare_answers.Looks).relays
     return {relay.link: relay for relay in relays if _state(values.get(relay.link), digest) == "refused"}
 
 
 def _relays(ctx: context.RequestContext, digest: str) -> list[prepare.Relayed]:
-    """Return the relays that do not have the revision yet."""
+    """Return the site relays that have not stored the prepared revision yet."""
     result = []
     for relay in ctx.master.relays:
         answer = ctx.component(prepare_answers.Looks).relays.get(relay.link, "not asked yet")

@@ -1,8 +1,8 @@
 """Lets a request wait for servers that are reconnecting, instead of rejecting it because they are offline.
 
-A server is disconnected for a second or two after its relay or the coordinator has moved. Only a request that
-would otherwise be rejected waits, for at most `PATIENCE_S`. It does not wait for servers that disconnected longer
-ago.
+A server is disconnected for a second or two after its relay or the coordinator has moved. A request waits only if
+it would otherwise be rejected, and for at most `PATIENCE_S` seconds. No request waits for a server that has been
+disconnected for more than `LINKED_AGAIN_S` seconds.
 """
 
 from collections.abc import Collection, Mapping
@@ -59,7 +59,9 @@ def concerns(refusals: Collection[transition.Refusal]) -> bool:
 
 
 async def waited(ctx: context.RequestContext) -> bool:
-    """Wait for the servers that are reconnecting, and return False if there were none."""
+    """Wait up to `PATIENCE_S` seconds for recently disconnected servers to reconnect. Return False immediately if
+    there are no such servers, and True otherwise.
+    """
     missing = present(ctx)
     if not missing:
         return False

@@ -17,13 +17,15 @@ _SUMMARY = msgspec.msgpack.Decoder(change_summary.Summary)
 
 
 def puts(revision: int, summary: change_summary.Summary) -> tuple[commands.Put, ...]:
-    """Return the writes that store the summary of a revision."""
+    """Return the writes that store the summary of what a revision changed."""
     return chunks.split(keys.changes(revision), msgspec.msgpack.encode(summary))
 
 
 async def of_revision(ctx: context.RequestContext, revision: int) -> change_summary.Summary | None:
-    """Return the summary of a revision. If release 0.1.0 stored none, compute it for a small document or return
-    None.
+    """Return the summary of what a revision changed, or None if no summary is available.
+
+    Release 0.1.0 stored no summaries. For a revision of that release, the summary is computed now, provided that
+    the document is small.
     """
     noted = await chunks.read(ctx.store, keys.changes(revision))
     if noted is not None:

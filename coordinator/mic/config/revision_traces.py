@@ -13,7 +13,9 @@ from coordinator.support import trace_context
 
 
 def begun(revision: int, caller: context.Caller, now: float) -> commands.Put:
-    """Return the write that starts the trace, for the transaction of an apply."""
+    """Return the write that creates a revision's trace record. The write is committed in the transaction that
+    applies the revision.
+    """
     cause = trace_context.read(caller.trace)
     plan_ms = (now - caller.arrived) * 1000 if caller.arrived else -1.0
     return _put(revision, records.Trace("" if cause is None else str(cause), plan_ms))
@@ -26,7 +28,7 @@ def told(caller: context.Caller) -> str:
 
 
 def ended(revision: int, trace: records.Trace, view: traces.TraceView) -> commands.Put:
-    """Return the write that completes the trace when the rollout has ended."""
+    """Return the write that adds the timings of a finished rollout to the revision's trace record."""
     return _put(revision, msgspec.structs.replace(trace, view=msgspec.json.encode(view)))
 
 
@@ -35,13 +37,15 @@ def _put(revision: int, trace: records.Trace) -> commands.Put:
 
 
 async def of_revision(ctx: context.RequestContext, revision: int) -> records.Trace | None:
-    """Return the trace of a revision, or None if release 0.1.0 applied it."""
+    """Return the trace of a revision, or None if the revision was applied by release 0.1.0, which stored no traces."""
     item = await ctx.store.get(keys.trace(revision))
     return None if item is None else records.TRACE.decode(item.value)
 
 
 async def reached_ms(ctx: context.RequestContext, rollout: records.Rollout) -> float | None:
-    """Return the time from the activation until every reachable server was ready, or None if no trace records it."""
+    """Return the milliseconds from a revision's activation until every reachable server was ready, or None if no
+    trace records that time.
+    """
     trace = await of_revision(ctx, rollout.version.revision)
     view = (
         msgspec.json.decode(trace.view, type=traces.TraceView) if trace is not None and trace.view else None
@@ -52,7 +56,7 @@ async def reached_ms(ctx: context.RequestContext, rollout: records.Rollout) -> f
 
 
 async def cause(ctx: context.RequestContext, revision: int) -> str:
-    """Return the id of the trace in which a revision was applied, or an empty string."""
+    """Return the trace id of the request that applied a revision, or an empty string if that request had none."""
     trace = await of_revision(ctx, revision)
     known = None if trace is None else trace_context.read(trace.cause)
     return "" if known is None else known.trace

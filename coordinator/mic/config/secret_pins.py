@@ -32,12 +32,12 @@ class Rotation(msgspec.Struct, frozen=True):
     secret: secret_index.Secret
     version: secret_index.Version
     operations: tuple[commands.Operation, ...] = ()
-    """The writes that store the version. They are committed together with the revision."""
+    """The writes that store the secret's version. They are committed together with the revision."""
 
 
 async def active_document(ctx: context.RequestContext) -> document_source.Prepared:
-    """Return the document that a rotation starts from. The result keeps the uploaded files, which specify no
-    secret versions.
+    """Return the active document as the starting point for rotating a secret. The result includes the active
+    revision's uploaded files, which stay valid because they specify no secret versions.
     """
     state = ctx.state
     texts = await kept_source.of_revision(ctx, state.version.revision)
@@ -99,7 +99,9 @@ def _pinned(
 def _problems(
     roles: list[expansion.PlacedRole], stored: Mapping[str, secret_index.Secret], pins: Mapping[str, str]
 ) -> Iterator[findings.Finding]:
-    """Yield one validation result for each kind of problem, regardless of how many roles have that problem."""
+    """Report the secrets that roles need but that are missing, lost or unsuitable for an environment variable. Each
+    kind of problem is reported once, however many roles have it.
+    """
     missing: list[tuple[str, expansion.PlacedRole]] = []
     lost: list[tuple[str, expansion.PlacedRole]] = []
     unfit: list[tuple[str, expansion.PlacedRole]] = []
@@ -147,7 +149,9 @@ def _newer_than_written(
 def _offline_and_too_old(
     expanded: expansion.Expanded, too_old: set[names.ServerName]
 ) -> Iterator[findings.Finding]:
-    """Warn about the offline servers that rule D13 would reject if they were connected."""
+    """Warn about offline servers that need secrets but last ran a Tiercast version without support for secrets. If
+    such a server were connected, change rule D13 would reject the change.
+    """
     servers = [
         server
         for server in sorted(too_old)
@@ -185,7 +189,9 @@ def _finding(
 
 
 def root_warnings(before: expansion.Expanded, document: model.Document) -> tuple[transition.Warned, ...]:
-    """Warn about programs without a `user` of their own, if the change lets them read keys or other roles' secrets."""
+    """Warn about programs that may run as root, if the change newly lets them read private keys or the secrets of
+    other roles.
+    """
     if not any(map(_may_be_root, document.templates.values())) and not any(
         map(_may_be_root, document.roles.values())
     ):
@@ -204,7 +210,9 @@ def _may_be_root(written: model.Template | model.Role) -> bool:
 
 
 def _exposures(expanded: expansion.Expanded) -> Iterator[tuple[str, names.RoleName]]:
-    """Yield what each program that may run as root can read. Without `user`, it runs as the server agent's user."""
+    """Yield each program that may run as root, together with a description of the keys and secrets that it could
+    read. A program without a `user` parameter runs as the server agent's user, which may be root.
+    """
     for roles in expanded.by_server.values():
         enabled = [placed for placed in roles if placed.enabled]
         for placed in enabled:

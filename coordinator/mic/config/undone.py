@@ -21,7 +21,7 @@ RULE = "undoes"
 async def warnings(
     ctx: context.RequestContext, document: document_source.Prepared
 ) -> tuple[transition.Warned, ...]:
-    """Return one warning for each revision that would be partly or wholly undone."""
+    """Return one warning for each recent revision whose changes the new document would partly or wholly undo."""
     found: dict[int, undone.Found] = {}
     number, current = ctx.state.version.revision, ctx.state
     for _ in range(LOOKED_AT):
@@ -40,7 +40,12 @@ async def warnings(
 def _with(
     found: dict[int, undone.Found], number: int, bodies: tuple[bytes, bytes, bytes, bytes]
 ) -> dict[int, undone.Found]:
-    """Add an older revision to `found`, unless the new document contains all changes of that revision."""
+    """Add revision `number` to the revisions that the new document would undo, and return the updated mapping. The
+    revision is not added if the new document contains all of its changes.
+
+    `bodies` holds four documents: the revision's parent, the revision itself, the active document and the new
+    document.
+    """
     before, after, active, target = bodies
     changes = undone.places(before, after, active, target)
     replaced = [place for newer in found.values() for place in newer.replaced]

@@ -71,8 +71,8 @@ def reached(
 def _concerned(
     difference: diff.Difference, places: tuple[Mapping[names.ServerName, names.SiteName], ...]
 ) -> Iterator[tuple[names.SiteName | None, str]]:
-    """Yield a site and an item for each item that the change affects. `places` gives the sites of the servers
-    before and after the change.
+    """Yield a (site, description) pair for each role, site, server and setting that a change affects. `places` maps
+    the servers to their sites, before and after the change.
     """
     for change in difference.roles:
         yield from (

@@ -1,5 +1,5 @@
-"""The API operations for maintenance and freezes, which are both called holds. A new hold replaces one of the
-same kind and subject.
+"""The API operations for maintenance and freezes, which are both called holds. A new hold replaces an existing hold
+of the same kind for the same server or site.
 """
 
 import math
@@ -62,7 +62,9 @@ async def maintain(
 async def end_maintenance(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_holds.EndMaintenance
 ) -> apitypes_holds.Holds:
-    """End a maintenance early. Raises `NotFoundError` if there is none."""
+    """End the maintenance period of servers or sites early. Raises `NotFoundError` if one of them is not in
+    maintenance.
+    """
     async with ctx.write_lock:
         ctx.may_change()
         current = {
@@ -80,8 +82,8 @@ async def end_maintenance(
 
 
 def _held(name: str, current: Iterable[_Subject]) -> _Subject:
-    """Look up a server or site name in the current maintenance periods and freezes, because the document may no
-    longer list that name.
+    """Find the server or site with this name among those that are in maintenance, or raise `NotFoundError`. The
+    document is not consulted, because it may no longer list the name.
     """
     subjects = {
         word: item for item in current for word in (f"site:{item[1]}" if item[1] else f"server:{item[0]}",)
@@ -163,7 +165,7 @@ async def freeze(
 async def thaw(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_holds.Thaw
 ) -> apitypes_holds.Holds:
-    """End a freeze early. Raises `NotFoundError` if there is none."""
+    """End a freeze early. Raises `NotFoundError` if the site or the system is not frozen."""
     async with ctx.write_lock:
         ctx.may_change()
         current = holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE)
@@ -217,7 +219,7 @@ async def _commit(
 ) -> None:
     """Store the new set of maintenance periods and freezes. The caller must hold `write_lock`.
 
-    Raises `NoSpaceError` or the errors of a commit.
+    Raises `NoSpaceError` or the error of a failed commit.
     """
     added = tuple(new)
     gone = {*ended, *(item.subject for item in added)}

@@ -1,1 +1,3 @@
-"""The coordinator's part of jobs: it collects their results and delivers requests. Servers schedule jobs themselves."""
+"""Collects the results of jobs from the servers, and sends the servers requests to run jobs. The servers start
+scheduled runs themselves, without the coordinator.
+"""

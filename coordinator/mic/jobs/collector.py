@@ -1,7 +1,8 @@
-"""Collects the results of jobs in the background, stores them with their events, and delivers queued requests.
+"""Collects the results of jobs in the background, and stores the results and the events that they cause. Also
+delivers the run requests that were queued for offline servers.
 
-A server is asked when it reconnects, when its ack changes, shortly after a run is due, and otherwise every few minutes.
-A system without jobs does no work here.
+A server is polled when it reconnects, when its ack changes, shortly after a run is due, and otherwise every few
+minutes. If the document has no jobs, no server is polled.
 """
 
 import functools
@@ -30,7 +31,7 @@ EXPIRED = "expired"
 
 
 class _Progress:
-    """What the collector remembers between its steps."""
+    """The state that the job collector keeps from one pass to the next."""
 
     def __init__(self) -> None:
         self.saved_at = 0.0
@@ -40,7 +41,9 @@ class _Progress:
 
 
 async def reconcile(ctx: context.RequestContext) -> float | None:
-    """Perform one step, and return the seconds until the next one, or None if there are no jobs."""
+    """Poll the servers for job results and store the results. Return the seconds until the next pass, or None if
+    there are no jobs.
+    """
     await servers.table(ctx)
     collector = _Collector(ctx)
     async with anyio.create_task_group() as tasks:
@@ -57,7 +60,7 @@ class _Collector:
         self._progress = ctx.component(_Progress)
 
     def ask(self, tasks: anyio.abc.TaskGroup) -> None:
-        """Start the requests to servers that are due."""
+        """Start polling the servers whose job reports are due, and start delivering the queued run requests."""
         ctx = self._ctx
         table, jobs, now = servers.known(ctx), servers.placed(ctx), ctx.clock.monotonic()
         due: list[servers.Job] = []
@@ -74,7 +77,7 @@ class _Collector:
                 self._deliver(queued, jobs, tasks)
 
     async def save(self) -> None:
-        """Store the responses that the servers have returned."""
+        """Store the job reports that have arrived, and remove delivered or expired run requests from the queue."""
         ctx = self._ctx
         table, now = servers.known(ctx), ctx.clock.monotonic()
         delivered = {run for run, _role in self._progress.delivered}
@@ -131,7 +134,9 @@ class _Collector:
             self._progress.delivery.pop((run, role), None)
 
     async def _save_reports(self) -> None:
-        """Store reports together with their events, so that the next leader neither repeats nor misses an event."""
+        """Store the servers' job reports in the same transaction as the events that the reports cause, so that the
+        next leader neither repeats nor misses an event.
+        """
         ctx, table = self._ctx, servers.known(self._ctx)
         async with ctx.write_lock:
             first = itertools.chain((server for server, _role, _run in table.news), table.unsaved)
@@ -182,8 +187,8 @@ class _Collector:
 
 
 def _has_caught_up(ctx: context.RequestContext, job: servers.Job) -> bool:
-    """Return whether the job's server is connected and has processed the active revision. A run must use that
-    revision's parameters.
+    """Return whether the job's server is connected and has processed the active revision. A queued run waits for
+    this, because the job must run with the active revision's parameters.
     """
     ack = servers.ack(ctx, job)
     if ack is None or ack.version < ctx.state.version:

@@ -1,4 +1,4 @@
-"""Shows the last known state of jobs: as a list and as metrics."""
+"""Reports the last known state of jobs, both as a list for `tiercast jobs` and as metrics."""
 
 import functools
 from collections.abc import Iterator
@@ -16,8 +16,8 @@ REFRESH_S = 3.0  # a server that takes longer is shown with its last known state
 async def listed(
     ctx: context.RequestContext, caller: context.Caller, request: jobs.ListJobs
 ) -> jobs.JobsView:
-    """Return a page of jobs by site, server and name, after asking the connected servers. Raises `NotFoundError`
-    if a selector names an unknown label or template.
+    """Return a page of jobs, sorted by site, server and name. The connected servers are first asked for the current
+    state of these jobs. Raises `NotFoundError` if a selector names an unknown label or template.
     """
     selector = selection.Selector(request.site, request.server, request.label, request.like)
     selected = selection.select(ctx.state.expanded, selector, visibility.sites(ctx, caller.person))

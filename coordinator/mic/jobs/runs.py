@@ -1,7 +1,10 @@
 """Starts the jobs that the document declares, and returns the results of those runs.
 
-Invariants: a request is audited before any order is sent. The id of a run is derived from the request's idempotency key,
-and a server starts each id at most once.
+Invariants:
+
+- A request is written to the audit log before any server is told to run a job.
+- The id of a run is derived from the request's idempotency key, and a server starts each id at most once, so a
+  retry does not run a job twice.
 """
 
 import hashlib
@@ -60,7 +63,9 @@ async def start(
 
 
 def _state(code: str) -> tuple[str, str]:
-    """Return the state and the detail of a run whose order had this error code."""
+    """Convert the error code of a request to start a job into the state and the detail text of the run. An empty
+    code means that the server accepted the request.
+    """
     if not code:
         return job_messages.WAITING, ""
     if code == requests.UNREACHABLE:
@@ -95,7 +100,9 @@ async def _record(
     selected: Sequence[servers.Job],
     when_back_s: float,
 ) -> None:
-    """Write the audit entry of a request. Raises `RefusedError` if the request could not be queued."""
+    """Write a request to run jobs to the audit log. Raises `RefusedError` if the request is to wait for offline
+    servers but the queue is full.
+    """
     table = await servers.table(ctx)
     if when_back_s and len(table.queue) >= QUEUED_MAX:
         raise errors.RefusedError(
@@ -125,8 +132,8 @@ async def _queue(
 async def results(
     ctx: context.RequestContext, caller: context.Caller, request: jobs.ReadRuns
 ) -> jobs.RunsView:
-    """Ask the servers for the state of runs. Raises `NotFoundError` for an unknown role, and `RefusedError` if a
-    role is not a job that can run.
+    """Ask the servers for the current state and the output of the given job runs. Raises `NotFoundError` for an
+    unknown role, and `RefusedError` if a role is not a job that can run.
     """
     selected = _jobs(ctx, caller, request.runs)
     until = ctx.clock.monotonic() + min(max(request.wait_s, 0.0), WAIT_S)

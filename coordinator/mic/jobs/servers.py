@@ -52,7 +52,9 @@ def ack(ctx: context.RequestContext, job: Job) -> messages.AckState | None:
 
 
 async def each(jobs: Iterable[Job], action: Callable[[Job], Awaitable[None]], within_s: float) -> None:
-    """Perform an action for every job. Actions that have not finished in time are cancelled."""
+    """Call `action` for every job concurrently, with at most `PER_SITE` calls at a time per site. Calls that have
+    not finished after `within_s` seconds are cancelled.
+    """
     slots = collections.defaultdict[str, anyio.Semaphore](lambda: anyio.Semaphore(PER_SITE))
 
     async def limited(job: Job) -> None:
@@ -66,12 +68,14 @@ async def each(jobs: Iterable[Job], action: Callable[[Job], Awaitable[None]], wi
 
 
 def known(ctx: context.RequestContext) -> job_table.Table:
-    """Return the table of jobs, which is empty until `table` has been called."""
+    """Return the in-memory table of job reports and queued runs, without reading the store. The table is empty
+    until the function `table` has loaded it.
+    """
     return ctx.component(job_table.Table)
 
 
 async def table(ctx: context.RequestContext) -> job_table.Table:
-    """Return the table of jobs. Each leader reads the table from the store on first use."""
+    """Return the table of job reports and queued runs. Each leader reads the table from the store on first use."""
     jobs = known(ctx)
     if not jobs.loaded:
         reports, queue = await ctx.store.scan(job_table.REPORTS), await ctx.store.scan(job_table.QUEUE)
@@ -80,7 +84,9 @@ async def table(ctx: context.RequestContext) -> job_table.Table:
 
 
 async def refresh(ctx: context.RequestContext, job: Job) -> None:
-    """Ask the job's server for the state of all its jobs. If it does not respond, the last known state stays."""
+    """Ask the job's server for the state of all its jobs. If the server does not respond, the last known state is
+    kept.
+    """
     state = ack(ctx, job)
     if state is None or state.speaks < PROTOCOL:
         return
@@ -95,7 +101,9 @@ async def refresh(ctx: context.RequestContext, job: Job) -> None:
 
 
 async def start(ctx: context.RequestContext, job: Job, run: str) -> str:
-    """Send a signed order for a run, and return the error code. Sending the same run again does not repeat it."""
+    """Send the job's server a signed instruction to run the job, and return the error code, which is empty on
+    success. `run` is the id of the run; sending the same id again does not run the job twice.
+    """
     state = ack(ctx, job)
     if state is None or ctx.office is None:
         return requests.UNREACHABLE

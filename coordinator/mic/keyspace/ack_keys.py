@@ -1,8 +1,9 @@
 """Presents each server's current ack as a read-only key, `/acks/SITE/SERVER`.
 
-The keys are derived from the coordinator's memory and are never written to the store, so they have revisions of their
-own. A revision is the coordinator's state index, which also rises across a change of leader. An ack is a state rather
-than an event, so a watcher may miss intermediate values, but it always receives the latest one.
+The keys are derived from the coordinator's memory and are never written to the store, so their revision numbers are
+unrelated to the store's. The revision of these keys is the coordinator's state index, a counter that keeps
+increasing even if the leader changes. An ack is a state rather than an event, so a watcher may miss intermediate
+values, but it always receives the latest one.
 """
 
 import collections
@@ -24,16 +25,16 @@ class _Update(NamedTuple):
 
 
 class AckKeys:
-    """The ack keys of one leadership term, and their recent changes."""
+    """Holds the keys under `/acks/` and their recent changes, for one leadership term."""
 
     def __init__(self) -> None:
         self._updates: collections.deque[_Update] = collections.deque()
         self._events = 0
         self.revision = -1
-        """The state index of the last update."""
+        """The coordinator's state index when the keys were last updated, which serves as their revision."""
 
     def update(self, revision: int, values: Mapping[bytes, bytes]) -> None:
-        """Replace all keys with their values at `revision`."""
+        """Replace all keys under `/acks/` with `values`, and record the differences as the events of `revision`."""
         keys = self._updates[-1].keys if self._updates else tree.Tree[port.KeyValue]()
         events = [
             port.Event(port.KeyValue(key, b"", 0, revision, 0), deleted=True)
@@ -58,7 +59,9 @@ class AckKeys:
             self._events -= len(self._updates.popleft().events)
 
     def scan(self, wanted: watch.Wanted, revision: int = 0) -> port.Scan:
-        """Read the keys at `revision`, or the current keys. Raises `ConflictError` if the revision is not available."""
+        """Read the keys under `/acks/` as they were at `revision`, or the current keys if `revision` is 0. Raises
+        `ConflictError` if the revision is not available.
+        """
         revision = revision or self.revision
         update = next((update for update in reversed(self._updates) if update.revision <= revision), None)
         if update is None or revision > self.revision:
@@ -69,7 +72,9 @@ class AckKeys:
         return watch.scan_keys(update.keys, revision, wanted)
 
     def since(self, revision: int, prefix: bytes) -> list[port.Event] | None:
-        """Return the changes at or after `revision`, or None if some of them are no longer known."""
+        """Return the changes of the keys under `prefix` at or after `revision`, or None if some of those changes
+        are no longer kept.
+        """
         if revision <= self._updates[0].revision:
             return None
         recent = (update for update in self._updates if update.revision >= revision)

@@ -15,7 +15,9 @@ class Compactions:
         self._revisions: dict[bytes, int] = {}
 
     def compact(self, prefixes: Iterable[bytes], revision: int) -> bool:
-        """Compact the prefixes. Return False if all of them were already compacted that far."""
+        """Record that these key prefixes are compacted up to `revision`. Return False if all of them were already
+        compacted that far.
+        """
         behind = [prefix for prefix in prefixes if self.oldest(prefix) < revision]
         self._revisions.update(dict.fromkeys(behind, revision))
         return bool(behind)
@@ -23,7 +25,8 @@ class Compactions:
     def oldest(self, prefix: bytes) -> int:
         """Return the oldest revision that may be read for a range under `prefix`.
 
-        A wider range is not affected by a compaction inside it, so one program cannot cancel the watches of another.
+        Compacting a prefix does not affect reads of a wider range that contains the prefix, so one program cannot
+        cancel the watches of another.
         """
         return max(
             (revision for own, revision in self._revisions.items() if prefix.startswith(own)), default=0

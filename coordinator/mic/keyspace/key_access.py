@@ -1,8 +1,8 @@
 """Maps the names of users' keys to store keys, and decides who may read and write them.
 
 Access is denied by default. Keys outside `/kv/` are never writable; administrators of the master domain can read
-those under the prefixes in `SHOWN`. Accounts of another domain can use only the keys under `/kv/@<their
-domain>/`, and no other key can start with that prefix.
+those under the prefixes in `SHOWN`. An account of any other domain can use only the keys under `/kv/@<its
+domain>/`. The prefixes of two domains never overlap.
 """
 
 import base64
@@ -92,7 +92,9 @@ class Rights:
         self._below(key, writes=True)
 
     def prefixes(self, *, writes: bool) -> tuple[bytes, ...]:
-        """Return the prefixes of all users' keys that the account may read or write; none is inside another."""
+        """Return the prefixes under `/kv/` that the account may read, or may write if `writes` is set. The returned
+        prefixes do not overlap.
+        """
         if writes and self._person.rank < accounts.Rank.OPERATOR:
             return ()
         root = keys.KV if self._of_master else of_domain(self._person.domain)
@@ -139,7 +141,9 @@ def given(text: str, encoding: kv.Encoding) -> bytes:
 
 
 def item(item: port.KeyValue, *, encoding: kv.Encoding = "", keys_only: bool = False) -> kv.Item:
-    """Convert a stored key for a response. Base64 is used on request, or if the value is not text."""
+    """Convert a stored key-value pair to its API form. The key and the value are encoded in base64 if the client
+    asked for that, or if either is not UTF-8 text.
+    """
     value = b"" if keys_only else item.value
     written: kv.Encoding = encoding if encoding or (_is_text(item.key) and _is_text(value)) else "base64"
     return kv.Item(

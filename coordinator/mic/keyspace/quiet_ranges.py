@@ -1,8 +1,8 @@
 """Remembers key ranges in which open watches have seen no change.
 
-A client that reconnects asks for the changes since the last one that it received, which may be long ago. If a
-watch on the same range was open during that time, the coordinator knows that nothing changed, even if the history
-has been compacted. `reach` only returns a revision up to which the range is certain to be unchanged.
+A client that reconnects asks for the changes since the last one that it received, which may be long ago. If a watch
+on the same range was open during that time, the coordinator knows that nothing changed, even if the history has
+been compacted. `QuietRanges.reach` never reports a range as unchanged unless that is certain.
 """
 
 from collections.abc import Callable
@@ -54,8 +54,8 @@ class QuietRanges:
             del self._past[next(iter(self._past))]
 
     def reach(self, wanted: Range, revision: int) -> int:
-        """Return the last revision up to which the range is known to be unchanged, counting from `revision`
-        inclusive. Return 0 if that is unknown.
+        """Return the last revision up to which a key range is known to have stayed unchanged since `revision`.
+        Return 0 if no watch has shown that the range was unchanged at `revision`.
         """
         seen = [_Past(*quiet()) for quiet in self._open.get(wanted, {}).values()]
         if wanted in self._past:

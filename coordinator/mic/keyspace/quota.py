@@ -16,7 +16,9 @@ COUNTED_S = 15.0  # counting a full quota takes about a second
 
 
 class Usage:
-    """Counts the users' keys. `follow` runs until this coordinator stops being the leader."""
+    """Counts the number and the total size of the users' keys. The method `follow` keeps the count current for as
+    long as this coordinator is the leader.
+    """
 
     def __init__(self, store: port.Store) -> None:
         self._store = store
@@ -33,13 +35,15 @@ class Usage:
         return len(self._sizes)
 
     def by_site(self, sites: site_quota.Sites) -> site_quota.SiteQuota:
-        """Return the usage that each site would have with the current keys if the published prefixes were those
-        in `sites`.
+        """Count the existing keys that would be published to each site. `sites` maps each site to its published
+        prefixes.
         """
         return site_quota.SiteQuota(sites, self._sizes)
 
     async def follow(self) -> None:
-        """Keep the count current until cancelled. Raises `NoQuorumError` once the store has closed."""
+        """Watch the users' keys and keep their count and size current, until the task is cancelled. Raises
+        `NoQuorumError` once the store has closed.
+        """
         watch = self._store.watch(state_keys.KV)
         try:
             while True:
@@ -78,7 +82,10 @@ class Usage:
 
     async def reserve(self, puts: dict[bytes, int]) -> "Held":
         """Reserve quota for a write, after which the caller must call `release`. `puts` maps each key to the size
-        of its value. Raises `NoSpaceError` or `NoCoordinatorError`.
+        of its value.
+
+        Raises `NoSpaceError` if the write would exceed a quota, and `NoCoordinatorError` if the existing keys are
+        still being counted.
         """
         if not self._counted.is_set():
             await self.counted()

@@ -22,7 +22,9 @@ class SiteQuota:
             self.count(key, 1, size_bytes)
 
     def count(self, key: bytes, keys: int, size_bytes: int) -> None:
-        """Record a change of one key."""
+        """Add a change of one key to the totals of the published prefixes that contain the key. `keys` and
+        `size_bytes` are the increase in the number of keys and in their size, and may be negative.
+        """
         for prefix in self._matcher.of(key):
             self._used[prefix][0] += keys
             self._used[prefix][1] += size_bytes
@@ -47,7 +49,9 @@ class SiteQuota:
                 )
 
     def excess(self, site: names.SiteName) -> str:
-        """Describe the limit that a site exceeds, or return an empty string."""
+        """Describe which limit on published keys a site exceeds, or return an empty string if the site is within
+        its limits.
+        """
         return _excess(site, self.sites[site], self._used)
 
 

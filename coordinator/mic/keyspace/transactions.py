@@ -80,7 +80,7 @@ class Keyspace:
         """The monotonic time of the last update of `acks`."""
         self._lock = write_lock.WriteLock()
         self._can_lose_results = self.replica is None or not held.is_alone
-        """Whether a result can be lost on the network, so that each transaction needs a request id for its retries."""
+        """Whether the store's response can be lost on the network. If so, transactions need request ids for retries."""
         slots = limits.KV_WRITES_UNDER_WAY if self._can_lose_results else LOCAL_WRITES
         self._slots = anyio.Semaphore(slots, fast_acquire=True)
         self._session = 0
@@ -96,20 +96,28 @@ class Keyspace:
         """The monotonic time of each lease's last renewal."""
 
     async def commit(self, arguments: Branches, request: str = "") -> port.TxnResult:
-        """Run a transaction, unless the same `request` has already been executed.
+        """Run a user's transaction. If `request`, the idempotency key, has been used before, return the earlier
+        result instead.
 
-        Raises `ConflictError` if the transaction's keys keep changing, `ReusedKeyError`, `DeposedError`,
-        `NoSpaceError` or `UnknownOutcomeError`. Any other error of the store means that nothing was written.
+        Raises:
+
+        - `ConflictError` if other clients keep changing the transaction's keys.
+        - `ReusedKeyError` if the idempotency key was used for a different transaction.
+        - `DeposedError` if this coordinator is no longer the leader.
+        - `NoSpaceError` if the transaction would exceed a quota.
+        - `UnknownOutcomeError` if the store did not confirm the result.
+
+        Any other error of the store means that nothing was written.
         """
         async with self._lock, self._slots:
             return await self._committed(arguments, request)
 
     @contextlib.asynccontextmanager
     async def alone(self) -> AsyncIterator[Callable[[Branches], Awaitable[port.TxnResult]]]:
-        """Block all other writes to users' keys until the context exits. Leases can still expire during that
-        time.
+        """Block all other writes to users' keys until the `async with` block ends. Leases can still expire while
+        the writes are blocked.
 
-        Yields a function to use instead of `commit`.
+        The context manager yields a function that must be used instead of `commit` inside the block.
         """
         async with self._lock.alone():
             yield self._committed
@@ -136,17 +144,21 @@ class Keyspace:
     # --- leases -----------------------------------------------------------------------------------------------------
 
     async def grant(self, ttl_s: float) -> int:
-        """Create a lease if this coordinator is still the leader. Raises `DeposedError` or the errors of the
-        store.
+        """Create a lease and return its id. Raises `DeposedError` if this coordinator is no longer the leader, or
+        any error of the store.
         """
         return await self._bound(self.store.grant(ttl_s, (self._office.guard,)))
 
     async def keep_alive(self, lease: int) -> None:
-        """Renew a lease. Raises `NotFoundError`, `DeposedError` or the errors of the store."""
+        """Renew a lease. Raises `NotFoundError` if the lease does not exist, `DeposedError` if this coordinator is
+        no longer the leader, or any error of the store.
+        """
         await self._bound(self.store.keep_alive(lease, (self._office.guard,)))
 
     async def revoke(self, lease: int) -> None:
-        """Revoke a lease. Raises `NotFoundError`, `DeposedError` or the errors of the store."""
+        """Revoke a lease. Raises `NotFoundError` if the lease does not exist, `DeposedError` if this coordinator is
+        no longer the leader, or any error of the store.
+        """
         async with self._lock:
             await self._bound(self.store.revoke(lease, (self._office.guard,)))
 
@@ -191,8 +203,8 @@ class Keyspace:
     async def _first(
         self, request: Branches, marker: "_Marker | None"
     ) -> tuple[port.TxnResult | None, dict[bytes, port.KeyValue | None]]:
-        """Try the success branch. Return its result or, if a condition failed, None and the current values of the
-        compared keys.
+        """Try to commit the success branch of a user's transaction. If that decides the transaction, return its
+        result. If the failure branch still has to run, return None and the current values of the compared keys.
         """
         compared = tuple(dict.fromkeys(compare.key for compare in request.compare))
         reads = (commands.read(keys.TERM), *map(commands.read, (marker.key,) if marker else ()))
@@ -312,8 +324,8 @@ class _Marker(msgspec.Struct, frozen=True):
     lease: int
 
     def result(self, item: port.KeyValue) -> port.TxnResult:
-        """Return the result of the request's first execution. Raises `ReusedKeyError` if the id was used for a
-        different request.
+        """Rebuild the result of a request's first execution from its stored idempotency record. Raises
+        `ReusedKeyError` if the record belongs to a different request with the same idempotency key.
         """
         if item.value[1:] != self.digest:
             raise errors.ReusedKeyError(

@@ -11,7 +11,9 @@ import anyio
 
 
 class WriteLock:
-    """The lock of one keyspace. `async with lock` holds it together with other shared writes."""
+    """A lock that writes to users' keys hold either in shared mode (`async with lock`) or exclusively (`async with
+    lock.alone()`).
+    """
 
     def __init__(self) -> None:
         self._turn = anyio.Lock()

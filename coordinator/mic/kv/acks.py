@@ -30,7 +30,7 @@ class Ack(msgspec.Struct, frozen=True):
 
 
 async def current(ctx: context.RequestContext) -> ack_keys.AckKeys:
-    """Return the ack keys, after bringing them up to date."""
+    """Bring the keys under `/acks/` up to date with the servers' latest acks, and return the keys."""
     assert ctx.kv is not None, "the leader always has a keyspace"
     space = ctx.kv
     if space.acks.revision != long_poll.index(ctx):
@@ -42,7 +42,7 @@ async def current(ctx: context.RequestContext) -> ack_keys.AckKeys:
 
 
 class Watch:
-    """A watch on ack keys, with the interface of a watch on the store."""
+    """A watch on the keys under `/acks/`. It has the same interface as a watch on the store."""
 
     def __init__(self, ctx: context.RequestContext, prefix: bytes, from_revision: int) -> None:
         self._ctx = ctx

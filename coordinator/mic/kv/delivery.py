@@ -18,7 +18,9 @@ SETTLE_S = 0.1  # the least time for the relays to respond
 
 
 async def wait(ctx: context.RequestContext, caller: context.Caller, request: kv.AwaitDelivery) -> kv.Delivery:
-    """Respond once every reachable server has the change. Raises `UsageError` if the key is not published."""
+    """Wait until every reachable server has stored a change of a published key, or until the request's `wait_s` has
+    passed. Raises `UsageError` if the key is not published.
+    """
     access = operations.Access(ctx, caller)
     key, publisher = access.key(request.key, "", writes=False), access.space.publisher
     published = {} if publisher is None else publisher.sites()
@@ -45,7 +47,9 @@ async def wait(ctx: context.RequestContext, caller: context.Caller, request: kv.
 def _state(
     ctx: context.RequestContext, publisher: transactions.Publisher, sites: set[names.SiteName], revision: int
 ) -> tuple[kv.Delivery, set[names.SiteName]]:
-    """Return the state of the delivery, and the sites that it is waiting for."""
+    """Return which servers have stored the published keys up to `revision`, and the sites that still have servers
+    to wait for.
+    """
     convergence = ctx.master.convergence
     confirmed, waiting, offline, behind = 0, [], [], set()
     for server, target in convergence.asked.items():

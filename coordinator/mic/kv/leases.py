@@ -1,8 +1,10 @@
 """Manages users' leases, which delete their keys when they expire.
 
 Each lease has a record in the store that is attached to the lease itself. Only leases with such a record can be
-renewed or revoked, which protects the system's own leases. Revoking a lease deletes its keys, so it is allowed
-only to the lease's creator, with the rights that the creator had then, and to users who may write all keys.
+renewed or revoked, which protects the system's own leases.
+
+Revoking a lease deletes its keys. A lease can therefore be revoked only by its creator, using a token with the same
+scopes as at the creation, or by a user who may write all keys.
 """
 
 from coordinator import errors, limits
@@ -17,8 +19,8 @@ from coordinator.store import commands, port
 async def grant(
     ctx: context.RequestContext, caller: context.Caller, request: asked_of.Grant
 ) -> asked_of.Lease:
-    """Create a lease that expires `ttl_s` after its last renewal. Raises `UsageError`, `NoSpaceError`, and the errors
-    of a commit.
+    """Create a lease that expires `ttl_s` after its last renewal. Raises `UsageError` if the TTL is out of range,
+    `NoSpaceError` if there are too many leases, or the error of a failed commit.
     """
     access = _writer(ctx, caller)
     if not limits.KV_LEASE_MIN_S <= request.ttl_s <= limits.KV_LEASE_MAX_S:
@@ -41,7 +43,9 @@ async def grant(
 async def keep_alive(
     ctx: context.RequestContext, caller: context.Caller, request: asked_of.LeaseAsked
 ) -> asked_of.Lease:
-    """Renew the lease. Raises `NotFoundError`, and the errors of the store."""
+    """Renew a user's lease. Raises `NotFoundError` if the lease does not exist or has expired, or any error of the
+    store.
+    """
     access = _writer(ctx, caller)
     kept = _own(ctx, caller, await _kept(access.space.store, request.lease))
     await access.space.keep_alive(request.lease)
@@ -52,7 +56,9 @@ async def keep_alive(
 async def revoke(
     ctx: context.RequestContext, caller: context.Caller, request: asked_of.LeaseAsked
 ) -> asked_of.Ended:
-    """Revoke the lease and delete its keys. Raises `NotFoundError`, and the errors of the store."""
+    """Revoke a user's lease and delete its keys. Raises `NotFoundError` if the lease does not exist or has expired,
+    or any error of the store.
+    """
     access = _writer(ctx, caller)
     _own(ctx, caller, await _kept(access.space.store, request.lease))
     await access.space.revoke(request.lease)

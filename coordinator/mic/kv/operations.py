@@ -23,7 +23,7 @@ EVENTS = 1000  # in one answer, as whole transactions
 
 
 class Access:
-    """Checks the rate limit, the rights and the names of one request."""
+    """Checks one key-value request against the caller's rate limit and permissions, and validates its key names."""
 
     def __init__(self, ctx: context.RequestContext, caller: context.Caller) -> None:
         """Charge the request to the caller's rate limit. Raises `BusyError` if the limit is exceeded,
@@ -77,8 +77,9 @@ class Access:
 async def get(
     ctx: context.RequestContext, caller: context.Caller, request: asked_of.Range
 ) -> asked_of.Ranged:
-    """Read one page of keys. Raises `NotAllowedError`, `UsageError`, `ConflictError` if the revision was
-    compacted, or the errors of a scan.
+    """Read one key, or one page of the keys with a prefix. Raises `NotAllowedError` if the caller may not read the
+    keys, `UsageError` for an invalid key, `ConflictError` if the requested revision was compacted, or any error of
+    the store.
     """
     access = Access(ctx, caller)
     store = access.space.store
@@ -108,7 +109,9 @@ def _items(items: Sequence[port.KeyValue], request: asked_of.Range) -> tuple[ask
 def _fitting(
     items: Sequence[port.KeyValue], *, keys_only: bool, room: int = limits.KV_PAGE_BYTES, least: int = 1
 ) -> int:
-    """Return how many items fit into `room` bytes of a response. The result is at least `least`."""
+    """Return how many of the leading items fit into `room` bytes of a response. The first `least` items are always
+    counted, even if they do not fit.
+    """
     size = 0
     for count, item in enumerate(items):
         size += len(item.key) + (0 if keys_only else len(item.value))
@@ -120,9 +123,10 @@ def _fitting(
 async def watch(
     ctx: context.RequestContext, caller: context.Caller, request: asked_of.Watch
 ) -> asked_of.Watched:
-    """Respond as soon as a key changes. If none changes within `wait_s`, respond without events.
+    """Wait for a change of the watched key or prefix, and return its events. If nothing changes within `wait_s`
+    seconds, return no events.
 
-    Raises `NotAllowedError` or the errors of a watch.
+    Raises `NotAllowedError` if the caller may not read the keys, or any error of the store.
     """
     access = Access(ctx, caller)
     exact = b"" if request.prefix else access.key(request.key, request.encoding, writes=False)
@@ -149,8 +153,8 @@ async def watch(
 
 
 def _watched(events: Sequence[port.Event], revision: int, encoding: asked_of.Encoding) -> asked_of.Watched:
-    """Build a response that contains only complete transactions. The client fetches the remainder with its next
-    request.
+    """Build the response to a watch request. If there are too many events for one response, the list is cut between
+    two transactions, and the client fetches the remaining events with its next request.
     """
     size = 0
     for count, event in enumerate(events):
@@ -202,7 +206,8 @@ async def delete(
 
 
 async def txn(ctx: context.RequestContext, caller: context.Caller, arguments: asked_of.Txn) -> asked_of.Done:
-    """Run a transaction atomically. Raises `UsageError`, `TooLargeError`, `NotAllowedError` or the errors of
+    """Run a user's transaction atomically. Raises `UsageError` if the transaction is malformed, `TooLargeError` if
+    it exceeds a size limit, `NotAllowedError` if the caller may not access one of its keys, or any error of
     `Keyspace.commit`.
     """
     access = Access(ctx, caller)
@@ -254,7 +259,9 @@ def check(branches: transactions.Branches) -> None:
 
 
 async def bounded(access: Access, branches: transactions.Branches) -> None:
-    """Check that the leases are users' leases, and that no delete is so large that it would block the store."""
+    """Raise `NotFoundError` if a transaction attaches a key to a lease that is not an existing user's lease. Raise
+    `TooLargeError` if it deletes so many keys that it would block the store.
+    """
     for delete in (*branches.success, *branches.failure):
         match delete:
             case commands.Put(lease=lease) if (
@@ -335,8 +342,8 @@ def _operation(
 def _response(
     operation: asked_of.Operation, response: port.Response, encoding: asked_of.Encoding, room: int
 ) -> asked_of.Response:
-    """Build one operation's response within `room` bytes, a budget that all operations of the transaction share.
-    Set `more` if items are left out.
+    """Build the response to one operation of a transaction, using at most `room` bytes for keys and values. If some
+    keys do not fit, they are omitted and the response's field `more` is set.
     """
     match response:
         case port.PutDone():

@@ -67,7 +67,9 @@ class Publisher:
         )
 
     def whole_update(self, site: names.SiteName) -> bytes | None:
-        """Return all keys of a site as one encoded update, or None if they are not available yet."""
+        """Return all keys that are published to a site, encoded as one update. Return None if the keys have not
+        been loaded yet.
+        """
         if site not in self.sites():
             return b""
         current = self._current(site)

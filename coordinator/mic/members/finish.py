@@ -26,7 +26,9 @@ class _Wait:
 
 
 async def reconcile(ctx: context.RequestContext) -> float:
-    """Cancel the move of a migration that has ended, or complete a move that was decided."""
+    """Clean up after a move of the store to other servers, and return the seconds until the next check. A committed
+    move is completed, and an uncommitted move is cancelled if its migration has ended.
+    """
     latest, wait = ctx.state.latest_rollout, ctx.component(_Wait)
     if latest.summaries.migration is not None and latest.migration is None:
         await prepare.cancel(ctx)
@@ -38,10 +40,11 @@ async def reconcile(ctx: context.RequestContext) -> float:
 
 
 async def finish(ctx: context.RequestContext, *, late: bool = False) -> tuple[str, ...]:
-    """Advance the cleanup of a committed move, and return what it is still waiting for. An empty result means
-    that it is done.
+    """Advance the cleanup after the store has moved to other servers. Return descriptions of what the cleanup is
+    still waiting for, or an empty tuple if it is done.
 
-    `late` is passed to `prepare.followers`. Raises any error of the commit.
+    If `late` is set, new members that are not running yet are told to start. Raises the error of the store if the
+    commit fails.
     """
     move = await prepare.record(ctx)
     if move is None or not move.decided:

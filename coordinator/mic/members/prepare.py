@@ -1,12 +1,15 @@
-"""Prepares a move of the store to other servers, and commits it with the revision that places the coordinator
-there.
+"""Prepares a move of the store to other servers, and commits the move together with the revision that places the
+coordinator on those servers.
 
-The caller repeats `prepare` until nothing is pending. Each call tells the new members' servers to copy the store
-and checks their progress. The move can be cancelled until `decision` is committed.
+The caller repeats `prepare` until nothing is pending. Each call tells the future members to copy the store and
+checks their progress. The move can be cancelled until the operations that `decision` returns are committed.
 
-Invariants: the move and the revision that needs the new members are committed in one transaction. An order is
-signed for one run of one server. The certificate authority's keys leave this coordinator only encrypted for a
-single server.
+Invariants:
+
+- The move and the revision that needs the new members are committed in one transaction.
+- Each instruction to copy the store is signed for a single server, and becomes invalid when that server's agent
+  restarts.
+- Whenever the certificate authority's keys leave this coordinator, they are encrypted for a single server.
 """
 
 from collections.abc import Mapping, Sequence
@@ -37,7 +40,9 @@ Wanted = Mapping[names.ServerName, str]
 
 
 class _Orders:
-    """Numbers the orders about the store that this coordinator sends, so that a server can ignore an outdated one."""
+    """Numbers the instructions to copy or delete the store that this coordinator sends, so that a server can ignore
+    an outdated instruction.
+    """
 
     _sent = 0
 
@@ -55,7 +60,9 @@ class _Present(msgspec.Struct, frozen=True):
 
 
 async def record(ctx: context.RequestContext) -> moves.Move | None:
-    """Return the move in progress, if any. Raises any error of the store."""
+    """Return the record of the store move that is in progress, or None. Errors of the store are passed on to the
+    caller.
+    """
     item = await ctx.store.get(keys.MOVE)
     return None if item is None else moves.MOVE.decode(item.value)
 
@@ -63,10 +70,10 @@ async def record(ctx: context.RequestContext) -> moves.Move | None:
 async def prepare(
     ctx: context.RequestContext, wanted: Wanted, caller: context.Caller | None = None
 ) -> tuple[str, ...]:
-    """Advance the move to these members, and return what it is still waiting for. An empty result means that it
-    is ready.
+    """Take the next step in moving the store to the servers in `wanted`. Return descriptions of what the move is
+    still waiting for, or an empty tuple if the move is ready to commit.
 
-    Raises `RefusedError` if the move is impossible, or any error of the commit.
+    Raises `RefusedError` if the move is impossible, or the error of a failed commit.
     """
     ctx.may_change()
     if len(wanted) not in {1, 3, 5}:
@@ -90,9 +97,10 @@ async def prepare(
 
 
 async def cancel(ctx: context.RequestContext) -> None:
-    """Cancel a prepared move. Does nothing if there is no move or if the move is already committed.
+    """Cancel a prepared move of the store. Do nothing if there is no move or if the move is already committed.
 
-    Call this repeatedly: the record stays until every server, including an offline one, has deleted its copy.
+    Call this function repeatedly. The move's record is deleted only after every future member, including any that
+    is offline, has deleted its copy of the store.
     """
     move = await record(ctx)
     if move is None or move.decided:
@@ -107,7 +115,7 @@ async def cancel(ctx: context.RequestContext) -> None:
 
 
 async def ready(ctx: context.RequestContext) -> moves.Move | None:
-    """Return the prepared move if it can be committed now."""
+    """Return the prepared move of the store if the move can be committed now, and None otherwise."""
     move = await record(ctx)
     if move is None or move.decided or await _waits(ctx, move, await _present(ctx)):
         return None
@@ -117,11 +125,11 @@ async def ready(ctx: context.RequestContext) -> moves.Move | None:
 async def decision(
     ctx: context.RequestContext, expanded: expansion.Expanded
 ) -> tuple[commands.Operation, ...]:
-    """Return the operations that commit the move in the same transaction as this document, or none if the store
-    does not move.
+    """Return the operations that commit the prepared move of the store. They belong in the transaction that
+    activates the document `expanded`. The result is empty if the store does not move.
 
-    Afterwards, `ctx.moving` equals the result of `leaves`. Raises `RefusedError` if a coordinator would have no
-    store member.
+    Once the operations are committed, `ctx.moving` equals the result of `leaves` for them. Raises `RefusedError` if
+    the document would place the coordinator on too few members of the store.
     """
     live, wanted = membership.by_name(ctx.state.content), _placed(expanded)
     by_id = {live[name].server_id: address for name, address in wanted.items() if name in live}
@@ -145,8 +153,8 @@ async def decision(
 
 
 def leaves(decided: tuple[commands.Operation, ...]) -> bool:
-    """Return whether this coordinator stops once `decided`, the operations that `decision` returned, are
-    committed. A coordinator that stops does not publish the revision.
+    """Return whether this coordinator must step down once a move of the store is committed. `decided` is the result
+    of `decision`. A coordinator that steps down does not publish the new revision.
     """
     return any(isinstance(one, commands.Delete) and one.key == keys.LEASE for one in decided)
 
@@ -186,8 +194,8 @@ async def _present(ctx: context.RequestContext) -> _Present:
 
 
 def _same(present: _Present, wanted: Mapping[names.ServerId, str]) -> bool:
-    """Return whether the store already has these members. A single member or an external store has no address to
-    compare.
+    """Return whether the store already has exactly the wanted members. Addresses are not compared if there is a
+    single member or the store is external.
     """
     if len(wanted) == 1 or present.status.shared:
         return present.addresses.keys() == wanted.keys()
@@ -195,7 +203,7 @@ def _same(present: _Present, wanted: Mapping[names.ServerId, str]) -> bool:
 
 
 def _new(move: moves.Move | None, present: _Present) -> tuple[names.ServerId, ...]:
-    """Return the servers that are not members but may hold data from an uncommitted move."""
+    """Return the servers that are not members of the store but may hold a copy of it from an uncommitted move."""
     servers = () if move is None else (*(seat.server for seat in move.seats), *move.former)
     return tuple(server for server in dict.fromkeys(servers) if server not in present.addresses)
 
@@ -220,8 +228,8 @@ async def _begun(
     *,
     abandoned: tuple[names.ServerId, ...],
 ) -> moves.Move:
-    """Start a move. The servers in `abandoned` still have data from an earlier move, and must delete that data
-    like former members.
+    """Record the start of a move of the store to the servers in `wanted`. The servers in `abandoned` still have
+    data from an earlier move, and must delete that data like former members.
     """
     made = [
         seats.Seat(ctx.deps.random.token(seats.TOKEN_BYTES), server, address)
@@ -243,7 +251,9 @@ async def _begun(
 
 
 async def _waits(ctx: context.RequestContext, move: moves.Move, present: _Present) -> tuple[str, ...]:
-    """Return what prevents each new member from starting."""
+    """Describe what still prevents each future member of the store from starting. The result is empty if all are
+    ready.
+    """
     result = []
     heard = {_server(one): one for one in present.status.members}
     for seat in move.seats:
@@ -308,8 +318,9 @@ def _server(member: port.MemberStatus) -> names.ServerId | None:
 
 
 def _standing(status: port.StoreStatus, member: port.MemberStatus | None) -> str:
-    """Describe a member's problem, or return an empty string. Only the store's leader tracks its followers, so
-    any other member assumes that they are healthy.
+    """Describe the problem of an existing store member that is unresponsive or lagging, or return an empty string.
+    Only the store's leader tracks the other members, so every member appears healthy if the local member is not the
+    leader.
     """
     if member is None or member.silent_s is None or member.matched is None:
         return ""
@@ -337,8 +348,10 @@ async def _copying(ctx: context.RequestContext, seat: seats.Seat) -> str:
 
 
 async def order(ctx: context.RequestContext, server: names.ServerId, address: str = "") -> str:
-    """Tell a server to copy the store. If no `address` is given, tell it to delete its coordinator data instead.
-    Return what keeps the server from finishing, if anything.
+    """Tell a server to copy the store so that it can become a member at `address`. If `address` is empty, tell the
+    server to delete its coordinator data instead.
+
+    Return the reason why the server has not finished, or an empty string.
     """
     ack = unplaced.ack(ctx, server)
     if ack is None:
@@ -360,8 +373,8 @@ async def order(ctx: context.RequestContext, server: names.ServerId, address: st
 
 
 async def left(ctx: context.RequestContext, server: names.ServerId) -> str:
-    """Tell the server to delete its store and keys, and return why it has not done so yet. The result is empty if
-    the server has deleted them or has been revoked.
+    """Tell a former or abandoned store member to delete its copy of the store and the coordinator's keys. Return
+    the reason why the server has not done so yet, or an empty string if it has deleted them or has been revoked.
     """
     seat = ctx.state.content.admissions.get(server)
     if seat is None or seat.content.state is objects.AdmissionState.EXPELLED:
@@ -374,15 +387,15 @@ async def left(ctx: context.RequestContext, server: names.ServerId) -> str:
 
 
 async def act(ctx: context.RequestContext, arguments: Mapping[str, Any]) -> tuple[str, ...]:
-    """Run the migration action `store.members` and return what it is waiting for. Raises the same errors as
-    `prepare`.
+    """Run the migration action `store.members`, which prepares a move of the store. Return descriptions of what the
+    move is still waiting for. Raises the same errors as `prepare`.
     """
     return await prepare(ctx, arguments["members"])
 
 
 async def fact(ctx: context.RequestContext, _goal: model.Document) -> Mapping[str, str]:
-    """Return the store's members as the observed value `migration.mic.FACT`. If a move is ready to commit, return
-    the future members.
+    """Report the store's current members to a migration, under the key `migration.mic.FACT`. If a move of the store
+    is ready to commit, report the future members instead.
     """
     move, present = await ready(ctx), await _present(ctx)
     held = present.addresses if move is None else {seat.server: seat.address for seat in move.seats}

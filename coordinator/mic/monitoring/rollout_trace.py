@@ -1,10 +1,11 @@
 """Breaks down the duration of a rollout by tier, and identifies the slowest server.
 
-The coordinator knows when each server reported that it was ready. For the slowest server of each of the slowest
-sites, it asks the site relay and the server how long they took, so acks need no timing data.
+The coordinator knows when each server reported that it was ready. Acks carry no timing data. Instead, the
+coordinator picks the slowest server in each of the slowest sites, and asks that server and its site relay how long
+they took.
 
-Only durations that were each measured on a single machine are compared, never the clocks of two machines. Time
-that no machine accounts for is attributed to the network.
+Only durations that were each measured on a single machine are compared, never the clocks of two machines. Time that
+no machine accounts for is attributed to the network.
 """
 
 import collections
@@ -44,8 +45,8 @@ class Way(msgspec.Struct, frozen=True):
 
 
 def steps(way: Way) -> tuple[traces.Step, ...]:
-    """Split the path to a server into consecutive steps, whose durations add up to the time that the coordinator
-    waited.
+    """Split the time that a revision took to reach one server into consecutive steps, such as the network, the site
+    relay and the start of roles. The durations add up to the time for which the coordinator waited for that server.
     """
     left, result = way.heard_ms, list[traces.Step]()
 
@@ -186,8 +187,8 @@ def _sites(
 async def _asked(
     ctx: context.RequestContext, version: names.Version, servers: Sequence[names.ServerId]
 ) -> dict[str, Way]:
-    """Request the timings of these servers and return them by server name. Timings that arrive too late are
-    omitted.
+    """Ask these servers and their site relays how long they took to process a revision, and return the timings by
+    server name. Timings that arrive too late are omitted.
     """
     picture = ctx.master.convergence
     ways: dict[str, Way] = {}

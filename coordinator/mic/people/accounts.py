@@ -48,8 +48,8 @@ def domain_meant(ctx: context.RequestContext, caller: context.Caller, domain: st
 
 
 def domain_kept(ctx: context.RequestContext, caller: context.Caller, domain: str) -> str:
-    """Like `domain_meant`, but also let accounts of the master domain clean up a domain that was removed from the
-    document.
+    """Return the domain that a request refers to, as `domain_meant` does. In addition, an account of the master
+    domain may name a domain that is no longer in the document, so that the domain's data can be cleaned up.
     """
     if caller.person.domain == ctx.master_domain and domain:
         return domain
@@ -73,7 +73,9 @@ def check_reach(caller: context.Caller, *ranks: accounts.Rank) -> None:
 
 
 def name_meant(name: str, what: str = "an account") -> str:
-    """Validate a name and return it. Raises `UsageError` if the name is invalid."""
+    """Validate the name of an account, entity or role, and return the name. `what` says which of these it is, for
+    the error message. Raises `UsageError` if the name is invalid.
+    """
     if not _NAME.fullmatch(name):
         raise errors.UsageError(
             f"{name[:80]!r} is not a valid name for {what}",
@@ -83,8 +85,8 @@ def name_meant(name: str, what: str = "an account") -> str:
 
 
 def account(name: str, domain: str) -> str:
-    """Return the account's name for use in messages and login limits. An invalid name is never shown, because it
-    may be a password typed into the wrong field.
+    """Return `name@domain`, which identifies an account in messages and in the counts of login attempts. An invalid
+    name is never shown, because it may be a password typed into the wrong field.
     """
     if not _NAME.fullmatch(name) or not _NAME.fullmatch(domain):
         return "no name"
@@ -92,7 +94,9 @@ def account(name: str, domain: str) -> str:
 
 
 def note_meant(note: str) -> str:
-    """Validate a note and return it. Raises `UsageError` if the note is too long or not one printable line."""
+    """Validate the free-text note of an account, token or entity, and return the note. Raises `UsageError` if the
+    note is too long or not one printable line.
+    """
     if len(note) > limits.NOTE_CHARACTERS or not note.isprintable():
         raise errors.UsageError(
             f"the note is too long or contains unprintable characters: it must be a single line of at most {limits.NOTE_CHARACTERS} characters"
@@ -170,8 +174,9 @@ async def listed(
 async def add(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.AddPerson
 ) -> apitypes_people.Done:
-    """Add an account. Raises `UsageError`, `NotAllowedError`, `CrowdedError`, or `ConflictError` if the name is
-    taken.
+    """Add an account. Raises `UsageError` for an invalid name, role or password, `NotAllowedError` if the caller
+    may not create the account, `CrowdedError` if too many passwords are waiting to be hashed, and `ConflictError`
+    if the name is taken.
     """
     domain, name = domain_meant(ctx, caller, request.domain), name_meant(request.name)
     rank, note = accounts.rank(request.role), note_meant(request.note)
@@ -233,8 +238,8 @@ async def remove(
 async def set_role(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.SetRole
 ) -> apitypes_people.Done:
-    """Change an account's role. The change applies immediately to all of its tokens. Raises the same errors as
-    `remove`, and `UsageError`.
+    """Change an account's role. The change applies immediately to all of its tokens. Raises `UsageError` for an
+    invalid role or site limit, and otherwise the same errors as `remove`.
     """
     domain, rank = domain_meant(ctx, caller, request.domain), accounts.rank(request.role)
     async with ctx.write_lock:
@@ -313,8 +318,9 @@ async def proven(
 ) -> None:
     """Verify an account's password, subject to the limits on login attempts.
 
-    The check takes just as long if the account does not exist (None). Raises `UnauthenticatedError` if the name
-    or password is wrong, and `CrowdedError` after too many attempts.
+    `person` is None if the account does not exist; the check then takes just as long, and `tried` is the name that
+    the caller gave. Raises `UnauthenticatedError` if the name or password is wrong, and `CrowdedError` after too
+    many attempts.
     """
     if person is not None:
         tried = account(person.name, person.domain)

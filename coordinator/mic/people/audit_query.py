@@ -1,4 +1,4 @@
-"""Reads the audit log: in pages, with filters, as a stream, or completely for an export.
+"""Reads filtered pages of the audit log. Clients also use these pages to follow the log and to export it.
 
 A change is logged in the transaction that makes the change, and a rejection is logged in a separate write. The
 number and size of entries are limited and the oldest entries are deleted, so every page reports the number of the
@@ -26,8 +26,9 @@ _Found = tuple[int, records.AuditEntry]
 async def listed(
     ctx: context.RequestContext, _caller: context.Caller, request: people.ListAudit
 ) -> people.AuditPage:
-    """Return one page of entries: newest first below `before`, or oldest first above `after`. If `after` is
-    given, wait until there is an entry.
+    """Return one page of the audit log. By default, the page lists the entries before number `before`, newest
+    first. With `oldest_first`, it lists the entries after number `after`, and the request waits up to `wait_s`
+    seconds if there are none yet.
     """
     if request.oldest_first and request.wait_s > 0:
         with anyio.move_on_after(min(request.wait_s, WAIT_S)):
@@ -52,7 +53,9 @@ def _start(request: people.ListAudit, first: int, last: int) -> int:
 async def _page(
     ctx: context.RequestContext, request: people.ListAudit, numbers: range
 ) -> tuple[list[people.AuditView], int]:
-    """Return the matching entries among `numbers`, in that order, and the first number that was not examined."""
+    """Read the audit entries with these numbers, in order, until a page is full. Return the entries that match the
+    request's filters, and the number at which the next page starts.
+    """
     limit = max(1, min(request.limit, limits.AUDIT_PAGE))
     shown: list[people.AuditView] = []
     for passed in range(0, min(len(numbers), limits.AUDIT_LOOKED_AT), BLOCK):
@@ -66,7 +69,7 @@ async def _page(
 
 
 async def _read(ctx: context.RequestContext, numbers: range) -> list[_Found]:
-    """Return the entries with these numbers, in the order of `numbers`."""
+    """Return the audit entries with these numbers, in the order of `numbers`."""
     low, high = min(numbers), max(numbers)
     after = keys.audit(low - 1) if low else b""
     items = (await ctx.store.scan(keys.AUDIT, limit=high - low + 1, after=after)).items

@@ -31,8 +31,9 @@ def digest(file: apitypes_people.Carried) -> str:
 async def export(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.ExportDomain
 ) -> apitypes_people.Carried:
-    """Export a domain. The export is audited, because it contains password hashes. Raises `NotAllowedError` or
-    the errors of a commit.
+    """Export a domain's accounts and entities. The export is recorded in the audit log, because it contains
+    password hashes. Raises `NotAllowedError` if the caller may not manage all of the accounts, or the error of a
+    failed commit.
     """
     domain = keeping.domain_kept(ctx, caller, request.domain)
     async with ctx.write_lock:
@@ -68,7 +69,10 @@ async def export(
 async def take(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.ImportDomain
 ) -> apitypes_people.Imported:
-    """Import a domain. Raises `UsageError` if the file is invalid, `ConflictError` or `NotAllowedError`."""
+    """Import a domain's accounts and entities from an export file. Raises `UsageError` if the file is invalid,
+    `ConflictError` if existing entries differ from the file and `replace` is not set, and `NotAllowedError` if the
+    caller may not manage the accounts.
+    """
     domain = keeping.domain_meant(ctx, caller, request.domain or request.file.domain)
     new = _read(request.file, domain, ctx.clock.wall(), caller.name)
     async with ctx.write_lock:
@@ -102,7 +106,9 @@ _Record = accounts.PersonRecord | accounts.EntityRecord
 
 
 def _read(file: apitypes_people.Carried, domain: str, wall: float, by: str) -> list[_Record]:
-    """Validate the file and return its records. Raises `UsageError` if the file is not an intact export."""
+    """Validate an export file and return the accounts and entities in it. Raises `UsageError` if the file is not an
+    intact export.
+    """
     if file.format != FORMAT:
         raise errors.UsageError(
             f"the file is not a domain export: its format is {file.format[:40]!r}, but must be {FORMAT}"
@@ -137,8 +143,9 @@ def _read(file: apitypes_people.Carried, domain: str, wall: float, by: str) -> l
 
 
 async def _judged(ctx: context.RequestContext, domain: str, new: list[_Record]) -> apitypes_people.Imported:
-    """Determine what an import would add and replace. Raises `NoSpaceError`, or `NotFoundError` if an entity's
-    role does not exist.
+    """Determine which accounts and entities an import would add, and which would conflict with existing ones.
+    Raises `NoSpaceError` if the domain would exceed its limit, and `NotFoundError` if an entity's role does not
+    exist.
     """
     here: dict[str, _Record] = {_called(person): person for person in await accounts.known(ctx.store, domain)}
     here |= {_called(item): item for item in await accounts.entities(ctx.store, domain)}
@@ -171,6 +178,6 @@ def _called(entity: _Record) -> str:
 
 
 def _same(entity: _Record, other: _Record) -> bool:
-    """Return whether two records are equal, apart from creation time and author."""
+    """Return whether two accounts or two entities are equal, apart from creation time and author."""
     plain = {"made": 0.0, "by": ""} | ({"request": ""} if isinstance(entity, accounts.PersonRecord) else {})
     return bool(msgspec.structs.replace(entity, **plain) == msgspec.structs.replace(other, **plain))

@@ -19,7 +19,9 @@ OVER = frozenset({messages.ChildKind.DC})
 
 
 async def roster(ctx: context.RequestContext, child: children.Child | None) -> apitypes_people.Roster:
-    """Return the domains and their accounts. Raises `NotAllowedError` or the errors of the store."""
+    """Return the domains and their accounts to a domain centre. Raises `NotAllowedError` unless the document places
+    the calling `dc` role on the calling server, or any error of the store.
+    """
     if child is None or child.hello.kind not in OVER:
         raise errors.NotAllowedError(
             "the caller is not a domain centre (dc role), so it may not request the list of accounts"

@@ -2,7 +2,7 @@
 
 An *entity* is data of a domain that a role stores, such as the users in a directory or the printers in a spooler.
 Attaching an entity prevents the role from moving to another server (rule D7) until the entity is attached
-elsewhere. It has no other effect.
+elsewhere. The attachment has no other effect.
 """
 
 from collections import Counter
@@ -125,7 +125,9 @@ async def detach(
 
 
 class Kept(msgspec.Struct, frozen=True):
-    """The stored data that can block a change of the document."""
+    """The accounts, entities and keys of the domains, which the change rules check because a change of the document
+    must not orphan them.
+    """
 
     attached: Mapping[names.RoleName, tuple[str, ...]]
     """The entities attached to each role, for rule D7."""
@@ -134,7 +136,8 @@ class Kept(msgspec.Struct, frozen=True):
 
 
 async def kept(ctx: context.RequestContext, leaving: Iterable[str] = ()) -> Kept:
-    """Read the data that can block a change. Users' keys are considered only for the domains in `leaving`.
+    """Read the accounts and entities that can block a change of the document. Users' keys are also checked, but
+    only for the domains in `leaving`, which the change removes.
 
     Hold the write lock if a decision depends on the result.
     """

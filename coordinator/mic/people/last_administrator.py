@@ -14,7 +14,9 @@ from coordinator.mic.request import context
 async def not_the_last(
     ctx: context.RequestContext, person: accounts.PersonRecord, after: accounts.PersonRecord | None
 ) -> None:
-    """Raise `RefusedError` if no administrator of the master domain could log in after this change."""
+    """Raise `RefusedError` if no administrator of the master domain could log in after an account is changed or
+    removed. `after` is the changed account, or None if the account is removed.
+    """
     if not _enters(ctx, person) or (after is not None and _enters(ctx, after)):
         return
     others = [
@@ -29,7 +31,9 @@ async def not_the_last(
 
 
 def _enters(ctx: context.RequestContext, person: accounts.PersonRecord) -> bool:
-    """Return whether the account can log in permanently, which requires a password."""
+    """Return whether the account is an administrator of the master domain and has a password. Such an account can
+    always log in, whereas tokens expire.
+    """
     administrates = person.rank is accounts.Rank.ADMINISTRATOR and person.domain == ctx.master_domain
     return administrates and bool(person.password)
 
@@ -57,5 +61,7 @@ async def somebody_enters(ctx: context.RequestContext) -> None:
 
 
 async def firsts(ctx: context.RequestContext) -> tuple[accounts.TokenRecord, ...]:
-    """Return the one-time secret of `server init`, which exists until the first login."""
+    """Return the token records of the one-time secret of `server init`. The result is empty after an
+    administrator's first login.
+    """
     return tuple(token for token in await accounts.tokens_of(ctx.store) if token.kind is accounts.Kind.FIRST)

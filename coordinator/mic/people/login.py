@@ -20,8 +20,9 @@ from coordinator.trust import passwords
 async def login(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.Login
 ) -> apitypes_people.Issued:
-    """Verify a password and issue a login token. Raises `UnauthenticatedError`, `CrowdedError`, `UsageError` or
-    the errors of a commit.
+    """Verify a password and issue a login token. Raises `UnauthenticatedError` if the name or password is wrong,
+    `CrowdedError` after too many attempts, `UsageError` for an invalid token lifetime, or the error of a failed
+    commit.
     """
     ctx.may_change()
     ttl_s = tokens.ttl(request.ttl_s, limits.LOGIN_TTL_MAX_S)
@@ -46,7 +47,7 @@ async def login(
 
 
 def _as(ctx: context.RequestContext, caller: context.Caller, person: accounts.PersonRecord) -> context.Caller:
-    """Return the caller as the account that has just been authenticated."""
+    """Return a copy of `caller` that carries the identity of the account that has just been authenticated."""
     result = accounts.Person(person.name, person.rank, "", person.domain)
     return msgspec.structs.replace(caller, name=result.called(ctx.master_domain), person=result)
 
@@ -54,7 +55,9 @@ def _as(ctx: context.RequestContext, caller: context.Caller, person: accounts.Pe
 async def _over(
     ctx: context.RequestContext, person: accounts.PersonRecord
 ) -> tuple[accounts.TokenRecord, ...]:
-    """Return the one-time secrets that a login of this account invalidates."""
+    """Return the token records of the one-time secret of `server init` if a login of this account invalidates that
+    secret. Only a login of an administrator of the master domain does.
+    """
     if person.domain != ctx.master_domain or person.rank is not accounts.Rank.ADMINISTRATOR:
         return ()
     return await last_administrator.firsts(ctx)
@@ -111,7 +114,9 @@ async def claim(
 async def logout(
     ctx: context.RequestContext, caller: context.Caller, _request: apitypes_people.Logout
 ) -> apitypes_people.Done:
-    """Revoke the token of the request. Raises `RefusedError` for the one-time secret."""
+    """Revoke the token with which the request was sent. Raises `RefusedError` if that token is the one-time secret
+    of `server init`.
+    """
     if caller.person.first:
         raise errors.RefusedError(
             "logging out would destroy the one-time secret of `server init`",
@@ -128,8 +133,8 @@ async def logout(
 async def reset_administrator(ctx: context.RequestContext, name: str, password: str) -> apitypes_people.Done:
     """Create or reset an administrator of the master domain, on behalf of root on the coordinator's machine.
 
-    All tokens of the account are revoked, and so is the one-time secret. Raises `UsageError`,
-    `NeedsRecoveryError` or the errors of a commit.
+    All tokens of the account are revoked, and so is the one-time secret. Raises `UsageError` for an invalid name or
+    password, `NeedsRecoveryError` if the store needs recovery, or the error of a failed commit.
     """
     keeping.name_meant(name)
     plain = passwords.checked(password, name)

@@ -20,7 +20,7 @@ _LOG = logs.Log("mic")
 
 
 async def recall(ctx: context.RequestContext) -> None:
-    """Load the login attempts that the previous leader saved. Raises the errors of the store."""
+    """Load the login attempts that the previous leader saved. Errors of the store are passed on to the caller."""
     item = await ctx.store.get(keys.TRIES)
     if item is None:
         return
@@ -34,11 +34,11 @@ async def recall(ctx: context.RequestContext) -> None:
 
 
 class _Saved:
-    """The number of login attempts that had been counted when they were last saved."""
+    """Remembers how many login attempts had been counted at the last save, and when the next save is due."""
 
     marks = 0
     due: float | None = None
-    """The event loop's time of the next check. The controller is woken more often, for example by each failed login."""
+    """When the next save is due, in event loop time. `save` is also called earlier, for example after a failed login."""
 
 
 async def save(ctx: context.RequestContext) -> float:

@@ -21,7 +21,9 @@ DAY_S = 86400.0
 
 
 def issue(ctx: context.RequestContext, record: accounts.TokenRecord, public: bytes) -> str:
-    """Issue a certificate for the token, and return it as PEM."""
+    """Issue a client certificate that represents a token and expires with it, and return the certificate as PEM.
+    `public` is the program's public key.
+    """
     wall = ctx.clock.wall()
     span = certificates.Span(wall, (record.expires - wall) / DAY_S)
     return authority.issue_program(ctx.deps.authority, record.id, record.name, public, span).decode()
@@ -30,8 +32,9 @@ def issue(ctx: context.RequestContext, record: accounts.TokenRecord, public: byt
 async def renew(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.RenewToken
 ) -> apitypes_people.Renewed:
-    """Extend the calling token and issue a new certificate. Raises `UsageError`, or `RefusedError` if the token
-    has no certificate.
+    """Extend the lifetime of the caller's token, and issue a new client certificate for the token. Raises
+    `UsageError` for an invalid signing request, and `RefusedError` if the caller's current certificate was not
+    issued for this token.
     """
     public, _digest = enroll.requested(request.request_pem)
     if not _has(ctx, caller.person.token, request.certificate_pem):
@@ -55,8 +58,8 @@ async def renew(
 def _has(ctx: context.RequestContext, token: str, pem: str) -> bool:
     """Return whether the coordinator issued this certificate for the token.
 
-    The proof is an HMAC of the token's id in the certificate (`mark`). Rotating the signing key invalidates that
-    HMAC, so a signature by a trusted CA is also accepted.
+    The certificate contains an HMAC of the token's id (the field `mark`), which only the coordinator can compute.
+    Rotating the signing key invalidates that HMAC, so a certificate that a trusted CA has signed is also accepted.
     """
     data, roots = pem.encode(errors="replace"), ctx.state.content.trust.content.roots
     try:

@@ -12,8 +12,8 @@ LIMIT_CHARACTERS = 2000  # every token of the account has a copy
 
 
 def stored(limit: people.SiteLimit | None) -> accounts.Sites | None:
-    """Return the stored form of a limit, or None if there is no limit. Raises `UsageError` if the limit is
-    malformed.
+    """Convert an account's site limit from its API form to its stored form. Return None if the account is not
+    limited to sites. Raises `UsageError` if the limit is malformed.
     """
     if limit is None or not (limit.site or limit.label):
         return None
@@ -27,7 +27,9 @@ def stored(limit: people.SiteLimit | None) -> accounts.Sites | None:
 
 
 def requested(ctx: context.RequestContext, limit: people.SiteLimit | None) -> accounts.Sites | None:
-    """Like `stored`, but also raise `NotFoundError` for a name or label that no site has."""
+    """Convert a requested site limit to its stored form, and check it against the document. Raises `UsageError` if
+    the limit is malformed, and `NotFoundError` for a name or label that no site has.
+    """
     sites, document = stored(limit), ctx.state.document
     if sites is None:
         return None
@@ -60,7 +62,7 @@ def check_rank(name: str, rank: accounts.Rank, sites: accounts.Sites | None) -> 
 
 
 def view(sites: accounts.Sites | None) -> people.SiteLimitView | None:
-    """Return a limit as the API shows it."""
+    """Convert an account's site limit from its stored form to its API form."""
     return None if sites is None else people.SiteLimitView(sites.names, sites.labels)
 
 

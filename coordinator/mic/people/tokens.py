@@ -1,6 +1,6 @@
 """Creates, lists and revokes API tokens and login tokens.
 
-A token is shown when it is created, and only its hash is stored. Every token expires and has at most the rank of
+A token is shown when it is created, and only its hash is stored. Every token expires and has at most the role of
 its account. A token's scopes cannot exceed those of the token that created it. Expired tokens are deleted when
 space is needed.
 """
@@ -31,7 +31,7 @@ class Wanted(msgspec.Struct, frozen=True):
     kind: accounts.Kind
     ttl_s: float
     rank: accounts.Rank | None = None
-    """The highest rank that the token may have, or None for the rank of its account."""
+    """The highest role that the token may have, or None for the role of its account."""
     scopes: accounts.Scopes = ()
     note: str = ""
     groups: tuple[str, ...] = ()
@@ -39,7 +39,9 @@ class Wanted(msgspec.Struct, frozen=True):
 
 
 def ttl(seconds: float, most: float, example: str = "--ttl 12h or --ttl 90d") -> float:
-    """Validate a token's lifetime. Raises `UsageError` if it is out of range."""
+    """Validate and return a token's lifetime in seconds. Raises `UsageError` if the lifetime is below `TTL_MIN_S`
+    or above `most`. `example` is the option that the error's hint suggests.
+    """
     if not TTL_MIN_S <= seconds <= most:
         raise errors.UsageError(
             f"invalid token lifetime: {durations.written(seconds)} "
@@ -184,7 +186,9 @@ def parse_scopes(texts: tuple[str, ...], inherited: accounts.Scopes = ()) -> acc
 
 
 def _scopes(texts: tuple[str, ...], person: accounts.Person) -> accounts.Scopes:
-    """Return the scopes of a token that `person` creates. Raises `UsageError` or `NotAllowedError`."""
+    """Return the scopes for a new token that `person` creates. Raises `UsageError` if the requested scopes are
+    invalid, and `NotAllowedError` if they are wider than the creator's own scopes.
+    """
     held = parse_scopes(texts, person.scopes)
     if not scopes.within(held, person.scopes):
         raise errors.NotAllowedError(
@@ -219,8 +223,8 @@ def _note(token: accounts.TokenRecord) -> str:
 async def revoke(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_people.RevokeToken
 ) -> apitypes_people.Done:
-    """Revoke a token with immediate effect. Raises `NotFoundError`, or `RefusedError` for the one-time secret
-    while no administrator has a password.
+    """Revoke a token with immediate effect. Raises `NotFoundError` if the token does not exist. Raises
+    `RefusedError` if the token is the one-time secret of `server init` and no administrator has a password yet.
     """
     async with ctx.write_lock:
         ctx.may_change()

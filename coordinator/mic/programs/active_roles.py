@@ -1,8 +1,8 @@
-"""Performs the coordinator's I/O for programs with standbys: polls the servers, stores the votes, and publishes
-the state.
+"""Performs the coordinator's I/O for the failover of programs with standbys. It polls the servers, stores the
+coordinator's vote on which instance is active, and makes the state available to request handlers.
 
-`failover.coordinating` makes the decisions. Only the current leader sends messages to a server, and it sends only
-what is already in the store.
+The module `failover.coordinating` makes the decisions. Only the current leader sends a decision to a server, and
+only after the decision has been stored.
 """
 
 from collections.abc import Mapping
@@ -36,7 +36,9 @@ _LOG = logs.Log("mic.active")
 
 
 class ActiveRoles:
-    """Runs `coordinating.Coordinator` while this coordinator is the leader."""
+    """Drives the failover state machine (`coordinating.Coordinator`) for all standby groups while this coordinator
+    is the leader.
+    """
 
     def __init__(self, ctx: context.RequestContext) -> None:
         self.recalled = False
@@ -77,8 +79,8 @@ class ActiveRoles:
         return orders.Number(self._ctx.state.version.generation, office.term, self._count)
 
     async def turn(self, tasks: anyio.abc.TaskGroup) -> None:
-        """Make the failover decisions, store them, and start the polls that are due. Raises the errors of a
-        commit.
+        """Make the failover decisions, store them, and start the polls that are due. Raises the error of the store
+        if the commit fails.
         """
         machine, board, now = self._machine, self._ctx.component(failover.Board), self._ctx.clock.monotonic()
         contests = self._current_contests()
@@ -128,8 +130,8 @@ class ActiveRoles:
     # --- the document and the servers -------------------------------------------------------------------------------
 
     def _current_contests(self) -> Mapping[str, standby.Contest]:
-        """Return the standby groups of the active document, and the remaining instance of each group that only
-        earlier documents define.
+        """Return the standby groups of the active document. Also include any group that the document no longer
+        defines, if one of its instances still exists.
         """
         expanded = self._ctx.state.expanded
         if self._contests is None or self._contests[0] is not expanded:
@@ -236,8 +238,8 @@ class ActiveRoles:
                 _LOG.info("active instance changed", server=event.server, reason=event.reason)
 
     def _event(self, record: records.Record) -> stored.Event | None:
-        """Return the event that announces a new active instance, even if a site chose that instance while the
-        site was offline.
+        """Return the event that announces a standby group's new active instance, or None if no instance has newly
+        become active. A failover that a site carried out while it was offline also produces an event.
         """
         previous = self._stored.get(record.name)
         before = None if previous is None else previous.record
@@ -257,8 +259,8 @@ class ActiveRoles:
 
 
 def _operations(vote: records.Vote) -> tuple[commands.Operation, ...]:
-    """Return the writes that store a vote. The active instance is also stored in the format of release 0.2.0, in
-    case a coordinator of that release becomes the leader.
+    """Return the writes that store the coordinator's vote for one standby group. The active instance is also stored
+    in the format of release 0.2.0, in case a coordinator of that release becomes the leader.
     """
     record = vote.record
     put = commands.put(keys.VOTES + record.name.encode(), msgspec.msgpack.encode(vote))

@@ -40,7 +40,9 @@ async def describe(
 
 
 def _without_secrets(params: expansion.Params) -> expansion.Params:
-    """Hide values such as `DB_PASSWORD`, as a plan does, so that they do not appear on a shared screen."""
+    """Return a role's parameters with sensitive values, such as `DB_PASSWORD`, hidden in the same way as in a plan,
+    so that the values do not appear on a shared screen.
+    """
     visible = {name: "[hidden]" if redaction.names_secret(name) else value for name, value in params.items()}
     return {
         name: _without_secrets(value) if isinstance(value, dict) else value for name, value in visible.items()
@@ -48,7 +50,9 @@ def _without_secrets(params: expansion.Params) -> expansion.Params:
 
 
 async def _state(ctx: context.RequestContext, place: places.Place) -> tuple[str, base.RoleView | None, str]:
-    """Return the role's worker process, its state, and the reason if the state is not available."""
+    """Ask a server about one role. Return the name of the role's worker process, the role's state, and the reason
+    if the state is not available.
+    """
     code, data = await ctx.servers.ask(place.server_id, "status")
     if code:
         return "", None, f"{place.server} is offline or did not respond ({code})"

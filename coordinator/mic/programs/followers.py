@@ -37,11 +37,11 @@ class Follower(msgspec.Struct):
 
 
 class Followers:
-    """Tracks the servers that refer to standby groups, and what each of them has been told."""
+    """Tracks the servers that refer to standby groups, and which active instances each of those servers has saved."""
 
     def __init__(self, ctx: context.RequestContext, deciding: active_roles.ActiveRoles) -> None:
         self.active: dict[str, activity.Active] = {}
-        """The instance that programs should use, by group."""
+        """The instance that programs should use, keyed by standby group."""
         self._ctx = ctx
         self._deciding = deciding
         self._known: tuple[object, object] = (None, None)
@@ -54,7 +54,7 @@ class Followers:
         return LOOK_S
 
     async def turn(self) -> None:
-        """Send an update to every connected server that is out of date."""
+        """Send the current active instances to every connected server that has not saved them yet."""
         another = self._look_at_document()
         if not self._followers or not self._deciding.recalled:
             return
@@ -70,7 +70,9 @@ class Followers:
                     tasks.start_soon(self._tell, one, (boot, followed), slots)
 
     def _look_at_document(self) -> bool:
-        """Update the list of servers from the document. Returns whether the document has changed."""
+        """Update the list of servers whose programs refer to standby groups. Return whether the document has
+        changed since the last call.
+        """
         past = self._ctx.state
         if self._known[0] is past.expanded and self._known[1] is past.content:
             return False

@@ -28,8 +28,9 @@ class Followers:
 async def read(
     ctx: context.RequestContext, caller: context.Caller, request: programs.ReadLog
 ) -> programs.LogView:
-    """Return one page. Raises `NotFoundError`, `UnreachableError`, or `RefusedError` if the server's version is
-    too old.
+    """Fetch one page of a role's log from its server. Raises `NotFoundError` if the role or its log does not exist,
+    `UnreachableError` if the server does not respond, and `RefusedError` if the server's Tiercast version is too
+    old.
     """
     place = places.find(ctx, caller, request.role, request.on)
     _check_rank(ctx, caller, place)

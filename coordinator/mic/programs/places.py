@@ -53,7 +53,9 @@ def server(ctx: context.RequestContext, name: names.ServerName) -> names.ServerI
 
 
 def find(ctx: context.RequestContext, caller: context.Caller, name: str, on: str = "") -> Place:
-    """Return the role's current server, or the server `on`, where a role that has moved may have left its log.
+    """Return the server to which a request about a role must be sent. This is the role's current server, unless
+    `on` names another server, for example to read the log that the role left there before it moved.
+
     Raises `NotFoundError` if the role is not placed or the server does not exist.
     """
     if on:
@@ -79,7 +81,10 @@ def version(ctx: context.RequestContext, server_id: names.ServerId) -> str:
 
 
 def refuse(ctx: context.RequestContext, place: Place, code: str, what: str) -> NoReturn:
-    """Raise `UnreachableError` if the server did not respond, or `RefusedError` if its version cannot do `what`."""
+    """Raise the error that corresponds to a server's error code: `UnreachableError` if the server did not respond,
+    `RefusedError` if its Tiercast version is too old, and `ProtocolError` otherwise. `what` describes the requested
+    action for the message, for example "restart a role on request".
+    """
     if code in AWAY:
         raise errors.UnreachableError(
             f"{place.server} is offline or did not respond ({code})",

@@ -1,5 +1,5 @@
-"""Restarts one role on request by sending a signed order to its server. The caller waits for the role to become
-ready.
+"""Restarts one role on request by sending a signed instruction to its server. The coordinator does not wait for the
+role to become ready again; the client does.
 """
 
 from coordinator import errors
@@ -13,9 +13,9 @@ from coordinator.propagation.protocol import orders
 async def restart(
     ctx: context.RequestContext, caller: context.Caller, request: programs.Restart
 ) -> programs.Restarted:
-    """Order the restart, and return without waiting for the role to stop. Raises `NotFoundError` for an unknown
-    role, `RefusedError` if the role cannot be restarted now, `UnreachableError` if its server is offline, and
-    `UnknownOutcomeError` if the server does not confirm the order.
+    """Tell a server to restart a role, and return without waiting for the role to stop. Raises `NotFoundError` for
+    an unknown role, `RefusedError` if the role cannot be restarted now, `UnreachableError` if the server is
+    offline, and `UnknownOutcomeError` if the server does not confirm the request.
     """
     found = places.role(ctx, caller, request.role)
     if not found.enabled:
@@ -44,7 +44,7 @@ async def restart(
 
 
 async def _order(ctx: context.RequestContext, caller: context.Caller, place: places.Place) -> orders.Order:
-    """Record the restart in the audit log, and then return the order."""
+    """Record a role's restart in the audit log, and then return the restart instruction for the role's server."""
     facts = ctx.master.convergence.facts.get(place.server_id)
     if facts is None or facts.ack is None:
         raise errors.UnreachableError(

@@ -60,8 +60,8 @@ async def switch(
 
 
 def _is_settled(ctx: context.RequestContext, contest: standby.Contest, asked: programs.Switchover) -> bool:
-    """Return whether the request can stop waiting, because a suitable standby is ready or no standby will be
-    ready soon.
+    """Return whether a switchover request can stop waiting, because a suitable standby is ready or no standby will
+    be ready soon.
     """
     named = [one for one in contest.instances if asked.to in {"", one.role, one.server}]
     states = {ctx.component(failover.Board).instances.get((one.server, one.role), "") for one in named}
@@ -109,7 +109,9 @@ def _contest(ctx: context.RequestContext, caller: context.Caller, group: str) ->
 def _targets(
     contest: standby.Contest, active: standby.Instance | None, asked: programs.Switchover
 ) -> list[standby.Instance]:
-    """Return the instances that the request may mean, best first. `to` names a role or a server."""
+    """Return the standbys that a switchover request could make active, in order of preference. The request's field
+    `to` may name a role or a server.
+    """
     named = [one for one in contest.instances if asked.to in {"", one.role}]
     named = named or [one for one in contest.instances if one.server == asked.to]
     if not named:

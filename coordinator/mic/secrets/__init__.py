@@ -1,5 +1,6 @@
-"""Secrets at the coordinator. docs/design/secrets.md explains the design.
+"""Manages secrets on the coordinator. docs/design/secrets.md explains the design.
 
-`records` stores them, `usage` lists them, `delivery` responds to servers, and `upkeep` maintains them. Two modules
-build on this package: `mic.config.secret_pins` completes documents, and `mic.secret_verbs` changes secrets.
+In this package, `records` stores secrets, `usage` lists them, `delivery` sends them to servers, and `upkeep`
+re-encrypts them after a key rotation. Outside this package, `mic.config.secret_pins` writes secret versions into
+documents, and `mic.secret_verbs` handles the requests that change secrets.
 """

@@ -1,4 +1,4 @@
-"""Checks the names of secrets, and the part of a caller's permissions that depends on the name."""
+"""Validates the names of secrets, and checks whether the scopes of a caller's token cover a secret's name."""
 
 import re
 

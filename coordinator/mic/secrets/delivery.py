@@ -1,8 +1,11 @@
 """Sends secrets to the servers that need them, and records which server has received which secret.
 
-Invariants: a server receives a version only if a distributed revision specifies that version for one of the
-server's roles. The delivery is recorded in the store before the response is sent, so `known_to` never omits a
-secret.
+Invariants:
+
+- A server receives a version of a secret only if a revision that has been sent to the servers specifies that
+  version for one of the server's roles.
+- Each delivery is recorded in the store before the secret is sent, so the list that `known_to` returns is always
+  complete.
 """
 
 import anyio
@@ -25,7 +28,9 @@ PAYLOADS_KEPT = 16
 
 
 class _Deliveries:
-    """The record of deliveries. Concurrent requests share one transaction."""
+    """Records in the store which secrets each server has received. Concurrent deliveries are recorded in one
+    transaction.
+    """
 
     def __init__(self) -> None:
         self.payloads: dict[str, bytes] = {}
@@ -38,7 +43,9 @@ class _Deliveries:
         self._writing = anyio.Lock()
 
     async def record(self, ctx: context.RequestContext, key: bytes, version: int) -> None:
-        """Wait until the store records that the server has at least this version. Raises the errors of a commit."""
+        """Wait until the store records that a server has received `version` of a secret, or a later version. `key`
+        is the store key for that server and secret. Raises the error of the store if the commit fails.
+        """
         self._pending[key] = max(version, self._pending.get(key, 0))
         async with self._writing:
             if self._committed is None:
@@ -60,7 +67,9 @@ class _Deliveries:
 
 
 async def deliver(ctx: context.RequestContext, _caller: context.Caller, body: bytes) -> secret_transfer.Piece:
-    """Respond to a server's request. Raises `UnauthenticatedError` unless a current server has signed it."""
+    """Respond to a server's request for the value of a secret. Raises `UnauthenticatedError` unless a current
+    server has signed the request.
+    """
     wanted, signer = secret_transfer.read(ctx.deps.cluster, body)
     server = _authenticated(ctx, wanted.server_id, signer)
     reference = secret_references.Reference(wanted.name, wanted.pin)

@@ -21,8 +21,8 @@ VALUES = b"/private/secrets/values/"
 
 
 class Lock:
-    """Serialises changes of the index. Acquire this lock before `write_lock`. A rotation does not hold
-    `write_lock` for its whole duration.
+    """Serialises changes to the index of secrets. This separate lock is needed because the rotation of a secret
+    does not hold `write_lock` for its whole duration. Acquire this lock before `write_lock`.
     """
 
     def __init__(self) -> None:
@@ -41,7 +41,9 @@ async def get(ctx: context.RequestContext, name: str) -> secret_index.Secret | N
 
 
 async def payload(ctx: context.RequestContext, pin: str) -> bytes | None:
-    """Return the decrypted payload of a version, or None if the store lacks it or no known key decrypts it."""
+    """Return the decrypted payload of the secret version that `pin` identifies. Return None if the store lacks that
+    version or no known key decrypts it.
+    """
     data = await chunks.read(ctx.store, _value_prefix(pin))
     if data is not None:
         for key in ctx.deps.authority.secret_keys():
@@ -55,7 +57,7 @@ def newest_key_id(ctx: context.RequestContext) -> str:
 
 
 def put_payload(ctx: context.RequestContext, pin: str, data: bytes) -> tuple[commands.Operation, ...]:
-    """Return the writes that store a payload under the newest key."""
+    """Encrypt the payload of a secret version with the newest key, and return the writes that store it."""
     return chunks.split(
         _value_prefix(pin), secret_values.encrypt(ctx.deps.authority.secret_keys()[0], data, pin)
     )

@@ -9,8 +9,8 @@ from coordinator.propagation.protocol import effective
 
 
 class _Expansions:
-    """Caches the expanded documents of the distributed revisions other than the active one, so that they are not
-    expanded again for each server.
+    """Caches the expanded documents of the prepared revision and of the revision to which an unconfirmed revision
+    would revert. The cache avoids expanding them again for each server that requests a secret.
     """
 
     def __init__(self) -> None:
@@ -24,7 +24,7 @@ def active_pins(ctx: context.RequestContext) -> dict[str, secret_references.Refe
 
 
 async def expanded(ctx: context.RequestContext, revision: int) -> expansion.Expanded | None:
-    """Return the roles of a revision, or None if it is no longer kept."""
+    """Return a revision's document with its roles expanded, or None if the revision is no longer stored."""
     if revision == ctx.state.version.revision:
         return ctx.state.expanded
     body = await ctx.body(revision)
@@ -34,7 +34,9 @@ async def expanded(ctx: context.RequestContext, revision: int) -> expansion.Expa
 
 
 async def distributed(ctx: context.RequestContext) -> tuple[expansion.Expanded, ...]:
-    """Return the active revision, the prepared one, and the one to which an unconfirmed revision reverts."""
+    """Return the expanded documents of the revisions that servers have been sent: the active revision, the prepared
+    revision, and the revision to which an unconfirmed revision would revert.
+    """
     state, cache = ctx.state, ctx.component(_Expansions)
     pointers = () if state.content.target is None else effective.others(state.content.target.content)
     if cache.by_digest.keys() != {pointer.digest for pointer in pointers}:
@@ -49,7 +51,9 @@ async def distributed(ctx: context.RequestContext) -> tuple[expansion.Expanded, 
 
 
 async def live(ctx: context.RequestContext) -> tuple[expansion.Expanded, ...]:
-    """Return the distributed revisions, and the documents that the rollout in progress may still activate."""
+    """Return the expanded documents whose secrets must be kept: those that servers have been sent, and those that
+    the rollout in progress may still activate.
+    """
     latest, result = ctx.state.latest_rollout, list(await distributed(ctx))
     if latest.documents is not None:
         result += [await anyio.to_thread.run_sync(expansion.expand, latest.documents.goal)]

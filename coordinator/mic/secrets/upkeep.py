@@ -1,4 +1,6 @@
-"""Keeps the stored secrets in line with the active revision and with the coordinator's key."""
+"""Maintains the stored secrets. It records a secret's last used version when the active revision stops using the
+secret, and re-encrypts all secrets after a key rotation.
+"""
 
 import msgspec
 
@@ -37,7 +39,9 @@ async def on_activation(ctx: context.RequestContext, after: state.State) -> list
 
 
 async def encrypt_again(ctx: context.RequestContext) -> float:
-    """Encrypt all values with the newest key after a key rotation. Raises the errors of a commit."""
+    """Re-encrypt all stored secrets with the newest key after a key rotation, and return the seconds until the next
+    check. Raises the error of the store if the commit fails.
+    """
     encrypted, key_id = ctx.component(_Encrypted), records.newest_key_id(ctx)
     if encrypted.key_id != key_id:
         for name, secret in (await records.load(ctx)).items():

@@ -120,7 +120,10 @@ def _is_ahead(version: int, current: int) -> bool:
 
 
 def _progress(ack: messages.AckState, role_name: names.RoleName) -> tuple[str, str]:
-    """Return why a role may not run the parameters of the acknowledged revision, or empty strings if it does."""
+    """Return a role's state and its detail text according to the server's ack. The state is `pending`, `failed` or
+    `unknown` if the role might not be running with the parameters of the acknowledged revision, and is empty
+    otherwise.
+    """
     own = next((reported for reported in ack.roles if reported.role == role_name), None)
     if own is not None:
         if own.health:  # only a role that runs the wanted parameters reports its health

@@ -1,8 +1,8 @@
-"""Encrypts a site's secrets for a bundle. Each secret is encrypted with the public key of the server that uses
-it.
+"""Encrypts a site's secrets for a bundle. Each secret is encrypted with the public key of the server that uses it.
 
-A connected server presents its public key with each request. For bundles, the key is remembered from the server's
-enrolment or from its last receipt.
+A bundle is a file that carries the configuration to a site without a network connection. A connected server
+presents its public key with each request, but an offline server cannot. The coordinator therefore stores the key
+from the server's enrolment, or from the receipt of its last bundle import.
 """
 
 from collections.abc import Mapping
@@ -20,8 +20,8 @@ from coordinator.trust import certificates, secret_transfer
 async def collect(
     ctx: context.RequestContext, servers: Mapping[names.ServerId, names.ServerName]
 ) -> tuple[dict[str, bytes], list[str]]:
-    """Return the responses to all secret requests that these servers can make, and warnings about the secrets
-    that cannot be included.
+    """Encrypt every secret that these servers need, in the form of the responses that a connected server would
+    receive. Return the responses, and warnings about the secrets that cannot be included in the bundle.
     """
     responses, warnings = dict[str, bytes](), list[str]()
     documents = await revisions.distributed(ctx)
@@ -33,7 +33,7 @@ async def collect(
         if needed and not public_pem:
             warnings.append(
                 f"the bundle has no secrets for {name}, whose current key is not known;"
-                f" import it on {name}, submit that receipt, and create another bundle"
+                f" import this bundle on {name}, submit the receipt of that import, and create another bundle"
             )
         for reference in needed if public_pem else ():
             payload = await delivery.release(ctx, server_id, reference)

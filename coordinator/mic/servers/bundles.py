@@ -125,7 +125,9 @@ def _chunk(body: bytes) -> messages.Chunk:
 async def take_receipt(
     ctx: context.RequestContext, caller: context.Caller, request: api.SubmitReceipt
 ) -> api.ReceiptView:
-    """Record the acks in a receipt. Raises `RefusedError` unless a current server of this system has signed it."""
+    """Record the acks that an offline site reports in the receipt of a bundle import. Raises `RefusedError` unless
+    a current server of this system has signed the receipt.
+    """
     statement, author = _verified(ctx, request.receipt)
     try:
         rows = msgspec.msgpack.decode(statement.payload, type=bundles.Receipt).rows

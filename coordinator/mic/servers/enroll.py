@@ -85,8 +85,9 @@ def check_name(name: str) -> None:
 
 
 def admission(ctx: context.RequestContext, name: names.ServerName, key_digest: str) -> objects.Admission:
-    """Create a membership record. The server is assigned to a site if the active document lists it, and
-    unassigned (parked) otherwise. A server without a name waits for one.
+    """Create the membership record of a new server. The server is assigned to a site if the active document lists
+    it, and is unassigned (parked) otherwise. If `name` is empty, the server gets a placeholder name until an
+    administrator names it.
     """
     past = ctx.state
     server_id = names.ServerId(ctx.deps.random.token(SERVER_ID_BYTES))
@@ -101,7 +102,7 @@ def admission(ctx: context.RequestContext, name: names.ServerName, key_digest: s
 
 async def park(ctx: context.RequestContext, server: names.ServerId) -> None:
     """Mark a server as unassigned (parked) after all its roles have stopped. The server stays unassigned until a
-    revision lists it again. Other servers are left unchanged.
+    revision lists it again. Do nothing if the active document still lists the server.
     """
     async with ctx.write_lock:
         request = ctx.master.convergence.asked.get(server)
@@ -113,11 +114,11 @@ async def park(ctx: context.RequestContext, server: names.ServerId) -> None:
 
 
 async def readmit(ctx: context.RequestContext, shown: objects.Admission) -> None:
-    """Adopt the membership record that a server presents if the store has an older one or none, which happens
-    after a restore from a backup.
+    """Restore a server's membership record from the copy that the server presents (`shown`), if the store has an
+    older record or none. This happens after the store has been restored from a backup.
 
-    A server never accepts a lower serial number, so the server gets a new record with a higher number and the
-    site that the active document specifies.
+    A server never accepts a record with a lower serial number than its own. The server therefore gets a new record
+    with a higher number, and with the site that the active document specifies.
     """
     async with ctx.write_lock:
         past, server = ctx.state, shown.server_id

@@ -22,8 +22,8 @@ REASON_CHARACTERS = 200
 
 
 async def expel(ctx: context.RequestContext, caller: context.Caller, request: servers.Expel) -> servers.Seat:
-    """Revoke a server, given by name or id. Revoking it again has no effect. Raises `NotFoundError`, or
-    `RefusedError` for the coordinator's own server.
+    """Revoke a server, given by name or id. Revoking it again has no effect. Raises `NotFoundError` if the server
+    does not exist, and `RefusedError` if a coordinator runs on it.
     """
     async with ctx.write_lock:
         ctx.may_change()

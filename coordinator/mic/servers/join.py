@@ -33,7 +33,9 @@ ID_SHORT = 4  # length of an id prefix that is accepted where it is unique
 async def create(
     ctx: context.RequestContext, caller: context.Caller, request: servers.CreateLine
 ) -> servers.LineMade:
-    """Create a join token. Raises `UsageError`, `NoSpaceError`, or `ConflictError` if the name is taken."""
+    """Create a join token. Raises `UsageError` for an invalid server name or lifetime, `NoSpaceError` if there are
+    too many usable join tokens, and `ConflictError` if the server name is taken.
+    """
     if request.server:
         enroll.check_name(request.server)
     if not TTL_MIN_S <= request.ttl_s <= TTL_MAX_S:
@@ -101,8 +103,8 @@ def _view(ctx: context.RequestContext, join: join_tokens.Join, wall: float) -> s
 async def revoke(
     ctx: context.RequestContext, caller: context.Caller, request: servers.RevokeLine
 ) -> servers.LineView:
-    """Revoke a join token. Revoking it again has no effect. Raises `NotFoundError`, or `ConflictError` if the
-    token was already used.
+    """Revoke a join token. Revoking it again has no effect. Raises `NotFoundError` if the token does not exist, and
+    `ConflictError` if it was already used.
     """
     async with ctx.write_lock:
         ctx.may_change()
@@ -130,9 +132,9 @@ async def revoke(
 async def join(ctx: context.RequestContext, caller: context.Caller, body: bytes) -> join_messages.Sealed:
     """Issue a certificate and a membership record to a machine that presents a join token.
 
-    Raises `UnauthenticatedError` if the proof is wrong, `ClockSkewError`, `ConflictError` if the name has been
-    taken since the token was created, or `NotAllowedError` if the token is unknown, revoked, expired or already
-    used by another key.
+    Raises `UnauthenticatedError` if the machine does not prove that it knows the token's secret, `ClockSkewError`
+    if its clock is wrong, `ConflictError` if the server name has been taken since the token was created, or
+    `NotAllowedError` if the token is unknown, revoked, expired or already used by another key.
     """
     request = join_messages.request(body)
     public, public_der = _requested(request.csr)
@@ -165,7 +167,9 @@ def _requested(csr: bytes) -> tuple[bytes, bytes]:
 
 
 def _check_clock(theirs: float, ours: float) -> None:
-    """Raise `ClockSkewError` if the clocks differ too much. A machine that sends the time 0 skips the check."""
+    """Raise `ClockSkewError` if the clock of a joining machine differs from the coordinator's by more than `SKEW_S`
+    seconds. The check is skipped if the machine sends 0 as its time.
+    """
     if theirs and not abs(theirs - ours) <= SKEW_S:
         raise errors.ClockSkewError(
             f"the clocks differ too much: the new machine shows {_moment(theirs)}, and the coordinator shows {_moment(ours)}",
@@ -251,8 +255,8 @@ def _grant(ctx: context.RequestContext, server_id: names.ServerId, public: bytes
 async def accept(
     ctx: context.RequestContext, caller: context.Caller, request: servers.Accept
 ) -> servers.Seat:
-    """Assign a name to a server that joined without one. Raises `NotFoundError`, `UsageError`, or `ConflictError`
-    if the server has a name or the name is taken.
+    """Assign a name to a server that joined without one. Raises `NotFoundError` for an unknown server id,
+    `UsageError` for an invalid name, and `ConflictError` if the server already has a name or the name is taken.
     """
     enroll.check_name(request.name)
     name = names.ServerName(request.name)
@@ -280,8 +284,8 @@ async def accept(
 
 
 def _by_id(ctx: context.RequestContext, wanted: str) -> objects.Admission:
-    """Find a current server by its id or a unique prefix of its id. Raises `NotFoundError`, or `ConflictError` if
-    the prefix is ambiguous.
+    """Find a current server by its id or a unique prefix of its id. Raises `NotFoundError` if no server matches,
+    and `ConflictError` if the prefix is ambiguous.
     """
     live = membership.by_name(ctx.state.content).values()
     fits = [admission for admission in live if admission.server_id == wanted]

@@ -19,8 +19,8 @@ from coordinator.trust import authority, certificate_renewal
 async def renew(
     ctx: context.RequestContext, caller: context.Caller, body: bytes
 ) -> certificate_renewal.Renewed:
-    """Renew a certificate. Raises `UnauthenticatedError` unless a current server signed the request, or the
-    errors of a commit.
+    """Renew a server's certificate. Raises `UnauthenticatedError` unless a current server signed the request, or
+    the error of a failed commit.
     """
     wanted = certificate_renewal.read(ctx.deps.cluster, body)
     async with ctx.write_lock:
@@ -49,8 +49,8 @@ def _live(ctx: context.RequestContext, wanted: certificate_renewal.Wanted) -> ob
 
 
 def _after(held: objects.Admission, wanted: certificate_renewal.Wanted) -> objects.Admission:
-    """Return the membership record as it will be once the request is granted. Raises `UnauthenticatedError` if
-    the request was signed by a key that has already been replaced.
+    """Return a server's membership record, updated with the key from its certificate renewal request. Raises
+    `UnauthenticatedError` if the request was signed by a key that has already been replaced.
     """
     if not held.key_digest:  # the key is pinned from the first renewal on
         return msgspec.structs.replace(held, key_digest=wanted.digest)

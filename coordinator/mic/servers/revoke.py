@@ -19,7 +19,9 @@ from coordinator.trust import signing
 async def revoke(
     ctx: context.RequestContext, caller: context.Caller, server: names.ServerId, detail: str = ""
 ) -> None:
-    """Commit and publish the revocation. Revoking a server again has no effect. Raises the errors of a commit."""
+    """Revoke a server's identity, and publish the revocation to all servers. Revoking a server again has no effect.
+    Raises the error of the store if the commit fails.
+    """
     async with ctx.write_lock:
         ctx.may_change()
         if server not in ctx.state.content.trust.content.revoked:
@@ -47,7 +49,9 @@ def change(
 
 
 def trust(ctx: context.RequestContext, body: signing.TrustBody) -> mirror.SignedTrust:
-    """Sign `body` as the next `trust` object."""
+    """Give `body` the next serial number and sign it as the new `trust` object, which lists the trusted CAs, the
+    signing keys and the revoked servers.
+    """
     last = ctx.state.content.trust.content.serial
     generation = max(last.generation, ctx.state.version.generation, 1)
     seq = last.seq + 1 if last.generation == generation else 1
@@ -56,7 +60,7 @@ def trust(ctx: context.RequestContext, body: signing.TrustBody) -> mirror.Signed
 
 
 def puts(signed: list[mirror.AnySigned]) -> tuple[commands.Operation, ...]:
-    """Return the operations that store each object under its key."""
+    """Return the writes that store these signed objects, each under the store key for its kind."""
     made: list[commands.Operation] = []
     for record in signed:
         match record:

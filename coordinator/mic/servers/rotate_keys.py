@@ -1,10 +1,13 @@
 """Rotates the CA or the signing key, and retires the old one when no server needs it any more.
 
-The transaction that announces the new authority also stores it, encrypted to the server of every coordinator
-instance, so that any future leader can decrypt it. Everything that the old key signed is then signed again. The
-old keys are retired only after every server that has not been revoked reports that it holds the new objects and a
-certificate from the new CA. At every moment, each coordinator instance has the keys that the latest `trust`
-object announces.
+The CA's key and the signing key are together called the authority. A rotation has three steps:
+
+- One transaction announces the new authority in a new `trust` object. The same transaction stores a copy of the
+  authority for each coordinator server, encrypted for that server. Every coordinator therefore always has the keys
+  that the latest `trust` object announces.
+- Everything that the old key signed is signed again with the new key.
+- The old keys are retired once every server that has not been revoked reports that it has the newly signed objects
+  and a certificate from the new CA.
 """
 
 from collections.abc import Iterable, Mapping
@@ -55,7 +58,7 @@ class Progress(msgspec.Struct, frozen=True):
 
 
 Publics = Mapping[names.ServerId, bytes]
-"""The public key (PEM) of each server that runs a coordinator instance. The authority is encrypted to these keys."""
+"""The public key (PEM) of each coordinator server. New CA and signing keys are encrypted with these keys."""
 
 
 class _Shown(msgspec.Struct, frozen=True):
@@ -68,8 +71,8 @@ async def publics(ctx: context.RequestContext, members: Iterable[names.ServerId]
     """Request the public keys of all coordinator servers, and verify them against their membership records.
     `own_pem` is this server's key.
 
-    Raises `UnreachableError` if a server does not respond, because that server could not decrypt the new
-    authority and would stop working as a coordinator.
+    Raises `UnreachableError` if a server does not respond, because that server could not decrypt the new CA and
+    signing keys, and would stop working as a coordinator.
     """
     result = {ctx.deps.server_id: own_pem}
     for server in members:
@@ -100,7 +103,9 @@ async def _public_key(ctx: context.RequestContext, server: names.ServerId) -> by
 
 
 async def rotate_ca(ctx: context.RequestContext, publics: Publics, caller: context.Caller) -> None:
-    """Announce a new CA. Raises `RefusedError` if too many rotations are unfinished, or the errors of a commit."""
+    """Create a new CA and announce it to all servers. Raises `RefusedError` if too many rotations are unfinished,
+    or the error of a failed commit.
+    """
     async with ctx.write_lock:
         ctx.may_change()
         body = ctx.state.content.trust.content
@@ -112,7 +117,9 @@ async def rotate_ca(ctx: context.RequestContext, publics: Publics, caller: conte
 
 
 async def rotate_keys(ctx: context.RequestContext, publics: Publics, caller: context.Caller) -> None:
-    """Announce a new signing key, and sign everything again. Raises the same errors as `rotate_ca`."""
+    """Create a new signing key, announce it to all servers, and use it to re-sign everything that the old key
+    signed. Raises the same errors as `rotate_ca`.
+    """
     async with ctx.write_lock:
         ctx.may_change()
         body = ctx.state.content.trust.content
@@ -159,7 +166,9 @@ async def _announce(
 
 
 async def sign_anew(ctx: context.RequestContext) -> None:
-    """Sign again everything that an older key signed. The call is idempotent. Raises the errors of a commit."""
+    """Re-sign with the current signing key every stored object that an older key signed. The call is idempotent.
+    Raises the error of the store if the commit fails.
+    """
     await _records(ctx)
     while True:
         async with ctx.write_lock:
@@ -179,7 +188,9 @@ async def sign_anew(ctx: context.RequestContext) -> None:
 
 
 def _target(ctx: context.RequestContext, held: objects.Target) -> list[mirror.AnySigned]:
-    """Return the current target with the next serial number, and its revision record."""
+    """Re-sign the target, which identifies the active revision, and the record of that revision. The new target
+    gets the next serial number.
+    """
     record = ctx.state.content.record
     assert record is not None
     signed = mirror.SignedRecord(ctx.sign(objects.Kind.RECORD, record.content), record.content)
@@ -216,7 +227,9 @@ def _old(ctx: context.RequestContext, raw: bytes) -> bool:
 
 
 def progress(ctx: context.RequestContext) -> Progress:
-    """Return the keys in use, and the servers that have not adopted the newest keys."""
+    """Report the progress of key rotations: how many CAs and signing keys are trusted, and which servers have not
+    adopted the newest ones.
+    """
     body = ctx.state.content.trust.content
     active = len(body.keys) - len(body.retired)
     under_way = len(body.roots) > 1 or active > 1
@@ -254,7 +267,9 @@ def _has_taken(ctx: context.RequestContext, seat: objects.Admission) -> bool:
 
 
 async def retire(ctx: context.RequestContext) -> bool:
-    """Retire the keys that no server needs, and return whether there were any. Raises the errors of a commit."""
+    """Retire the old CAs and signing keys once no server needs them, and return whether any were retired. Raises
+    the error of the store if the commit fails.
+    """
     body = ctx.state.content.trust.content
     newest = ctx.signer.key_id
     retired = tuple(key.id for key in body.keys if key.id != newest)

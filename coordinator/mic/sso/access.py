@@ -1,7 +1,7 @@
 """Limits the coordinator's calls to the identity provider, so that a slow provider delays nothing else.
 
-Every call has a timeout, and only a few calls run at the same time, because each one occupies one of the requests
-that a web role may have in progress. Callers must not hold the write lock.
+Every call has a timeout. Only a few calls may run at the same time, because a web role can have only a limited
+number of requests in progress, and each call blocks one of them. Callers must not hold the write lock.
 """
 
 import contextlib
@@ -26,7 +26,7 @@ _PACE = rate_limit.Pace(limits.SSO_CALLS_BURST, limits.SSO_CALL_S)
 
 
 class _Calls:
-    """Counts the calls in progress, and the recent calls of each source."""
+    """Counts the calls to the identity provider that are in progress, and the recent calls for each client address."""
 
     def __init__(self) -> None:
         self.running = 0
@@ -37,7 +37,9 @@ class _Calls:
 async def provider(
     ctx: context.RequestContext, caller: context.Caller, settings: sso.Settings
 ) -> AsyncIterator["provider_client.Provider"]:
-    """Connect to the provider for one request. Raises `CrowdedError` or the errors of `provider.discover`."""
+    """Connect to the identity provider for the duration of one request. Raises `CrowdedError` if there are too many
+    calls to the provider, or any error of `provider.discover`.
+    """
     calls = ctx.component(_Calls)
     if not calls.by_source.admits(login_limits.place(caller.source), _PACE, ctx.clock.monotonic()):
         raise password_workers.CrowdedError(
@@ -64,10 +66,10 @@ async def provider(
 
 
 async def client_secret(ctx: context.RequestContext, settings: sso.Settings) -> str:
-    """Return the current value of the client secret, or an empty string for a public client. Raises
-    `NotFoundError` or `UsageError`.
+    """Return the current value of the client secret, or an empty string for a public client. Raises `NotFoundError`
+    if the secret is not stored, and `UsageError` if its value is not text.
 
-    The error omits the secret's name, because a user may have entered the value in its place.
+    The errors omit the secret's name, because a user may have entered the secret's value as its name by mistake.
     """
     if not settings.secret_name:
         return ""

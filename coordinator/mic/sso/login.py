@@ -1,6 +1,6 @@
 """Handles logins through the identity provider, with the authorization code flow and PKCE.
 
-A login ends with an ordinary token, so later requests never depend on the provider.
+A successful login yields an ordinary Tiercast token, so later requests never depend on the provider.
 """
 
 import hmac
@@ -31,7 +31,10 @@ async def offer(ctx: context.RequestContext, _caller: context.Caller, _request: 
 
 
 async def start(ctx: context.RequestContext, caller: context.Caller, request: api.Start) -> api.Started:
-    """Start a login. Raises `NotFoundError`, `UsageError`, `RefusedError` or the errors of `access.provider`."""
+    """Start a single sign-on login, and return the address of the provider's login page. Raises `NotFoundError` if
+    single sign-on is off, `UsageError` if the web UI's address is malformed, `RefusedError` if that address is not
+    configured, or any error of `access.provider`.
+    """
     current, origin = await settings.required(ctx), urls.origin(request.origin)
     if origin not in current.web_urls and not _COMMAND_LINE.fullmatch(origin):
         raise errors.RefusedError(
@@ -55,8 +58,11 @@ async def start(ctx: context.RequestContext, caller: context.Caller, request: ap
 
 
 async def finish(ctx: context.RequestContext, caller: context.Caller, request: api.Finish) -> people.Issued:
-    """Finish a login and issue its token. Raises `UnauthenticatedError`, `NotAllowedError`, `NoSpaceError`, or the
-    errors of `access.provider` and of a commit.
+    """Finish a single sign-on login, and issue a session token.
+
+    Raises `UnauthenticatedError` if the login is invalid or has expired, `NotAllowedError` if none of the user's
+    groups is mapped to a role, and `NoSpaceError` if there are too many sessions. Errors of `access.provider` and
+    of the commit are passed on.
     """
     ctx.may_change()  # before the code is used up, so that the client can retry with the next coordinator
     ttl_s = tokens.ttl(request.ttl_s, limits.LOGIN_TTL_MAX_S)

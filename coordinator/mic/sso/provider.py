@@ -75,8 +75,9 @@ class Provider:
     async def identify(
         self, pending: tickets.Pending, code: str, secret: str, wall: float
     ) -> identities.Identity:
-        """Exchange an authorization code, and return the user to whom it was issued. Raises
-        `UnauthenticatedError`, `ProtocolError` or `UnreachableError`.
+        """Exchange an authorization code for an ID token, and return the user whom the token identifies. Raises
+        `UnauthenticatedError` if the code or the token is rejected, `ProtocolError` if the provider's response is
+        invalid, and `UnreachableError` if the provider does not respond.
         """
         tokens = await self._exchange(pending, code, secret)
         keys = id_tokens.signing_keys(await self._published_keys())
@@ -130,7 +131,9 @@ class Provider:
 
 
 async def discover(settings: sso.Settings) -> Provider:
-    """Read the provider's discovery document. Raises `UsageError`, `ProtocolError` or `UnreachableError`."""
+    """Fetch and verify the identity provider's discovery document. Raises `UsageError` if the configured CA is
+    invalid, `ProtocolError` if the document is invalid, and `UnreachableError` if the provider does not respond.
+    """
     url = f"{settings.issuer.rstrip('/')}/.well-known/openid-configuration"
     metadata = _decoded(await transport.request(url, settings), _Metadata, "discovery document")
     _check_metadata(metadata, settings.issuer)

@@ -28,7 +28,7 @@ _OIDC_SCOPE = re.compile(r"[\x21\x23-\x5b\x5d-\x7e]{1,255}", re.ASCII)  # RFC 67
 
 
 async def required(ctx: context.RequestContext) -> sso.Settings:
-    """Return the settings. Raises `NotFoundError` if single sign-on is off."""
+    """Return the single sign-on settings. Raises `NotFoundError` if single sign-on is off."""
     current = await sso.load(ctx.store)
     if current is None:
         raise errors.NotFoundError(
@@ -41,7 +41,7 @@ async def required(ctx: context.RequestContext) -> sso.Settings:
 async def show(
     ctx: context.RequestContext, _caller: context.Caller, _request: kv.Nothing
 ) -> api.SettingsView:
-    """Return the settings and the group mappings. Raises `NotFoundError` if single sign-on is off."""
+    """Return the single sign-on settings and the group mappings. Raises `NotFoundError` if single sign-on is off."""
     current, wall = await required(ctx), ctx.clock.wall()
     groups = tuple(
         api.GroupView(group, grant.rank.word, site_limits.view(grant.sites), tuple(map(str, grant.scopes)))
@@ -54,8 +54,11 @@ async def show(
 async def configure(
     ctx: context.RequestContext, caller: context.Caller, request: api.Configure
 ) -> people.Done:
-    """Check the new settings against the provider, and store them. Raises `UsageError`, `NotAllowedError`,
-    `NotFoundError`, `ConflictError` or the errors of `access.provider`.
+    """Check new single sign-on settings by contacting the identity provider, and store the settings.
+
+    Raises `UsageError` for an invalid setting, `NotAllowedError` if the caller may not change the settings,
+    `NotFoundError` if the client secret is not stored, `ConflictError` after a concurrent change, or any error of
+    `access.provider`.
     """
     keeping.check_reach(caller, accounts.Rank.ADMINISTRATOR)
     ctx.may_change()
@@ -120,7 +123,9 @@ def _check_text(what: str, text: str) -> None:
 
 
 async def disable(ctx: context.RequestContext, caller: context.Caller, _request: api.Disable) -> people.Done:
-    """Remove the settings and end all sessions. Raises `NotAllowedError` if the caller may not do this."""
+    """Turn single sign-on off by removing its settings and ending all of its sessions. Raises `NotAllowedError`
+    unless the caller's token may manage administrators.
+    """
     keeping.check_reach(caller, accounts.Rank.ADMINISTRATOR)
     async with ctx.write_lock:
         ctx.may_change()
@@ -133,7 +138,12 @@ async def disable(ctx: context.RequestContext, caller: context.Caller, _request:
 async def map_group(
     ctx: context.RequestContext, caller: context.Caller, request: api.MapGroup
 ) -> people.Done:
-    """Map a group to a role. Raises `UsageError`, `NotAllowedError`, `NotFoundError` or `NoSpaceError`."""
+    """Map a group of the identity provider to a Tiercast role.
+
+    Raises `UsageError` for an invalid mapping, `NotAllowedError` unless the caller's token may manage
+    administrators, `NotFoundError` if single sign-on is off or a site is unknown, and `NoSpaceError` if too many
+    groups are mapped.
+    """
     keeping.check_reach(caller, accounts.Rank.ADMINISTRATOR)
     _check_text("the name of a group", request.group)
     grant = sso.Grant(
@@ -166,7 +176,9 @@ async def map_group(
 async def unmap_group(
     ctx: context.RequestContext, caller: context.Caller, request: api.UnmapGroup
 ) -> people.Done:
-    """Remove the mapping of a group. Raises `NotAllowedError` or `NotFoundError`."""
+    """Remove the mapping of an identity provider's group to a role. Raises `NotAllowedError` unless the caller's
+    token may manage administrators, and `NotFoundError` if the group is not mapped.
+    """
     keeping.check_reach(caller, accounts.Rank.ADMINISTRATOR)
     async with ctx.write_lock:
         ctx.may_change()
@@ -182,7 +194,9 @@ async def unmap_group(
 async def _remap(
     ctx: context.RequestContext, caller: context.Caller, after: sso.Settings, detail: str
 ) -> people.Done:
-    """Store new mappings, give each session the rights that they grant, and end the sessions that have none."""
+    """Store new group mappings, and update each single sign-on session to the rights that its groups now grant. A
+    session whose groups no longer grant a role is ended.
+    """
     operations, ended = [_put(after)], []
     for session in await accounts.sso_sessions(ctx.store):
         grant = after.grant(session.groups)
@@ -198,7 +212,10 @@ async def _remap(
 
 
 async def revoke(ctx: context.RequestContext, caller: context.Caller, request: api.Revoke) -> people.Done:
-    """End the sessions of one user or of all users. Raises `UsageError`, `NotAllowedError` or `NotFoundError`."""
+    """End the single sign-on sessions of one user or of all users. Raises `UsageError` unless the request selects
+    exactly one of these two, `NotAllowedError` if the caller may not manage the users, and `NotFoundError` if the
+    named user has no session.
+    """
     if bool(request.name) == request.everyone:
         raise errors.UsageError("specify either a user's name or --all")
     names = {request.name, sso.NAME_PREFIX + request.name}

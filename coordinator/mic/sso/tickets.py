@@ -34,13 +34,15 @@ class Pending(msgspec.Struct, frozen=True):
 
 
 def encrypt(keys: Sequence[bytes], pending: Pending) -> str:
-    """Return the ticket of a login. `keys` are the coordinator's keys for secrets, newest first."""
+    """Encrypt the state of an unfinished login into a ticket for the client. `keys` are the coordinator's keys for
+    secrets, newest first.
+    """
     data = secret_values.encrypt(_derived(keys[0]), msgspec.msgpack.encode(pending), _PURPOSE)
     return base64.urlsafe_b64encode(data).decode()
 
 
 def decrypt(keys: Sequence[bytes], ticket: str) -> Pending | None:
-    """Return the login of a ticket, or None if this system did not issue the ticket."""
+    """Decrypt a ticket into the state of an unfinished login. Return None if this system did not issue the ticket."""
     for key in keys:
         with contextlib.suppress(errors.DamagedError, ValueError, msgspec.DecodeError):
             data = secret_values.decrypt(_derived(key), base64.urlsafe_b64decode(ticket), _PURPOSE)

@@ -1,7 +1,7 @@
 """Sends HTTP requests to the identity provider, through the configured proxy if there is one.
 
 Each request runs in a thread, so neither a slow name server nor a slow provider blocks the coordinator. Redirects
-are not followed, because they could lead credentials to another host.
+are not followed, because a redirect could send credentials to another host.
 """
 
 import functools
@@ -37,8 +37,9 @@ async def request(
     headers: Mapping[str, str] | None = None,
     form: Mapping[str, str] | None = None,
 ) -> Response:
-    """Send a POST request if there is a form, and a GET request otherwise. Raises `UnreachableError`,
-    `ProtocolError`, or `UsageError` for an invalid CA.
+    """Send an HTTP request to the identity provider: a POST if `form` is given, and a GET otherwise. Raises
+    `UnreachableError` if the provider is down, `ProtocolError` if its certificate is not trusted or its response is
+    too large, and `UsageError` if the configured CA is invalid.
     """
     body = None if form is None else urllib.parse.urlencode(form).encode()
     headers = {"Accept": "application/json", "User-Agent": "tiercast", **(headers or {})}
@@ -95,7 +96,9 @@ def unavailable(url: str, cause: str) -> errors.UnreachableError:
 
 @functools.lru_cache(maxsize=2)
 def _tls(ca_pem: str) -> ssl.SSLContext:
-    """Return a context that trusts only these certificates, or the operating system's if there are none."""
+    """Return a TLS context that trusts only the CA certificates in `ca_pem`, or the operating system's CAs if
+    `ca_pem` is empty.
+    """
     try:
         context = ssl.create_default_context(cadata=ca_pem or None)
     except (ssl.SSLError, ValueError, TypeError):

@@ -42,7 +42,9 @@ def is_secure(url: str) -> bool:
 
 
 def check_proxy(url: str) -> None:
-    """Raise `UsageError` if the text cannot be a proxy. The error omits the text, which may contain a password."""
+    """Raise `UsageError` unless the URL is a valid proxy address. The error omits the URL, which may contain a
+    password.
+    """
     if _scheme(url) != "http" or urllib.parse.urlsplit(url).port is None:
         raise errors.UsageError(
             "the address of the proxy is invalid: it must have the form http://HOST:PORT, without credentials"
@@ -50,7 +52,9 @@ def check_proxy(url: str) -> None:
 
 
 def check_issuer(url: str) -> None:
-    """Raise `UsageError` if the text cannot be an issuer. The error omits the text, which may contain a password."""
+    """Raise `UsageError` unless the URL is a valid OpenID Connect issuer. The error omits the URL, which may
+    contain a password.
+    """
     if not is_secure(url) or "?" in url or "#" in url:
         raise errors.UsageError(
             "the issuer is invalid: it must be an https:// address without credentials or a query",

@@ -58,7 +58,9 @@ def first_objects(
     token: tokens.Token,
     wall: float,
 ) -> Seed:
-    """Create and sign the objects of the first server, which `document` places."""
+    """Create and sign the initial configuration (the seed) of a new system. `document` must place the first server,
+    `server`, at a site.
+    """
     place = topology.place(document, server.name)
     assert place is not None
     signer, body = authority.signer(), model.canonical(document)

@@ -13,7 +13,9 @@ _LEVEL = 1  # an apply waits for the compression
 
 
 def split(prefix: bytes, data: bytes) -> tuple[commands.Put, ...]:
-    """Return the operations that write the chunks. There is always at least one."""
+    """Compress the data, and return the writes that store it in chunks under `prefix`. There is always at least one
+    chunk.
+    """
     packed = zstd.compress(data, level=_LEVEL)
     starts = range(0, len(packed), limits.CHUNK_BYTES)
     return tuple(

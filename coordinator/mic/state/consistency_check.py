@@ -1,7 +1,7 @@
 """Verifies every signature, digest and value in the coordinator's store.
 
-The check is pure: it takes all keys, returns the problems that it finds, and repairs nothing. If it finds none,
-the coordinator can load the store at any of its revisions.
+The check does no I/O: it takes all keys, returns the problems that it finds, and repairs nothing. If the check
+finds no problem, the coordinator can load the store at any of its revisions.
 """
 
 import hashlib
@@ -45,7 +45,7 @@ _VALUES: tuple[tuple[bytes, Callable[[bytes], object]], ...] = (
 
 
 class Inspected(msgspec.Struct, frozen=True):
-    """The result of a check. The store is consistent if `findings` is empty."""
+    """The result of a consistency check of the store. The store is consistent if `findings` is empty."""
 
     keys: int
     signed: int
@@ -56,7 +56,7 @@ class Inspected(msgspec.Struct, frozen=True):
 
 
 def inspect(items: Sequence[port.KeyValue], cluster: names.ClusterId) -> Inspected:
-    """Check all keys of a store, in order."""
+    """Check a store for consistency. `items` must contain all of the store's keys, in sorted order."""
     held = {item.key: item for item in items}
     result: list[str] = []
     signed = _signed(held, cluster, result) if held else ()
@@ -180,7 +180,9 @@ def _values(items: Sequence[port.KeyValue], values: list[str]) -> None:
 
 
 def _tried(key: bytes, items: list[str], act: Callable[[], Any]) -> Any:  # noqa: ANN401 whatever the act gives
-    """Return the result of `act`. If it fails, record the problem and return None."""
+    """Return the result of calling `act`. If the call fails, append a description of the problem with `key` to
+    `items`, and return None.
+    """
     try:
         return act()
     except errors.TiercastError as problem:

@@ -1,12 +1,14 @@
-"""Derives numbered events by comparing successive observations of the system, and keeps the most recent ones. The
-module is pure.
+"""Derives numbered events by comparing successive observations of the system, and keeps the most recent events in
+memory. This module does no I/O.
 
-Nothing is recorded while there are no readers. An event describes what changed since the previous event, so
+Nothing is recorded while no client reads events. An event describes what changed since the previous observation, so
 intermediate states may be missing.
 
-Invariants: event numbers are consecutive within a term. A reader either receives every event after its last one
-or is told to start again. One observation produces at most `SERVERS_AT_ONCE` server events; larger changes are
-summarised by site.
+Invariants:
+
+- Event numbers are consecutive within a leadership term.
+- A reader either receives every event after the last one that it saw, or is told to start again.
+- One observation produces at most `SERVERS_AT_ONCE` server events. Larger changes are summarised by site.
 """
 
 from collections import Counter, deque
@@ -33,7 +35,9 @@ class Server(msgspec.Struct, frozen=True):
 
 
 class Look(msgspec.Struct, frozen=True):
-    """One observation of the system."""
+    """A snapshot of the active revision, its rollout and the servers' states. Events are derived by comparing two
+    such snapshots.
+    """
 
     wall: float
     version: names.Version
@@ -73,7 +77,7 @@ class Journal:
         self._kept.append(msgspec.structs.replace(event, id=self.last))
 
     def after(self, last: str) -> tuple[views.Event, ...] | None:
-        """Return all events after `last`, or None if that event is no longer kept."""
+        """Return all events after the event with the id `last`, or None if that event is no longer kept."""
         term, _, number = last.partition(".")
         if term != str(self._term) or not number.isdecimal() or len(number) > 15:
             return None
@@ -85,7 +89,7 @@ class Journal:
 
 
 class Book:
-    """One coordinator's journal, and the time of its last entry."""
+    """Holds a coordinator's in-memory event journal, and records when the system was last observed for new events."""
 
     def __init__(self) -> None:
         self.journal: Journal | None = None
@@ -132,7 +136,9 @@ def _servers(before: Look, now: Look, reasons: Mapping[names.ServerId, str]) -> 
 
 
 def _sites(before: Look, now: Look, moved: list[names.ServerId]) -> Iterator[views.Event]:
-    """Yield the counts of each affected site, for a change that involves too many servers to list."""
+    """Yield one event for each affected site, with the number of its servers in each state. These events replace
+    the per-server events if too many servers have changed.
+    """
     concerned = {
         item.site for look in (before, now) for server in moved if (item := look.servers.get(server))
     }

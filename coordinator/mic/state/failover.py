@@ -35,7 +35,7 @@ class Board(msgspec.Struct):
     """The state of each instance, by server and role: `active`, `synced`, `standby`, `stopped` or `unknown`."""
     requests: dict[str, Pending] = {}
     retries: set[str] = set()
-    """The standby groups whose failed move is to be retried."""
+    """The standby groups whose failed handover to another instance is to be retried."""
 
     def dependent_groups(self, sites: Container[str] | None) -> dict[str, str]:
         """Return the groups whose active instance depends on the coordinator, each with the reason. If `sites` is
@@ -48,7 +48,9 @@ class Board(msgspec.Struct):
         }
 
     def retry_failed_moves(self) -> None:
-        """Request a retry of every move whose handover was abandoned."""
+        """Request another attempt for every standby group that failed to hand over from its active instance to
+        another instance.
+        """
         self.retries |= {name for name, (record, _view) in self.sets.items() if record.failure}
 
     def failure(self, name: str) -> str:

@@ -30,7 +30,7 @@ class Mark(msgspec.Struct, frozen=True, array_like=True):
     version: names.Version
     target: names.Serial
     reason: str = ""
-    """Why a store at `version` must not issue revisions, if the reason is not that the store is outdated."""
+    """Why the store needs recovery. If empty, the default reason is reported: that the store is outdated."""
 
 
 @runtime_checkable
@@ -81,7 +81,9 @@ class HighWater:
             self.mark, self.damaged = mark, False
 
     def _swapped(self) -> bool:
-        """Move the staged file into place. Returns False if a cleaner of temporary files has removed it."""
+        """Replace the high-water mark file with the staging file. Return False if the staging file is missing, for
+        example because a cleanup job for temporary files has removed it.
+        """
         assert isinstance(self._disk, Staging)
         try:
             self._disk.swap(NAME)
@@ -162,7 +164,12 @@ def judge(
     ledger: mirror.Content | None,
     seed: mirror.Content | None,
 ) -> TakeSeed | Sound | Recover:
-    """Decide how to start. `stored` is None if the store is empty, and `ledger` is what this server has accepted."""
+    """Decide whether the coordinator can use its store, must initialise the store from the seed, or must wait for a
+    recovery.
+
+    `stored` is the configuration in the store, or None if the store is empty. `ledger` is the configuration that
+    this server has accepted, and `seed` is the initial configuration from `server init`.
+    """
     known = names.NO_SERIAL if ledger is None else ledger.numbers.target
     if stored is None:
         return _empty(mark, known, seed)

@@ -1,5 +1,5 @@
 """Determines which maintenance periods and freezes (together called holds) are in force, and which servers they
-cover. The module is pure.
+cover. This module does no I/O.
 
 A hold expires at its end time, whether or not its record has been removed.
 """

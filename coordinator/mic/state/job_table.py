@@ -1,7 +1,7 @@
-"""What the coordinator knows about jobs: the last report of each server, and the runs queued for offline servers.
+"""Holds the coordinator's data about jobs: the last report of each server, and the runs queued for offline servers.
 
-The module is pure. Events are derived by comparing each report with the previous one. Invariant: a run produces
-at most one event, even if the leader changes.
+This module does no I/O. Events are derived by comparing each report with the previous one. Invariant: a run
+produces at most one event, even if the leader changes.
 """
 
 import datetime as dt
@@ -47,10 +47,10 @@ class Table:
         self.reports: dict[names.ServerName, Jobs] = {}
         self.unsaved: set[names.ServerName] = set()
         self.news: list[tuple[names.ServerName, str, job_messages.Run]] = []
-        """The runs that have no event yet, with their server and role."""
+        """The job runs for which an event still has to be stored, each with its server and role."""
         self.queue: dict[str, Queued] = {}
         self.orders = 0
-        """The number of orders to run a job that have been sent in this leadership term."""
+        """The number of instructions to run a job that this leader has sent."""
         self._due: dict[names.ServerName, tuple[float, object]] = {}
 
     def load(self, reports: Mapping[bytes, bytes], queue: Iterable[bytes]) -> None:
@@ -76,7 +76,9 @@ class Table:
         )
 
     def is_due(self, server: names.ServerName, connection: object, now: float) -> bool:
-        """Return whether to ask a server. `connection` changes when the server reconnects or its ack changes."""
+        """Return whether a server should be polled for its job report now. `connection` is any value that changes
+        when the server reconnects or its ack changes; such a change makes the poll due immediately.
+        """
         due, asked_over = self._due.get(server, (now, None))
         return now >= due or asked_over != connection
 
@@ -87,12 +89,12 @@ class Table:
         self._due[server] = (now + 2 * RETRY_S, connection)
 
     def expect(self, server: names.ServerName, now: float) -> None:
-        """Note that a run has been requested, so that the server is asked soon."""
+        """Schedule an early poll of a server, because the server has just been asked to run a job."""
         if server in self._due:
             self._due[server] = (now + RUNNING_POLL_S[0], self._due[server][1])
 
     def take(self, server: names.ServerName, report: job_messages.Report, now: float) -> None:
-        """Record a server's report."""
+        """Record a server's job report, queue the events that it causes, and schedule the server's next poll."""
         before = self.reports.get(server, {})
         for role, status in report.jobs.items():
             self.news += ((server, role, run) for run in _notable(before.get(role), status))
@@ -105,13 +107,13 @@ class Table:
 
 
 def _brief(status: job_messages.Status) -> job_messages.Status:
-    """Return the status with only the last finished run and the current run."""
+    """Return a job's status, reduced to only the last finished run and the current run."""
     kept = (status.last_finished, *status.runs[-1:])
     return msgspec.structs.replace(status, runs=tuple(run for run in status.runs[-2:] if run in kept))
 
 
 def _pause_s(status: job_messages.Status, server_now: float) -> float:
-    """Return how long it will be until the job has something new to report."""
+    """Return the seconds to wait before polling a job again, based on its current run or its next scheduled run."""
     shortest_s, longest_s = RUNNING_POLL_S
     if status.runs and status.runs[-1].result == job_messages.RUNNING:
         return min(max(server_now - status.runs[-1].started, shortest_s), longest_s)
@@ -134,6 +136,8 @@ def _notable(before: job_messages.Status | None, after: job_messages.Status) -> 
 
 
 def describe(role: str, run: job_messages.Run) -> str:
-    """Return the text of a run's event. It has the start time, because a result may arrive days later."""
+    """Return the text of the event for a job run. The text includes the run's start time, because the result may
+    reach the coordinator days later.
+    """
     started = f"{dt.datetime.fromtimestamp(run.started, dt.UTC):%Y-%m-%d %H:%M:%SZ}"
     return f"job {role}, started {started}" + (f": {run.detail}" if run.detail else "")

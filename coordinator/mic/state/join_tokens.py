@@ -62,8 +62,8 @@ async def scan(store: port.Store) -> list[Join]:
 
 
 def pruned(every: list[Join], wall: float) -> tuple[commands.Operation, ...]:
-    """Return the operations that remove old tokens to make space for a new one. Raises `NoSpaceError` if all are
-    still usable.
+    """Return the operations that remove old join tokens to make space for a new one. Raises `NoSpaceError` if the
+    limit is reached and all tokens are still usable.
     """
     over = [join for join in every if join.state(wall) != "open"]
     gone = [join for join in over if wall - max(join.expires, join.used) > KEPT_S]

@@ -1,9 +1,9 @@
-"""The persistent event log: revisions, the results of their rollouts, and servers that failed or recovered. The
-module is pure.
+"""The persistent event log: revisions, the results of their rollouts, and servers that failed or recovered. This
+module does no I/O.
 
 Each observation is compared with the log's own last entry for every server, so a new coordinator continues where
-the previous one stopped. Transient states (`applying`, `held`, `leaving`) produce no events, so a successful
-apply takes two lines.
+the previous one stopped. Transient states (`applying`, `held`, `leaving`) produce no events, so a successful apply
+adds only two events.
 
 Invariants: replaying the log yields the current settled state, as far back as the log reaches. The log exceeds
 `limits.EVENTS_KEPT` events only until the next batch is written.
@@ -60,7 +60,9 @@ class Log:
             yield from ((first + index, events[index]) for index in reversed(range(len(events))))
 
     def take(self, batch: Batch) -> None:
-        """Record that the batch was committed and that the batches returned by `expired` were deleted."""
+        """Add a batch of events to the in-memory log after the batch has been committed, and drop the expired
+        batches that the same commit deleted.
+        """
         for event in batch[1]:
             match event.kind:
                 case "server":
@@ -76,7 +78,9 @@ class Log:
         self.batches.append(batch)
 
     def expired(self, coming: int) -> tuple[int, ...]:
-        """Return the numbers of the batches to delete before `coming` events are added."""
+        """Return the event batches that must be deleted to make space for `coming` new events. Each batch is
+        identified by the number of its first event.
+        """
         total, gone = coming + sum(len(events) for _, events in self.batches), list[int]()
         for first, events in self.batches:
             if total - len(events) < limits.EVENTS_KEPT:
@@ -93,7 +97,8 @@ class Log:
     def unwell(self) -> AbstractSet[str]:
         """Return the names of the servers that have not converged according to the log.
 
-        An observation for `look` must include these servers. It may omit any other server that has converged.
+        An observation that is passed to `look` must include these servers, and may omit any other server that has
+        converged.
         """
         return self._unwell
 
@@ -105,7 +110,9 @@ class Log:
     def look(
         self, now: event_log.Look, reasons: Mapping[names.ServerId, str], changed: str
     ) -> tuple[records.Event, ...]:
-        """Return the new events for an observation. `changed` describes what the active revision changed."""
+        """Compare an observation of the system with the log, and return the events that the log lacks. `changed`
+        describes what the active revision changed.
+        """
         found: list[records.Event] = []
         if now.version != self._revision:
             found.append(
@@ -160,8 +167,8 @@ class Log:
 
 
 def writes(log: Log, happened: tuple[records.Event, ...]) -> tuple[commands.Operation, ...]:
-    """Return the operations that write a batch and delete expired ones. After the commit, pass the batch to
-    `Log.take`.
+    """Return the operations that store a batch of events and delete the expired batches. After the commit, pass the
+    batch to `Log.take`.
     """
     if not happened:
         return ()

@@ -1,6 +1,6 @@
 """Defines the keys in the coordinator's store, and encodes numbers as sortable keys.
 
-Children may read keys under `/config/`, but never keys under `/private/`.
+Relays and servers may read keys under `/config/`, but never keys under `/private/`.
 """
 
 from coordinator import names
@@ -31,7 +31,10 @@ PREPARATIONS = b"/private/preparations"
 HOLDS = b"/private/holds"
 """The key for the maintenance periods and freezes. Release 0.1.0 ignores this key."""
 ROLLOUT = b"/private/rollout"
-"""The most recent rollout that was more than a plain apply. `MIGRATION`, `STAGED` and `TRIAL` summarise it for 0.2.0."""
+"""The key for the most recent rollout that was more than a plain apply.
+
+Release 0.2.0 does not read this key, so the rollout is also summarised under `MIGRATION`, `STAGED` and `TRIAL`.
+"""
 MIGRATION = b"/private/migration"
 """The current or most recent migration. Release 0.1.0 ignores this key."""
 MIGRATION_DOCUMENTS = b"/private/migration-documents/"
@@ -51,7 +54,7 @@ KV_REQUESTS = b"/private/kv-requests/"
 ACTIVE = b"/private/active/"
 """The active instance of each standby group. Release 0.1.0 ignores these keys."""
 VOTES = b"/private/votes/"
-"""The coordinator's vote for each set of instances. Releases up to 0.2.0 neither read nor write these keys."""
+"""The coordinator's vote for each standby group. Releases up to 0.2.0 neither read nor write these keys."""
 
 NOWHERE = "-"
 """The site name that is used for servers without a site."""
@@ -107,8 +110,8 @@ def draft(draft_id: str) -> bytes:
 
 
 def draft_text(draft_id: str) -> bytes:
-    """Return the key prefix for the chunks of a draft's text. It is outside the prefix of the drafts, so that
-    listing drafts does not read their texts.
+    """Return the key prefix for the chunks of a draft's text. This prefix is outside `DRAFTS`, so that listing
+    drafts does not read their texts.
     """
     return b"/private/draft-texts/" + draft_id.encode() + b"/"
 
@@ -121,7 +124,9 @@ def kv_lease(lease: int) -> bytes:
 
 
 def kv_request(digest: str) -> bytes:
-    """Return the key of a stored result, which makes retries of a request safe."""
+    """Return the key of the idempotency record of a key-value request. The record stores the request's result, so
+    that a retry is not executed again.
+    """
     return KV_REQUESTS + digest.encode()
 
 

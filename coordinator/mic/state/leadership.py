@@ -3,10 +3,13 @@
 Acquiring leadership increments the term in one transaction. Every later transaction is conditional on that term
 (invariant I7), so a deposed coordinator changes nothing and learns that it was deposed.
 
-The lease keeps the other coordinators on standby. It is renewed every second and trusted for only two thirds of
-its time to live, by the local monotonic clock, so its holder stops before another coordinator can acquire it.
-With a single member, no other process can open the store, so a late renewal is harmless. A standby revokes the
-lease of a leader that has failed (see `takeover`), so only the term, and never the lease, excludes other leaders.
+The lease keeps the other coordinators on standby. The leader renews the lease every second, and relies on it for
+only two thirds of its time to live, as measured by the local monotonic clock. The leader therefore stops before
+another coordinator can acquire the lease. If the store has a single member, no other process can open the store, so
+a late renewal is harmless.
+
+A standby revokes the lease of a leader that has failed (see `takeover`). Only the term, and never the lease,
+guarantees that two coordinators cannot both write.
 
 `commit` returns only once the change is durable. If the outcome is unknown, it raises `UnknownOutcomeError`. This
 leader then stops writing, and the next leader reloads the store.
@@ -45,11 +48,11 @@ class HeldError(errors.ConflictError):
 
 
 async def holder(store: port.Store, server: names.ServerId) -> names.ServerId | None:
-    """Return the other server that holds the leadership, or None if the leadership is free. Raises
-    `NoQuorumError` if the store has no quorum.
+    """Return the other server that holds the leadership, or None if the leadership is free. Raises `NoQuorumError`
+    if the store has no quorum.
 
-    A lease from this server counts as free. The process that acquired the lease had this server's store open, and
-    only one process can have the store open at a time.
+    A lease that this server holds counts as free. Only one process at a time can open this server's store, so the
+    process that acquired that lease must have exited.
     """
     item = await store.get(keys.LEASE)
     if item is None:
@@ -72,7 +75,7 @@ async def name_of(store: port.Store, server: names.ServerId) -> str:
 
 
 class Means(msgspec.Struct, frozen=True):
-    """The services that the leadership code receives from the process that it runs in."""
+    """The dependencies of the leadership code: this server's id, a clock and a source of randomness."""
 
     server: names.ServerId
     clock: effects.Clock
@@ -102,7 +105,7 @@ class Office:
 
     @classmethod
     async def take(cls, store: port.Store, means: Means) -> "Office":
-        """Increment the term and acquire the lease.
+        """Become the leader by incrementing the leadership term and acquiring the leadership lease.
 
         Raises `HeldError` if another coordinator is the leader, `ConflictError` if others keep incrementing the
         term, or any error of the store.
@@ -152,13 +155,13 @@ class Office:
 
     @property
     def left_s(self) -> float:
-        """Return the seconds for which the lease may be used without another renewal."""
+        """Return the seconds for which this coordinator may still act as the leader without renewing its lease."""
         if self.over:
             return 0.0
         return math.inf if self.is_alone else max(0.0, self._until - self._clock.monotonic())
 
     async def renew(self) -> None:
-        """Renew the lease. Raises `DeposedError` if it has expired, or any error of the store."""
+        """Renew the leadership lease. Raises `DeposedError` if it has expired, or any error of the store."""
         begun = self._clock.monotonic()
         try:
             await self._store.keep_alive(self._lease)
@@ -167,8 +170,9 @@ class Office:
         self._until = begun + ACTS_S
 
     async def _lease_anew(self) -> None:
-        """Reacquire a lease that expired while this process was suspended. With a single member, nobody else can
-        have held it.
+        """Reacquire a leadership lease that expired while this process was suspended. This is safe only if the
+        store has a single member, because no other coordinator can then have become the leader. Raises
+        `DeposedError` if the store has other members.
         """
         if not self.is_alone:
             self.over = True
@@ -178,12 +182,14 @@ class Office:
         self._lease = lease
 
     async def release(self) -> None:
-        """Release the lease so that another coordinator can take over immediately. Raises any error of the store."""
+        """Release the lease so that another coordinator can take over immediately. Errors of the store are passed
+        on to the caller.
+        """
         self.over = True
         await self._store.revoke(self._lease)
 
     def end(self) -> None:
-        """Stop writing. A commit that is still waiting for the store fails with an unknown outcome.
+        """Stop writing to the store. A commit that is still waiting for the store fails with an unknown outcome.
 
         This keeps an unresponsive store from blocking the commit's caller or the coordinator's shutdown.
         """
@@ -195,10 +201,12 @@ class Office:
     async def commit(
         self, operations: Sequence[commands.Operation], compare: Sequence[commands.Compare] = ()
     ) -> int:
-        """Write if the term is unchanged and `compare` holds, and return the store's new revision.
+        """Commit the operations if this coordinator is still the leader and the conditions in `compare` hold.
+        Return the store's new revision.
 
-        Raises `DeposedError`, `ConflictError` if a condition failed, or `UnknownOutcomeError`. Any other error of
-        the store means that nothing was written.
+        Raises `DeposedError` if this coordinator is no longer the leader, `ConflictError` if a condition failed,
+        and `UnknownOutcomeError` if the store did not report the result. Any other error of the store means that
+        nothing was written.
         """
         async with self._turn:
             if not self.left_s:
@@ -219,8 +227,8 @@ class Office:
         """Retry the transaction under the same request id until its result is known. The store applies it only
         once.
 
-        After one unknown result, a later error does not prove that nothing was written, because it only concerns
-        the retry.
+        Once an attempt has ended with an unknown result, an error from a later attempt does not prove that nothing
+        was written, because the earlier attempt may have succeeded.
         """
         doubtful = False
         for tried in range(TRIES):

@@ -1,5 +1,5 @@
-"""Derives from a document the servers that must acknowledge it, and their membership records (admissions). The
-module is pure.
+"""Derives from a document the servers that must acknowledge it, and their membership records (admissions). This
+module does no I/O.
 
 A server that the document lists but that has not joined yet gets a placeholder id and is shown as `unknown`. A
 server that the active document no longer places is `leaving` until it acknowledges `released`, and only then
@@ -63,7 +63,9 @@ def asked(content: mirror.Content, expanded: expansion.Expanded) -> dict[names.S
 
 
 class LastAsked:
-    """Caches `asked` until the membership records or placements change, which most revisions do not do."""
+    """Caches the set of servers that must acknowledge a revision (the result of `asked`). The cache stays valid
+    until the membership records or the servers' sites change, which most revisions leave untouched.
+    """
 
     def __init__(self) -> None:
         self._admissions: object = None
@@ -83,7 +85,8 @@ class LastAsked:
 def seated(content: mirror.Content, expanded: expansion.Expanded) -> tuple[objects.Admission, ...]:
     """Return the membership records that this document changes, with new serial numbers.
 
-    The records belong to placed servers, and to unassigned servers for which the coordinator's addresses change.
+    A record changes if the document newly places its server or moves the server to another site. The record of an
+    unassigned server also changes if the coordinator's addresses change.
     """
     places = topology.places(expanded.document)
     parents = bootstrap.coordinator_addresses(expanded)

@@ -1,6 +1,7 @@
-"""Stores the two documents between which a migration in progress moves.
+"""Stores the document from which a migration in progress started, and the document that the migration leads to.
 
-The documents in between are never stored, because `config.migration` derives each one from the active document.
+The documents of the intermediate steps are never stored, because `config.migration` derives each one from the
+active document.
 """
 
 from collections.abc import Mapping
@@ -28,7 +29,9 @@ class Documents(msgspec.Struct, frozen=True):
     """
 
     def texts_of(self, document: model.Document) -> tuple[records.Text, ...]:
-        """Return the files of either end of the migration. A document in between has none."""
+        """Return the uploaded files of a document if it is the migration's starting document or its goal. The
+        document of an intermediate step has no files.
+        """
         if document == self.goal:
             return self.texts
         return self.base_texts if document == self.base else ()
@@ -38,7 +41,7 @@ class Documents(msgspec.Struct, frozen=True):
         return (self.goal, self.base) if migration.back else (self.base, self.goal)
 
     def named_in(self, record: rollout_record.Record) -> rollout_record.Record:
-        """Return the record with the digests of these documents."""
+        """Return a copy of a rollout record whose migration refers to these two documents by their digests."""
         goal, before = (model.digest(model.canonical(document)) for document in (self.goal, self.base))
         return rollout_record.with_migration(record, goal=goal, before=before)
 
@@ -68,7 +71,9 @@ async def _document(store: port.Store, wanted: names.Digest) -> model.Document:
 
 
 def writes(before: Documents | None, after: Documents | None) -> tuple[commands.Operation, ...]:
-    """Return the operations that replace one set of stored documents with another."""
+    """Return the operations that replace a migration's stored documents (`before`) with new ones (`after`). None
+    stands for no documents.
+    """
     if before is after:
         return ()
     old, new = _by_prefix(before), _by_prefix(after)

@@ -32,7 +32,9 @@ class Move(msgspec.Struct, frozen=True, array_like=True):
         return membership.seats(self.members)
 
     def begun(self, members: tuple[str, ...]) -> bool:
-        """Return whether these members form the new group."""
+        """Return whether the store already runs with the members that this move leads to. `members` lists the
+        store's current member ids.
+        """
         return set(members) == set(self.members)
 
 
@@ -44,7 +46,9 @@ class Progress(Protocol):
 
     @property
     def behind(self) -> int:
-        """Return the number of missing entries, or a negative number until the server has the full snapshot."""
+        """Return how many log entries the server has yet to copy, or a negative number if it has not received the
+        whole snapshot yet.
+        """
         ...
 
     @property
@@ -60,7 +64,7 @@ class Copies(Protocol):
     """The interface to the transfers that copy the store from this coordinator to its future members."""
 
     def taking(self, server: names.ServerId) -> Progress | None:
-        """Return a server's progress, or None if it has not reported recently."""
+        """Return a server's progress in copying the store, or None if the server has not reported recently."""
         ...
 
     async def answer_knocks(self, address: str) -> None:

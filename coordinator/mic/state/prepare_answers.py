@@ -1,5 +1,5 @@
-"""The servers' responses about the prepared revision, with their time. They are kept only in this coordinator's
-memory.
+"""Holds the responses in which servers report whether they have stored the prepared revision. The responses are
+kept only in this coordinator's memory.
 """
 
 import anyio
@@ -10,7 +10,7 @@ from coordinator.apitypes import prepare
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """A server agent's response, as it was sent."""
+    """A server agent's report on whether it has stored and checked the prepared revision."""
 
     revision: int = 0
     digest: str = ""
@@ -33,6 +33,8 @@ class Looks:
         self.turn = anyio.Lock()
 
     def of(self, digest: str) -> None:
-        """Forget the answers about any other revision."""
+        """Select the prepared revision with this digest, and discard the responses if they refer to a different
+        revision.
+        """
         if self.digest != digest:
             self.digest, self.servers, self.relays, self.time = digest, {}, {}, float("-inf")

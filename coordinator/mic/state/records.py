@@ -19,7 +19,7 @@ class Rollout(msgspec.Struct, frozen=True, array_like=True):
     version: names.Version
     digest: names.Digest
     started: float
-    """The time is given in seconds since 1970 (Unix time)."""
+    """When the revision was activated, as Unix time."""
     roles: int
     sites: int
     asked: int
@@ -54,7 +54,9 @@ class Draft(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Preparation(msgspec.Struct, frozen=True, array_like=True):
-    """The revision that one request prepared or withdrew."""
+    """The record of a request that prepared or withdrew a revision. It is kept so that a retry of the request can
+    be recognised.
+    """
 
     request: str
     author: str
@@ -75,14 +77,16 @@ class Hold(msgspec.Struct, frozen=True, array_like=True):
     site: str
     """The site to which the hold applies. The site and the server are both empty for a system-wide freeze."""
     until: float
-    """The time is given in seconds since 1970 (Unix time)."""
+    """When the maintenance period or freeze ends, as Unix time."""
     since: float
     author: str
     message: str = ""
 
     @property
     def subject(self) -> tuple[str, str, str]:
-        """Return what the hold applies to. Each subject has at most one hold."""
+        """Return the kind, the server and the site of this maintenance period or freeze. At most one hold exists
+        for each such combination.
+        """
         return self.kind, self.server, self.site
 
 
@@ -127,7 +131,7 @@ class Staged(msgspec.Struct, frozen=True, array_like=True):
     author: str
     message: str
     started: float
-    """The time is given in seconds since 1970 (Unix time)."""
+    """When the staged rollout started, as Unix time."""
     state: str
     """The state of the rollout: `running`, `paused`, `stopped`, `aborted` or `done`."""
     stage: int = 0
@@ -153,7 +157,7 @@ class Trial(msgspec.Struct, frozen=True, array_like=True):
     """The version that is restored if the revision is not confirmed."""
     seconds: float
     until: float
-    """The time is given in seconds since 1970 (Unix time)."""
+    """The deadline for confirming the revision, as Unix time."""
     author: str
     state: str = "waiting"
     """The state of the confirmation: `waiting`, `confirmed` or `reverted`."""
@@ -227,7 +231,7 @@ class Event(msgspec.Struct, frozen=True, array_like=True):
     """One entry of the event log, as `tiercast events --since` shows it."""
 
     wall: float
-    """The time is given in seconds since 1970 (Unix time)."""
+    """When the event was recorded, as Unix time."""
     kind: str
     """The kind of event: `revision`, `rollout`, `server`, `stages`, `hold` (maintenance or a freeze), or `site`
     if many servers changed together.
@@ -261,7 +265,7 @@ class Trace(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Term(msgspec.Struct, frozen=True, array_like=True):
-    """The coordinator's leadership term. The last coordinator to write it is the leader."""
+    """The coordinator's leadership term. The coordinator that last wrote this record is the leader."""
 
     term: int
     server: names.ServerId

@@ -1,5 +1,5 @@
-"""Aggregates the servers' own metrics: program restarts by reason, and the earliest certificate expiry. The
-module is pure.
+"""Aggregates the servers' own metrics: program restarts by reason, and the earliest certificate expiry. This module
+does no I/O.
 
 A server is polled when its ack changes, and once an hour. Totals never decrease, and restarts from before a
 server's first response are not counted. The set of reasons stays small, whatever a server reports.

@@ -19,7 +19,7 @@ from coordinator.trust import signing
 
 
 class Prepared(msgspec.Struct, frozen=True):
-    """A revision that was distributed and is not active."""
+    """A revision that has been sent to the servers in advance but is not active yet."""
 
     record: objects.Record
     body: bytes
@@ -43,7 +43,7 @@ class State(msgspec.Struct, frozen=True):
     audit_next: int
     prepared: Prepared | None = None
     preparations: tuple[state_records.Preparation, ...] = ()
-    """The last preparations and withdrawals with a request id, newest last."""
+    """The most recent requests with an id that prepared or withdrew a revision, newest last."""
     latest_rollout: rollout_store.Latest = rollout_store.Latest()
     holds: tuple[state_records.Hold, ...] = ()
     """The maintenance periods and freezes, including those that have just expired."""
@@ -128,8 +128,8 @@ async def _prepared(store: port.Store, content: mirror.Content, keyring: signing
 
 
 def unloaded(content: mirror.Content, data: bytes | None) -> State:
-    """Return a state that holds only a configuration from another source. It is served during recovery and never
-    stored.
+    """Build the coordinator's state from a configuration that does not come from the store, such as this server's
+    local configuration cache. That state is served while the store needs recovery, and is never stored.
     """
     expanded = NOBODY if data is None else expansion.expand(model.decode(data))
     record = content.record
@@ -138,7 +138,9 @@ def unloaded(content: mirror.Content, data: bytes | None) -> State:
 
 
 async def body(store: port.Store, digest: names.Digest) -> bytes | None:
-    """Return a document's bytes. Raises `DamagedError` if they do not match the digest."""
+    """Read the document with this digest from the store, or return None if it is not stored. Raises `DamagedError`
+    if the stored bytes do not match the digest.
+    """
     data = await chunks.read(store, keys.body(digest))
     if data is not None and model.digest(data) != digest:
         raise errors.DamagedError(f"the stored document {digest} does not match its digest")
@@ -184,8 +186,8 @@ async def _seen(store: port.Store) -> dict[str, state_records.SiteSeen]:
 
 
 def prune(past: State, held: frozenset[int]) -> tuple[tuple[commands.Operation, ...], State]:
-    """Remove old revisions. Keep the last `REVISIONS_KEPT` revisions, and keep the revisions in `held`, which
-    some server still has.
+    """Return the operations that remove old revisions, and the state without those revisions. The last
+    `REVISIONS_KEPT` revisions are kept, and so are the revisions in `held`, which some server still has.
     """
     newest = sorted(past.records)[-limits.REVISIONS_KEPT :]
     kept = held.union(newest)

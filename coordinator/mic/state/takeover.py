@@ -30,9 +30,10 @@ async def until_change(store: port.Store, timeout_s: float) -> None:
 
 
 async def evict_failed_leader(store: port.Store) -> names.ServerId | None:
-    """Revoke the leader lease if its holder has failed, and return that server. Raises the errors of the store.
+    """Revoke the leader lease if its holder has failed, and return that server. Errors of the store are passed on
+    to the caller.
 
-    The users could not renew their leases while the leader was silent, so all lease timers start again.
+    The timers of all leases are restarted, because users could not renew their leases while the leader was down.
     """
     if not isinstance(store, port.Replicated):
         return None

@@ -1,7 +1,7 @@
 """Handles `cfg.events`, which follows events, and `cfg.diff`, which compares documents.
 
-The system's state is inspected at most once every `LOOK_S` seconds, however many clients follow the events, and
-not at all if none do.
+However many clients follow the events, the system's state is inspected at most once every `LOOK_S` seconds. If no
+client follows them, the state is not inspected.
 """
 
 from collections.abc import Set as AbstractSet
@@ -42,7 +42,8 @@ async def _looked(ctx: context.RequestContext) -> event_log.Journal:
 def observe(
     ctx: context.RequestContext, unwell: AbstractSet[str] | None = None
 ) -> tuple[event_log.Look, dict[names.ServerId, str]]:
-    """Return the observed state, and the reason why each unconverged server has not converged.
+    """Return a snapshot of the active revision, its rollout and the servers' states, together with the reason why
+    each unconverged server has not converged.
 
     If `unwell` is given, a converged server is included only if its name is in `unwell`.
     """
@@ -98,7 +99,9 @@ async def events(
 
 
 async def differ(ctx: context.RequestContext, _caller: context.Caller, request: views.Diff) -> views.Differs:
-    """Return the differences between two documents. Raises `InvalidError`, `NotFoundError` or `UsageError`."""
+    """Return the differences between two documents. Raises `InvalidError` if a document has errors, `NotFoundError`
+    if a draft or revision does not exist, and `UsageError` if the request is malformed.
+    """
     old, old_name = await _document(ctx, request.old)
     new, new_name = await _document(ctx, request.new)
 
@@ -128,7 +131,9 @@ async def differ(ctx: context.RequestContext, _caller: context.Caller, request: 
 async def _document(
     ctx: context.RequestContext, source: base.Source | None
 ) -> tuple[document_source.Prepared, str]:
-    """Return the document, and the name to use for it in messages."""
+    """Load one of the two documents of a diff, and return it with the name to show for it. The default is the
+    active revision.
+    """
     if source is None or not (source.files or source.draft or source.revision):
         source = base.Source(revision=ctx.state.version.revision)
         if not source.revision:

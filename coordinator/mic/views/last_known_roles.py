@@ -1,4 +1,6 @@
-"""Derives the roles of a server that does not respond from its last ack and the revision that the ack names."""
+"""Reconstructs the roles of an unresponsive server from the server's last ack and from the revision that the ack
+refers to.
+"""
 
 from coordinator import names
 from coordinator.apitypes import base

@@ -28,7 +28,9 @@ _KEY_BYTES = 5  # of msgpack around the id of a server
 
 
 def rest_s(took_s: float) -> float:
-    """Return how long to wait before the next routine commit, given the duration of the last one."""
+    """Return the seconds to wait before the servers' state is saved again. `took_s` is the duration of the last
+    save; a slow save leads to a longer wait.
+    """
     return min(max(limits.SEEN_COMMIT_S, took_s * _REST), limits.SEEN_COMMIT_MAX_S)
 
 
@@ -49,8 +51,8 @@ def _age(seen: convergence.Seen) -> tuple[names.Epoch, float, names.Version]:
 class Places:
     """The known servers, grouped by the store key of their site.
 
-    The grouping is cached while the membership records are unchanged, because computing it would double the cost
-    of `picture`.
+    The grouping is cached while the membership records are unchanged, because recomputing the grouping would double
+    the time that `picture` takes to collect the servers' state.
     """
 
     def __init__(self) -> None:
@@ -130,7 +132,9 @@ def _kept(ack: messages.AckState | None, protocol: int) -> messages.AckState | N
 
 
 def _says_the_same(seen: records.SiteSeen, before: records.SiteSeen | None) -> bool:
-    """Return whether two states differ only in their timestamps, which does not justify a commit."""
+    """Return whether a site's current and stored server states are equal apart from their timestamps. A change of
+    timestamps alone does not justify a commit.
+    """
     if before is None or seen.servers.keys() != before.servers.keys():
         return False
     held = before.servers
@@ -140,7 +144,7 @@ def _says_the_same(seen: records.SiteSeen, before: records.SiteSeen | None) -> b
 
 
 class Watcher:
-    """Decides when the servers' state must be committed."""
+    """Saves the last known state of the servers to the store when that state has changed."""
 
     def __init__(self, ctx: context.RequestContext) -> None:
         self._ctx = ctx
@@ -171,12 +175,14 @@ class Watcher:
 
     @property
     def has_news(self) -> bool:
-        """Whether anything has changed since the last commit."""
+        """Whether the state of the servers may have changed since it was last saved."""
         moved = self._ctx.master.convergence.index != self._index or self._ctx.settled != self._settled
         return moved and not self._ctx.recovery
 
     async def commit(self) -> bool:
-        """Commit the changes, and return whether there were any. Raises the errors of a commit."""
+        """Save the changed server states and the new events to the store, and return whether anything was written.
+        Raises the error of the store if the commit fails.
+        """
         if not self.has_news:
             return False
         ctx = self._ctx

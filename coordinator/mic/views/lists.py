@@ -133,7 +133,7 @@ def _places(
 
 
 def _troubles(place: _Place) -> Mapping[names.RoleName, messages.RoleAck]:
-    """Return the roles that a server lists in its ack, which are those that are unhealthy or not ready yet."""
+    """Return the roles that a server's last ack reports as unhealthy or not ready yet, keyed by name."""
     if place.facts is None or place.facts.ack is None:
         return {}
     return {role.role: role for role in place.facts.ack.roles}
@@ -275,8 +275,8 @@ def _cursor(after: str) -> _Key:
 def _paged(
     rows: Iterator[_Entry], key: Callable[[_Entry], _Key], after: str, limit: int
 ) -> tuple[tuple[_Entry, ...], str]:
-    """Return the next rows after the cursor, in order, and the next cursor. Only the rows that are shown are
-    created.
+    """Return the page of rows that follows the cursor `after`, and the cursor for the next page. `rows` is consumed
+    lazily, so the rows beyond the page are not built.
     """
     begun = (row for row in rows if not after or key(row) > _cursor(after))
     page = tuple(itertools.islice(begun, min(max(limit, 1), PAGE)))

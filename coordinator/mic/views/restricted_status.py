@@ -13,7 +13,9 @@ from coordinator.mic.views import status as views_status
 async def status(
     ctx: context.RequestContext, caller: context.Caller, request: base.Status
 ) -> base.StatusView:
-    """Respond with only what the caller may see. Raises `NotFoundError` for an unknown or hidden site or server."""
+    """Return the status of the system, limited to the sites that the caller may see. Raises `NotFoundError` if the
+    requested site does not exist or is hidden from the caller.
+    """
     seen = visibility.sites(ctx, caller.person)
     if seen is None:
         return await views_status.status(ctx, caller, request)
@@ -35,7 +37,9 @@ async def status(
 async def describe(
     ctx: context.RequestContext, caller: context.Caller, request: base.Describe
 ) -> base.Described:
-    """Respond with only what the caller may see. Raises `NotFoundError` for an unknown or hidden site or server."""
+    """Describe one server. Raises `NotFoundError` if the server does not exist or belongs to a site that is hidden
+    from the caller.
+    """
     seen = visibility.sites(ctx, caller.person)
     name = names.ServerName(request.server)
     if seen is not None and topology.places(ctx.state.document).get(name) not in seen:

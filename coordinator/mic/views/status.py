@@ -1,7 +1,7 @@
 """Builds the responses to `status`, `describe` and rollout requests from the state in memory.
 
-The document limits the size of a response. A server that is offline or not ready is listed by name and is never
-shown as healthy.
+The size of a response is limited by the size of the configuration document. A server that is offline or not ready
+is listed by name and is never shown as healthy.
 """
 
 import collections
@@ -48,8 +48,9 @@ class _ShellStatus(msgspec.Struct, frozen=True):
 async def rollout(
     ctx: context.RequestContext, _caller: context.Caller, request: base.WaitRollout
 ) -> base.RolloutView:
-    """Return the rollout as soon as the long-poll index exceeds the index in the request, or after `wait_s`.
-    Raises `NotFoundError` if there is no such rollout.
+    """Return the state of a rollout. For the active rollout, first wait until the coordinator's state has changed
+    since the `index` in the request, for at most `wait_s` seconds. Raises `NotFoundError` if there is no such
+    rollout.
     """
     if request_rollout.is_active(
         ctx, request_rollout.find(ctx, request.rollout)
@@ -77,7 +78,9 @@ def _progress(ctx: context.RequestContext) -> Iterator[base.SiteProgress]:
 
 
 def by_site(ctx: context.RequestContext) -> dict[names.SiteName, list[names.ServerId]]:
-    """Return the targeted servers by site, including sites that have none."""
+    """Return the servers that must acknowledge the active revision, grouped by site. A site without servers is
+    included with an empty list.
+    """
     sites: dict[names.SiteName, list[names.ServerId]] = {site: [] for site in ctx.state.document.structure}
     for server, item in ctx.master.convergence.asked.items():
         sites.setdefault(item.site, []).append(server)
@@ -139,8 +142,8 @@ def _missing(
 def _named(
     ctx: context.RequestContext, waited: dict[convergence.Sync, list[names.ServerId]]
 ) -> tuple[base.Blocking, ...]:
-    """Return the first servers by severity and name. The function avoids sorting all servers, because that would
-    dominate the request's cost.
+    """Return up to `NAMED` of the servers that a rollout is waiting for, ordered by severity and name. The function
+    avoids sorting all servers, because that would dominate the request's cost.
     """
     request = ctx.master.convergence.asked
     result: list[names.ServerId] = []
@@ -152,8 +155,8 @@ def _named(
 
 
 def since_s(ctx: context.RequestContext, server: names.ServerId) -> float:
-    """Return for how long the server has been in its current state, or offline, during the rollout of this
-    revision.
+    """Return the seconds for which a server has been in its current state. For a connected server, the time is
+    counted from the activation of the current revision at the earliest.
     """
     picture = ctx.master.convergence
     facts = picture.facts[server]
@@ -226,8 +229,8 @@ async def status(
     *,
     only: frozenset[names.SiteName] | None = None,
 ) -> base.StatusView:
-    """Return the status of the system, or of the sites in `only`, as soon as the long-poll index exceeds the
-    index in the request.
+    """Return the status of the system, or of the sites in `only`, after waiting up to `wait_s` seconds for the
+    coordinator's state to change since the `index` in the request.
 
     Raises `NotFoundError` for an unknown site.
     """
@@ -366,7 +369,7 @@ def _expelled_view(admission: objects.Admission) -> base.ServerView:
 
 
 def server_view(ctx: context.RequestContext, server: names.ServerId) -> base.ServerView:
-    """Describe one targeted server."""
+    """Describe the state of one server that must acknowledge the active revision."""
     picture = ctx.master.convergence
     facts, request = picture.facts[server], picture.asked[server]
     ack, linked = facts.ack, bool(facts.links)
@@ -441,8 +444,8 @@ async def _with_programs(
 
 
 def _near(ctx: context.RequestContext, name: str) -> str:
-    """Return a hint for an unknown server name. The hint says what the name refers to instead, or suggests a
-    similar server name.
+    """Return a hint for an unknown server name. If the name belongs to something other than a server, the hint says
+    so. Otherwise, the hint suggests a similar server name.
     """
     known = [item.name for item in ctx.master.convergence.asked.values()]
     return other_names.hint(ctx.state.document, name, None) or findings.near(
