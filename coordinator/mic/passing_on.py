@@ -31,14 +31,14 @@ class PassingOn:
     def __init__(
         self, cluster: names.ClusterId, server: names.ServerId, past: state.State, clock: effects.Clock
     ) -> None:
-        shelf = encoding.BodyCache()
-        shelf.add(past.content.digest, past.body)
-        asked = membership.asked(past.content, past.expanded)
-        served = master.Served(past.content, past.expanded, past.rollout, asked)
-        self.machine = master.Master(cluster, server, served, shelf)
+        bodies = encoding.BodyCache()
+        bodies.add(past.content.digest, past.body)
+        targets = membership.asked(past.content, past.expanded)
+        served = master.Served(past.content, past.expanded, past.rollout, targets)
+        self.machine = master.Master(cluster, server, served, bodies)
         self._served = served
         self._clock = clock
-        self._act: Callable[[Iterable[object]], None] = _nowhere
+        self._act: Callable[[Iterable[object]], None] = _expect_no_outputs
         self._drained = anyio.Event()
         self.expected: frozenset[names.ServerId] = frozenset()
         """The servers whose site relays were connected to the previous coordinator. Their sites learn the new
@@ -70,17 +70,17 @@ class PassingOn:
         """
         missing = set(self.expected)
         with anyio.move_on_after(COME_BACK_S):
-            while missing := missing - self._informed():  # noqa: ASYNC110 the state machine has no event for it
+            while missing := missing - self._relays_with_document():  # noqa: ASYNC110 the state machine has no event for it
                 await anyio.sleep(LOOK_S)
         self._act(self.machine.drain(self._clock.monotonic()))
         with anyio.move_on_after(limits.DRAIN_S):
             await self._drained.wait()
 
-    def _informed(self) -> frozenset[names.ServerId]:
+    def _relays_with_document(self) -> frozenset[names.ServerId]:
         """Return the ids of the servers whose site relay is connected and already has the active document."""
         children, digest = self.machine.publisher.children.values(), self._served.content.digest
         return frozenset(child.peer for child in children if child.holds == digest)
 
 
-def _nowhere(outputs: Iterable[object]) -> None:
+def _expect_no_outputs(outputs: Iterable[object]) -> None:
     assert not tuple(outputs)

@@ -199,10 +199,10 @@ async def reveal(
         version = secret.version(number) if arguments.version or active is None else secret.pinned(active.pin)
         payload = None if version is None else await records.payload(ctx, version.pin)
         if payload is None:
-            kept = ", ".join(str(one.number) for one in secret.versions)
+            stored_versions = ", ".join(str(one.number) for one in secret.versions)
             raise errors.NotFoundError(
                 f"the coordinator does not have version {number} of the secret {name}",
-                hint=f"choose one of the stored versions: {kept}",
+                hint=f"choose one of the stored versions: {stored_versions}",
             )
         await ctx.commit(
             context.Change((), ctx.state, caller=caller, detail=f"secret {name}: version {number}")

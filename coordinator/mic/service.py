@@ -67,7 +67,7 @@ async def _renew_lease(ctx: context.RequestContext) -> float | None:
         return None
     try:
         with anyio.fail_after(ctx.office.left_s):
-            await _renewed(ctx.office)
+            await _renew_with_retries(ctx.office)
     except TimeoutError:
         ctx.step_down(leadership.DeposedError("the leadership lease could not be renewed in time"))
     except errors.TiercastError as problem:
@@ -75,10 +75,10 @@ async def _renew_lease(ctx: context.RequestContext) -> float | None:
     return leadership.RENEW_S
 
 
-async def _renewed(office: leadership.Office) -> None:
+async def _renew_with_retries(leader: leadership.Office) -> None:
     while True:
         try:
-            return await office.renew()
+            return await leader.renew()
         except (errors.NoQuorumError, errors.UnknownOutcomeError, errors.NoSpaceError) as problem:
             _LOG.warning("could not renew the leadership lease yet", reason=problem.message)
             await anyio.sleep(leadership.RETRY_S)
@@ -102,7 +102,7 @@ keep their own state.
 """
 
 
-class _Noticing:
+class _NotifyingMachine:
     """Passes the connection driver's events to the coordinator's state machine, and wakes the waiting tasks
     whenever an event changes the observed state of the servers.
     """
@@ -115,12 +115,12 @@ class _Noticing:
         return self._ctx.master.deadline
 
     def handle(self, event: events.Input, now: float) -> tuple[object, ...]:
-        picture = self._ctx.master.convergence
-        index, state = picture.index, picture.summary.state
+        observed = self._ctx.master.convergence
+        index, state = observed.index, observed.summary.state
         outputs = self._ctx.master.handle(event, now)
-        if picture.index == index:
+        if observed.index == index:
             return outputs
-        if picture.summary.state is state:
+        if observed.summary.state is state:
             self._ctx.notifier.progressed()
         else:
             self._ctx.notifier.notify()
@@ -135,7 +135,7 @@ class Mic:
 
     def __init__(self, ctx: context.RequestContext) -> None:
         self.ctx = ctx
-        self.machine = _Noticing(ctx)
+        self.machine = _NotifyingMachine(ctx)
         self._inbox: deque[requests.Asked | master.Released | master.NewerAdmission] = deque()
         self._wake = anyio.Event()
         self._drained = anyio.Event()
@@ -191,13 +191,13 @@ class Mic:
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._settle)
             tasks.start_soon(self._work, tasks)
-            tasks.start_soon(self._count)
-            tasks.start_soon(self._depart)
+            tasks.start_soon(self._track_quota)
+            tasks.start_soon(self._step_down_after_move)
             for controller in self._controllers(tasks):
                 tasks.start_soon(controllers.run, self.ctx, controller)
             while (problem := self.ctx.step_down_reason) is None:
                 await self.ctx.notifier.changed()
-            self._dismiss()
+            self._close_connections()
             tasks.cancel_scope.cancel()
         assert problem is not None
         raise problem
@@ -215,7 +215,7 @@ class Mic:
             controllers.Controller("followers", followers.Followers(self.ctx, standbys).reconcile),
         )
 
-    def _dismiss(self) -> None:
+    def _close_connections(self) -> None:
         """Close all connections immediately after losing the leadership (invariant I7)."""
         children = self.ctx.master.publisher.children.values()
         self.relays = frozenset(child.peer for child in children if child.hello.kind is messages.ChildKind.IC)
@@ -232,14 +232,14 @@ class Mic:
                 await anyio.sleep(SETTLE_LOOK_S)  # thousands report within a second
         self.ctx.settle()
 
-    async def _depart(self) -> None:
+    async def _step_down_after_move(self) -> None:
         """Step down after the store has moved and the response to the request that moved it has been sent."""
         while not self.ctx.moving:
             await self.ctx.notifier.changed()
         await anyio.sleep(ANSWERED_S)
         self.ctx.step_down(leadership.MovedError("the store is moving to other members"))
 
-    async def _count(self) -> None:
+    async def _track_quota(self) -> None:
         """Track how much of their quota the users' keys occupy."""
         if self.ctx.kv is not None:
             with contextlib.suppress(
@@ -280,7 +280,7 @@ class Mic:
         child = self.ctx.master.publisher.children.get(request.link)
         over = None if child is None else child.hello.kind
         if request.verb in BY_LINK:
-            code, data = await self._of_role(request.verb, child, request.data)
+            code, data = await self._handle_role_request(request.verb, child, request.data)
         else:
             code, data = await self.answered(request.verb, over, request.data, _entry(child))
         now = self.ctx.clock.monotonic()
@@ -289,7 +289,9 @@ class Mic:
             ways_in.followed(self.ctx)
         self.ctx.publish_owed()
 
-    async def _of_role(self, verb: str, child: children.Child | None, data: bytes) -> tuple[str, bytes]:
+    async def _handle_role_request(
+        self, verb: str, child: children.Child | None, data: bytes
+    ) -> tuple[str, bytes]:
         """Respond to a web role or a domain centre. The caller is authenticated by its connection."""
         try:
             if verb == ws_certificate.CERTIFICATE:
@@ -322,11 +324,11 @@ class Mic:
         self, verb: str, over: str | None, data: bytes, entry: document_pair.Entry
     ) -> msgspec.Struct:
         if (own_proof := permissions.proven(verb, over)) is not None:
-            return await self._proven(own_proof, data)
+            return await self._handle_self_authenticated(own_proof, data)
         try:
             call = msgspec.msgpack.decode(data, type=base.Call)
-        except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
-            raise errors.ProtocolError(f"the request cannot be read: {redaction.reason(wrong)}") from wrong
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise errors.ProtocolError(f"the request cannot be read: {redaction.reason(error)}") from error
 
         async def act(ctx: context.RequestContext, caller: context.Caller) -> msgspec.Struct:
             caller = msgspec.structs.replace(caller, entry=entry)
@@ -367,7 +369,7 @@ class Mic:
             await self._reception.refused(caller, error, mutates=mutates)
             raise
 
-    async def _proven(self, verb: permissions.Proven, data: bytes) -> msgspec.Struct:
+    async def _handle_self_authenticated(self, verb: permissions.Proven, data: bytes) -> msgspec.Struct:
         """Handle a request that is authenticated by a signature or proof instead of a token. A denial is audited
         without a user name.
         """

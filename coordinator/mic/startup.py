@@ -49,28 +49,32 @@ async def open_mic(means: context.Dependencies, store: port.Store, memory: Memor
     `DamagedError` or `SignatureError` if the store's content is invalid, `DeposedError` if the leadership is lost
     during the start, or any error of the store.
     """
-    past = await state.load(store, means.cluster)
+    stored_state = await state.load(store, means.cluster)
     first = None if memory.seed is None else bootstrap.content(memory.seed, means.cluster)
-    verdict = high_water_mark.judge(None if past is None else past.content, memory.mark, memory.ledger, first)
+    verdict = high_water_mark.judge(
+        None if stored_state is None else stored_state.content, memory.mark, memory.ledger, first
+    )
     if isinstance(verdict, high_water_mark.Recover):
-        return _recovering(means, store, memory, past, verdict.reason)
-    held = await leadership.Office.take(store, leadership.Means(means.server_id, means.clock, means.random))
+        return _open_read_only(means, store, memory, stored_state, verdict.reason)
+    leader = await leadership.Office.take(store, leadership.Means(means.server_id, means.clock, means.random))
     if isinstance(verdict, high_water_mark.TakeSeed):
         assert memory.seed is not None
         assert first is not None
-        await _plant(held, memory.seed, first, means.clock.wall())
+        await _write_seed(leader, memory.seed, first, means.clock.wall())
         _LOG.info("seed taken", version=str(first.version))
-    past = await state.load(store, means.cluster)  # the previous leader may have written until just now
-    assert past is not None
-    await _remember(memory.mark, past.content, held)
-    ctx = context.RequestContext(means, store, held, past, "", mark=memory.mark)
+    stored_state = await state.load(
+        store, means.cluster
+    )  # the previous leader may have written until just now
+    assert stored_state is not None
+    await _record_high_water_mark(memory.mark, stored_state.content, leader)
+    ctx = context.RequestContext(means, store, leader, stored_state, "", mark=memory.mark)
     _check_key(ctx)
     await compatibility_mode.settle(ctx)
     await login_attempts.recall(ctx)
     await merging.adopt_older_changes(ctx)
     await _serve_previous(ctx)
-    await _keep(held)
-    _LOG.info("in office", term=held.term, version=str(past.version))
+    await _renew_lease(leader)
+    _LOG.info("in office", term=leader.term, version=str(stored_state.version))
     return service.Mic(ctx)
 
 
@@ -84,8 +88,8 @@ async def _serve_previous(ctx: context.RequestContext) -> None:
         ctx.bodies.add(unconfirmed.previous.digest, body)
 
 
-async def _remember(
-    mark: high_water_mark.HighWater, content: mirror.Content, held: leadership.Office
+async def _record_high_water_mark(
+    mark: high_water_mark.HighWater, content: mirror.Content, leader: leadership.Office
 ) -> None:
     """Record the latest issued revision in the high-water mark file, or give up the leadership if that fails.
     Raises `NoSpaceError` or `OSError` if the file cannot be written.
@@ -94,7 +98,7 @@ async def _remember(
         await anyio.to_thread.run_sync(mark.raise_to, high_water_mark.mark_of(content))
     except OSError as problem:
         with contextlib.suppress(errors.TiercastError):  # the lease expires by itself
-            await held.release()
+            await leader.release()
         if not errors.lacking(problem):
             raise
         raise errors.NoSpaceError(
@@ -103,13 +107,13 @@ async def _remember(
         ) from problem
 
 
-async def _keep(held: leadership.Office) -> None:
+async def _renew_lease(leader: leadership.Office) -> None:
     """Renew the leadership lease during startup, because reading the store on a slow machine can take most of the
     lease's time to live. Raises `DeposedError` if the lease has already expired.
     """
-    if math.isfinite(held.left_s):
+    if math.isfinite(leader.left_s):
         with contextlib.suppress(errors.NoQuorumError, errors.NoSpaceError, errors.UnknownOutcomeError):
-            await held.renew()  # the running coordinator tries again
+            await leader.renew()  # the running coordinator tries again
 
 
 def _check_key(ctx: context.RequestContext) -> None:
@@ -122,28 +126,34 @@ def _check_key(ctx: context.RequestContext) -> None:
         )
 
 
-def _recovering(
-    means: context.Dependencies, store: port.Store, memory: Memory, past: state.State | None, reason: str
+def _open_read_only(
+    deps: context.Dependencies,
+    store: port.Store,
+    memory: Memory,
+    stored_state: state.State | None,
+    reason: str,
 ) -> service.Mic:
     """Return a coordinator for a store that needs recovery. That coordinator serves the newest known configuration
     read-only, and does not change the store.
     """
     _LOG.error("needs recovery", reason=reason)
     known = memory.ledger
-    if known is not None and (past is None or known.numbers.target > past.content.numbers.target):
-        past = state.unloaded(known, memory.ledger_body)
-    if past is None and memory.seed is not None:
-        content = bootstrap.content(memory.seed, means.cluster)
-        past = state.unloaded(mirror.Content(content.trust), None)
-    if past is None:
+    if known is not None and (
+        stored_state is None or known.numbers.target > stored_state.content.numbers.target
+    ):
+        stored_state = state.unloaded(known, memory.ledger_body)
+    if stored_state is None and memory.seed is not None:
+        content = bootstrap.content(memory.seed, deps.cluster)
+        stored_state = state.unloaded(mirror.Content(content.trust), None)
+    if stored_state is None:
         raise errors.NeedsRecoveryError(reason, hint="recover the store with `tiercast store recover`")
     token = None if memory.seed is None else memory.seed.token
-    ctx = context.RequestContext(means, store, None, past, reason, mark=memory.mark, fallback=token)
+    ctx = context.RequestContext(deps, store, None, stored_state, reason, mark=memory.mark, fallback=token)
     return service.Mic(ctx)
 
 
-async def _plant(
-    held: leadership.Office, first: bootstrap.Seed, content: mirror.Content, wall: float
+async def _write_seed(
+    leader: leadership.Office, first: bootstrap.Seed, content: mirror.Content, wall: float
 ) -> None:
     """Write the first revision in one transaction, unless the store already has one."""
     assert content.target is not None
@@ -173,4 +183,4 @@ async def _plant(
         commands.put(keys.admission(server), admission.raw)
         for server, admission in content.admissions.items()
     ]
-    await held.commit(puts, (commands.absent(keys.TARGET),))
+    await leader.commit(puts, (commands.absent(keys.TARGET),))

@@ -12,7 +12,7 @@ from coordinator.mic.config import document_source
 from coordinator.mic.request import context
 
 
-def _active(ctx: context.RequestContext) -> set[artifact_references.Reference]:
+def _active_references(ctx: context.RequestContext) -> set[artifact_references.Reference]:
     """Return the artifact references of the active document. These references stay valid even if the store was
     restored from a backup that lacks these artifacts.
     """
@@ -27,7 +27,7 @@ async def resolve(
     """
     if not artifact_references.may_be_in(document.body):
         return document
-    digests = {reference.name: reference.digest for reference in _active(ctx)}
+    digests = {reference.name: reference.digest for reference in _active_references(ctx)}
     digests |= {name: record.digest for name, record in catalogue.of(ctx).records.items()}
 
     def pin() -> document_source.Prepared:
@@ -44,7 +44,7 @@ def check(ctx: context.RequestContext, document: document_source.Prepared) -> No
     """
     if not artifact_references.may_be_in(document.body):
         return
-    known, active = catalogue.of(ctx), _active(ctx)
+    known, active = catalogue.of(ctx), _active_references(ctx)
     for placed, reference in artifact_references.in_use(expansion.expand(document.document, referring=False)):
         if reference in active:
             continue

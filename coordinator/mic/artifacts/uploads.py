@@ -25,7 +25,7 @@ PACK_BYTES = (
 )  # incompressible content grows slightly
 
 
-class _Admission:
+class _Import:
     """The background task that verifies and replicates one uploaded artifact."""
 
     job: depot.Job
@@ -42,7 +42,7 @@ class Uploads:
 
     def __init__(self) -> None:
         self.appending = anyio.Lock()
-        self.admissions: dict[str, _Admission] = {}
+        self.admissions: dict[str, _Import] = {}
 
 
 async def upload(
@@ -96,9 +96,11 @@ async def put(
             del admissions[digest]
     admission = admissions.get(request.digest)
     if admission is None:
-        admission = admissions[request.digest] = _Admission()
+        admission = admissions[request.digest] = _Import()
         key = (admission, request.digest)
-        admission.job = known.depot.start(key, functools.partial(_admit, ctx, request, admission))
+        admission.job = known.depot.start(
+            key, functools.partial(_verify_and_replicate, ctx, request, admission)
+        )
     if not await admission.job.wait(ANSWER_S):
         return artifacts.Stored(admission.state)
     admissions.pop(request.digest, None)
@@ -140,8 +142,8 @@ def _check(ctx: context.RequestContext, request: artifacts.Put) -> None:
         )
 
 
-async def _admit(
-    ctx: context.RequestContext, request: artifacts.Put, admission: _Admission, _job: depot.Job
+async def _verify_and_replicate(
+    ctx: context.RequestContext, request: artifacts.Put, admission: _Import, _job: depot.Job
 ) -> None:
     try:
         summary = await _store(catalogue.of(ctx).depot, request)
@@ -194,7 +196,7 @@ async def _replicate(ctx: context.RequestContext, request: artifacts.Put) -> int
     copies, problems = await replication.push(catalogue.of(ctx).depot.uplink, others, keep, needed)
     if copies < needed:
         reasons = wording.listing(
-            (f"{server}: {why}" for server, why in sorted(problems.items())), separator="; "
+            (f"{server}: {reason}" for server, reason in sorted(problems.items())), separator="; "
         )
         raise errors.NoQuorumError(
             f"only {copies + 1} of {len(others) + 1} coordinator servers have the artifact, "

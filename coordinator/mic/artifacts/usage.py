@@ -56,7 +56,7 @@ async def layout(ctx: context.RequestContext, revision: int) -> Layout:
     if record.digest not in cache:
         body = await ctx.body(revision) or b""
         result = await anyio.to_thread.run_sync(_layout, body) if artifact_references.may_be_in(body) else {}
-        for digest in cache.keys() - {kept.digest for kept in ctx.state.records.values()}:
+        for digest in cache.keys() - {stored_record.digest for stored_record in ctx.state.records.values()}:
             del cache[digest]
         cache[record.digest] = result
     return cache[record.digest]

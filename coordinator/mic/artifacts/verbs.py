@@ -50,7 +50,7 @@ async def status(
     }
     waiting: dict[str, collections.Counter[str]] = collections.defaultdict(collections.Counter)
     details: dict[str, str] = {}
-    for site, state, detail in sorted([*pending, *await _prepared(ctx, reference, counted)]):
+    for site, state, detail in sorted([*pending, *await _waiting_for_prepared(ctx, reference, counted)]):
         waiting[site][state] += 1
         details[site] = details.get(site) or detail
     sites = tuple(
@@ -73,7 +73,7 @@ def _pending(use: usage.Use) -> _Waiting:
     return use.site, use.state, ""
 
 
-async def _prepared(
+async def _waiting_for_prepared(
     ctx: context.RequestContext, reference: Reference, counted: set[tuple[str, str]]
 ) -> list[_Waiting]:
     """Return the download state of the roles that will use an artifact once the prepared revision is active. The
@@ -149,7 +149,7 @@ async def remove(
     async with ctx.write_lock:
         ctx.may_change()
         record = catalogue.of(ctx).find(request.name)
-        if reason := await _use_of(ctx, Reference(record.name, record.digest)):
+        if reason := await _reason_in_use(ctx, Reference(record.name, record.digest)):
             raise errors.RefusedError(
                 f"the artifact {record.name} is in use: {reason}",
                 hint=f"run `tiercast artifact status {record.name}` to see where the artifact is used",
@@ -158,7 +158,7 @@ async def remove(
     return catalogue.of(ctx).view(record)
 
 
-async def _use_of(ctx: context.RequestContext, reference: Reference) -> str:
+async def _reason_in_use(ctx: context.RequestContext, reference: Reference) -> str:
     """Return why an artifact cannot be removed, or an empty string if nothing uses the artifact."""
     for revision, purpose in _needed_revisions(ctx):
         by_server = (await usage.layout(ctx, revision)).values()

@@ -104,25 +104,25 @@ async def read(ctx: context.RequestContext, files: Sequence[base.File]) -> readi
     return await anyio.to_process.run_sync(judged, data, ctx.deps.catalogues, cancellable=True)
 
 
-def _check_names(called: Sequence[str]) -> None:
+def _check_names(file_names: Sequence[str]) -> None:
     """Raise `UsageError` if a document has too many files, or if a file name is duplicated or invalid. The names
     identify the files in the store and in error messages.
     """
-    if len(called) > FILES:
+    if len(file_names) > FILES:
         raise errors.UsageError(
-            f"too many files: {len(called)} (limit {FILES})", hint="combine some of the files"
+            f"too many files: {len(file_names)} (limit {FILES})", hint="combine some of the files"
         )
-    twice = next((name for name, count in collections.Counter(called).items() if count > 1), None)
-    if twice is not None:
+    duplicate = next((name for name, count in collections.Counter(file_names).items() if count > 1), None)
+    if duplicate is not None:
         raise errors.UsageError(
-            f"two files have the name {twice[:80]!r}", hint="give each file a unique name"
+            f"two files have the name {duplicate[:80]!r}", hint="give each file a unique name"
         )
-    odd = next(
-        (name for name in called if not name.isprintable() or not 0 < len(name) <= NAME_CHARACTERS), None
+    invalid = next(
+        (name for name in file_names if not name.isprintable() or not 0 < len(name) <= NAME_CHARACTERS), None
     )
-    if odd is not None:
+    if invalid is not None:
         raise errors.UsageError(
-            f"{odd[:80]!r} is not a valid file name",
+            f"{invalid[:80]!r} is not a valid file name",
             hint=f"a file name must have 1 to {NAME_CHARACTERS} printable characters",
         )
 
@@ -131,7 +131,7 @@ async def prepared(ctx: context.RequestContext, source: base.Source) -> Prepared
     """Return the valid document that a request refers to. Raises `InvalidError` if the document has errors,
     `NotFoundError` if the draft or revision does not exist, and `UsageError` if the request is malformed.
     """
-    ready = await _named(ctx, source)
+    ready = await _load_source(ctx, source)
     if not source.revision and any(
         kind.may_be_in(ready.body) for kind in (artifact_references, secret_references)
     ):
@@ -140,7 +140,7 @@ async def prepared(ctx: context.RequestContext, source: base.Source) -> Prepared
         ready = as_written_now(ctx, ready)
     else:
         ready = await anyio.to_thread.run_sync(as_written_now, ctx, ready)
-    ready = await _compared_with_source(ctx, ready, is_revision=bool(source.revision))
+    ready = await _compare_with_source(ctx, ready, is_revision=bool(source.revision))
     if not ctx.compatible:
         return ready
     if not source.revision and kept_source.is_source(ready.texts):  # a stored revision always remains valid
@@ -151,7 +151,7 @@ async def prepared(ctx: context.RequestContext, source: base.Source) -> Prepared
     return msgspec.structs.replace(ready, warnings=(*ready.warnings, *faults(warnings)))
 
 
-async def _compared_with_source(
+async def _compare_with_source(
     ctx: context.RequestContext, ready: Prepared, *, is_revision: bool
 ) -> Prepared:
     """Compare the uploaded files with the source files that are stored for the active revision. If only the source
@@ -192,11 +192,13 @@ def _compatibility_warnings(document: model.Document) -> list[findings.Finding]:
     """
     roles = expansion.expand(document).roles.values()
     texts = {
-        placed.name: found for placed in roles if (found := compatibility.differing_placeholders(placed))
+        placed.name: placeholders
+        for placed in roles
+        if (placeholders := compatibility.differing_placeholders(placed))
     }
     if not texts:
         return []
-    listed = wording.listing(sorted({text for found in texts.values() for text in found}))
+    listed = wording.listing(sorted({text for placeholders in texts.values() for text in placeholders}))
     message = f"the compatibility mode is on, so release 0.1.0 defines the meaning of {listed} in {wording.listing(texts)}"
     hint = "to give placeholders their current meaning, run `tiercast compat off`"
     return [
@@ -229,11 +231,11 @@ def as_written_now(ctx: context.RequestContext, ready: Prepared) -> Prepared:
     return msgspec.structs.replace(ready, document=document, body=body, digest=model.digest(body))
 
 
-async def _named(ctx: context.RequestContext, source: base.Source) -> Prepared:
-    given = [bool(source.files), bool(source.draft), bool(source.revision)]
-    if sum(given) != 1:
+async def _load_source(ctx: context.RequestContext, source: base.Source) -> Prepared:
+    fields_set = [bool(source.files), bool(source.draft), bool(source.revision)]
+    if sum(fields_set) != 1:
         raise errors.UsageError(
-            f"the request must set exactly one of the fields files, draft and revision, but sets {sum(given)}"
+            f"the request must set exactly one of the fields files, draft and revision, but sets {sum(fields_set)}"
         )
     if source.revision:
         return await of_revision(ctx, source.revision)
@@ -249,16 +251,16 @@ async def of_draft(ctx: context.RequestContext, draft_id: str) -> Prepared:
     read from its text.
     """
     files = await draft(ctx, draft_id)
-    held = ctx.state.drafts[draft_id]
-    body = await chunks.read(ctx.store, keys.draft_body(draft_id)) if held.valid else None
-    if body is None or model.digest(body) != held.digest:
+    record = ctx.state.drafts[draft_id]
+    body = await chunks.read(ctx.store, keys.draft_body(draft_id)) if record.valid else None
+    if body is None or model.digest(body) != record.digest:
         return valid(await read(ctx, files))
     document = model.decode(body)
     result = await anyio.to_thread.run_sync(validation.validate, document, ctx.catalogue)
     if result:
         return valid(await read(ctx, files))
-    kept = tuple(records.Text(file.name, file.text) for file in files)
-    return Prepared(document, body, held.digest, (), kept)
+    uploaded_files = tuple(records.Text(file.name, file.text) for file in files)
+    return Prepared(document, body, record.digest, (), uploaded_files)
 
 
 async def draft(ctx: context.RequestContext, draft_id: str) -> tuple[base.File, ...]:
@@ -303,10 +305,10 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> Prepared:
             f"there is no revision {revision}, or it is no longer kept",
             hint="run `tiercast history` to see the stored revisions",
         )
-    held = ctx.state.prepared
-    is_known = (held is not None and held.record.revision == revision) or rollout.was_never_active(
-        ctx, revision
-    )
+    prepared_revision = ctx.state.prepared
+    is_known = (
+        prepared_revision is not None and prepared_revision.record.revision == revision
+    ) or rollout.was_never_active(ctx, revision)
     if revision > ctx.state.version.revision and not is_known:
         raise errors.NotFoundError(
             f"revision {revision} was prepared and withdrawn",
@@ -334,12 +336,12 @@ def valid(read_: reading.Reading) -> Prepared:
     `InvalidError` if the document has errors.
     """
     if read_.document is None or not read_.valid:
-        wrong = sum(finding.severity == "error" for finding in read_.findings)
+        error_count = sum(finding.severity == "error" for finding in read_.findings)
         raise InvalidError(
-            f"the document is invalid ({wrong} error{'' if wrong == 1 else 's'})",
+            f"the document is invalid ({error_count} error{'' if error_count == 1 else 's'})",
             faults(read_.findings, read_.texts),
         )
     body = model.canonical(read_.document)
-    kept = tuple(records.Text(name, text) for name, text in read_.texts.items())
+    uploaded_files = tuple(records.Text(name, text) for name, text in read_.texts.items())
     warned = faults(read_.findings, read_.texts)
-    return Prepared(read_.document, body, model.digest(body), warned, kept)
+    return Prepared(read_.document, body, model.digest(body), warned, uploaded_files)

@@ -34,17 +34,19 @@ async def upload(
     texts = tuple(records.Text(name, text) for name, text in read.texts.items())
     request = idempotency.digest(caller, arguments)
     async with ctx.write_lock:
-        draft = _repeated(ctx, caller, request)
+        draft = _find_retried_draft(ctx, caller, request)
         if draft is None:
             draft = records.Draft(
                 _draft_id(ctx), model.digest(body), len(body), read.valid, caller.name, arguments.message,
                 ctx.clock.wall(), caller.request, request,
             )  # fmt: skip
-            await ctx.commit(_saved(ctx, caller, draft, (texts, body)))
+            await ctx.commit(_build_save_change(ctx, caller, draft, (texts, body)))
     return base.Uploaded(draft.id, draft.valid, draft.digest, draft.size_bytes, result)
 
 
-def _repeated(ctx: context.RequestContext, caller: context.Caller, request: str) -> records.Draft | None:
+def _find_retried_draft(
+    ctx: context.RequestContext, caller: context.Caller, request: str
+) -> records.Draft | None:
     """Return the draft that this caller's request already created, if the request is a retry.
 
     Raises `ReusedKeyError` if the request id was used for a different request.
@@ -67,7 +69,7 @@ def _draft_id(ctx: context.RequestContext) -> names.DraftId:
     return draft_id
 
 
-def _saved(
+def _build_save_change(
     ctx: context.RequestContext,
     caller: context.Caller,
     draft: records.Draft,
@@ -77,21 +79,21 @@ def _saved(
     texts, body = items
     drafts = {**ctx.state.drafts, draft.id: draft}
     oldest = sorted(ctx.state.drafts.values(), key=lambda item: item.saved)
-    gone = [item.id for item in oldest[: max(0, len(drafts) - DRAFTS_KEPT)]]
+    evicted_ids = [item.id for item in oldest[: max(0, len(drafts) - DRAFTS_KEPT)]]
     operations: list[commands.Operation] = [
         commands.put(keys.draft(draft.id), records.encode(draft)),
         *chunks.split(keys.draft_text(draft.id), msgspec.msgpack.encode(texts)),
         *(chunks.split(keys.draft_body(draft.id), body) if draft.valid else ()),
     ]
-    for old in gone:
+    for old in evicted_ids:
         operations += [
             commands.delete(keys.draft(old)),
             commands.delete_prefix(keys.draft_text(old)),
             commands.delete_prefix(keys.draft_body(old)),
         ]
         del drafts[old]
-    past = msgspec.structs.replace(ctx.state, drafts=drafts)
-    return context.Change(tuple(operations), past, caller=caller, detail=f"draft {draft.id}")
+    new_state = msgspec.structs.replace(ctx.state, drafts=drafts)
+    return context.Change(tuple(operations), new_state, caller=caller, detail=f"draft {draft.id}")
 
 
 async def validate(
@@ -131,21 +133,21 @@ async def _history_of(
     """Return the revisions that changed something on a server. Raises `NotFoundError` if no server has ever had
     that name.
     """
-    shown: list[base.RevisionView] = []
+    entries: list[base.RevisionView] = []
     following = 0
     for number in revisions:
         changes = await revision_changes.of_revision(ctx, number)
         changed = "" if changes is None else changes.of(server)
         if not changed:
             continue
-        if len(shown) == limit:
-            following = shown[-1].version.revision
+        if len(entries) == limit:
+            following = entries[-1].version.revision
             break
         view = _revision(ctx, ctx.state.records[number])
-        shown.append(msgspec.structs.replace(view, changed=changed))
-    if not shown:
+        entries.append(msgspec.structs.replace(view, changed=changed))
+    if not entries:
         revision_changes.check_server(ctx, server)
-    return base.HistoryView(tuple(shown), following, rollout.back(ctx), long_poll.index(ctx))
+    return base.HistoryView(tuple(entries), following, rollout.back(ctx), long_poll.index(ctx))
 
 
 def _revision(ctx: context.RequestContext, record: objects.Record) -> base.RevisionView:
@@ -158,12 +160,12 @@ def _revision(ctx: context.RequestContext, record: objects.Record) -> base.Revis
         author=record.author,
         message=record.message,
         issued=record.issued,
-        outcome=rollout.outcome(ctx, record.revision) or _in_stages(ctx, version),
+        outcome=rollout.outcome(ctx, record.revision) or _staged_rollout_state(ctx, version),
         parent=rollout.parent(ctx, record.revision),
     )
 
 
-def _in_stages(ctx: context.RequestContext, version: names.Version) -> str:
+def _staged_rollout_state(ctx: context.RequestContext, version: names.Version) -> str:
     """Return the state of the staged rollout of a revision that has not become active."""
     record = ctx.state.latest_rollout.record
     return record.state if record is not None and record.is_staged and record.version == version else ""

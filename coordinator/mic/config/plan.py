@@ -41,11 +41,11 @@ def ranges(ctx: context.RequestContext) -> dict[int, frozenset[names.ServerName]
     """Group the servers by the oldest revision that they may still run. That revision may have been pruned."""
     result: dict[int, set[names.ServerName]] = {}
     view = ctx.master.convergence
-    for server, request in view.asked.items():
+    for server, target in view.asked.items():
         if state_membership.enrolled(server):
-            oldest = _oldest(ctx, view.facts[server], leaving=request.leaving)
+            oldest = _oldest(ctx, view.facts[server], leaving=target.leaving)
             if oldest is not None:
-                result.setdefault(oldest, set()).add(request.name)
+                result.setdefault(oldest, set()).add(target.name)
     return {oldest: frozenset(servers) for oldest, servers in result.items()}
 
 
@@ -67,13 +67,13 @@ async def held(ctx: context.RequestContext) -> dict[int, frozenset[names.ServerN
     the change rules read, only the oldest of them is listed.
     """
     result: dict[int, frozenset[names.ServerName]] = {}
-    active, kept = ctx.state.version.revision, sorted(ctx.state.records)
+    active, stored_revisions = ctx.state.version.revision, sorted(ctx.state.records)
     for oldest, servers in ranges(ctx).items():
         outlines: set[names.Digest] = set()
-        for revision in [n for n in kept if min(oldest, active) <= n <= active]:
-            seen = await _outline(ctx, revision)
-            if seen is not None and seen not in outlines:
-                outlines.add(seen)
+        for revision in [n for n in stored_revisions if min(oldest, active) <= n <= active]:
+            outline_digest = await _outline(ctx, revision)
+            if outline_digest is not None and outline_digest not in outlines:
+                outlines.add(outline_digest)
                 result[revision] = result.get(revision, frozenset()) | servers
     return result
 
@@ -103,19 +103,21 @@ async def live(ctx: context.RequestContext, target: model.Document) -> tuple[tra
     revisions, servers = {active: current.version.revision}, {active: frozenset[names.ServerName]()}
     holders = await held(ctx)
     for revision in sorted(holders, reverse=True):
-        seen = await _outline(ctx, revision)
-        if seen is not None:
-            revisions.setdefault(seen, revision)
-            servers[seen] = servers.get(seen, frozenset()) | holders[revision]
-    kept = await domains.kept(ctx, current.document.domains.keys() - target.domains.keys())
+        outline_digest = await _outline(ctx, revision)
+        if outline_digest is not None:
+            revisions.setdefault(outline_digest, revision)
+            servers[outline_digest] = servers.get(outline_digest, frozenset()) | holders[revision]
+    domain_data = await domains.kept(ctx, current.document.domains.keys() - target.domains.keys())
     result = []
-    for seen, revision in revisions.items():
-        document = current.document if seen == active else await ctx.document(revision)
+    for outline_digest, revision in revisions.items():
+        document = current.document if outline_digest == active else await ctx.document(revision)
         assert document is not None
         version = names.Version(current.version.generation, revision)
-        live = transition.Live(version, document, servers[seen])
-        if seen == active:  # entities and domain data only exist under the active document
-            live = msgspec.structs.replace(live, attached=kept.attached, inhabited=kept.inhabited)
+        live = transition.Live(version, document, servers[outline_digest])
+        if outline_digest == active:  # entities and domain data only exist under the active document
+            live = msgspec.structs.replace(
+                live, attached=domain_data.attached, inhabited=domain_data.inhabited
+            )
         result.append(live)
     return tuple(result)
 
@@ -123,12 +125,12 @@ async def live(ctx: context.RequestContext, target: model.Document) -> tuple[tra
 def absent(ctx: context.RequestContext, target: model.Document) -> frozenset[names.ServerName]:
     """Return the servers of the active or the new document that are offline."""
     linked = {server for server, facts in ctx.master.convergence.facts.items() if facts.links}
-    there = {
+    online = {
         admission.content.name
         for admission in ctx.state.content.admissions.values()
         if admission.content.server_id in linked
     }
-    return frozenset({*topology.places(target), *topology.places(ctx.state.document)} - there)
+    return frozenset({*topology.places(target), *topology.places(ctx.state.document)} - online)
 
 
 def older(ctx: context.RequestContext) -> dict[names.ServerName, int]:
@@ -159,7 +161,7 @@ async def members(ctx: context.RequestContext) -> frozenset[names.ServerName]:
     status = await ctx.store.status()
     admissions = ctx.state.content.admissions
     if status.shared:
-        return await _placed(ctx)
+        return await _external_store_servers(ctx)
     seats = [membership.seat(member.member) for member in status.members]
     result = set()
     for seat in seats:
@@ -171,7 +173,7 @@ async def members(ctx: context.RequestContext) -> frozenset[names.ServerName]:
     return frozenset(result)
 
 
-async def _placed(ctx: context.RequestContext) -> frozenset[names.ServerName]:
+async def _external_store_servers(ctx: context.RequestContext) -> frozenset[names.ServerName]:
     """Return the servers that may run a coordinator if the store is external, because they were sent the store's
     settings. If no server was sent the settings, return only this server.
     """

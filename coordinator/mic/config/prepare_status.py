@@ -46,7 +46,7 @@ async def ask(ctx: context.RequestContext, prepared: state_state.Prepared) -> No
                 for link in links:
                     if _state(known.relays[link], digest) != "held":
                         tasks.start_soon(_ask, ctx.servers.ask_relay, link, known.relays, slots)
-                for server in _linked(ctx):
+                for server in _connected_servers(ctx):
                     if _state(known.servers.get(server), digest) != "held":
                         tasks.start_soon(_ask, ctx.servers.ask, server, known.servers, slots)
         known.time = ctx.clock.monotonic()  # the requests that waited for this lock need not repeat it
@@ -68,13 +68,13 @@ async def _ask(
         values[value] = "its response cannot be read"
 
 
-def _everybody(ctx: context.RequestContext) -> list[names.ServerId]:
+def _enrolled_servers(ctx: context.RequestContext) -> list[names.ServerId]:
     return [server for server in ctx.master.convergence.asked if membership.enrolled(server)]
 
 
-def _linked(ctx: context.RequestContext) -> list[names.ServerId]:
+def _connected_servers(ctx: context.RequestContext) -> list[names.ServerId]:
     facts = ctx.master.convergence.facts
-    return [server for server in _everybody(ctx) if facts[server].links]
+    return [server for server in _enrolled_servers(ctx) if facts[server].links]
 
 
 def _state(answer: prepare_answers.Answer | str | None, digest: str) -> str:
@@ -118,11 +118,11 @@ def servers(ctx: context.RequestContext, prepared: state_state.Prepared) -> list
     """Return for every enrolled server whether it has stored the prepared revision, according to the responses so
     far.
     """
-    refusing = _refusing(ctx, prepared.record.digest)
-    return [_server(ctx, server, prepared.record.digest, refusing) for server in _everybody(ctx)]
+    refusing = _failing_relays(ctx, prepared.record.digest)
+    return [_server(ctx, server, prepared.record.digest, refusing) for server in _enrolled_servers(ctx)]
 
 
-def _refusing(ctx: context.RequestContext, digest: str) -> Mapping[names.LinkId, master.Relay]:
+def _failing_relays(ctx: context.RequestContext, digest: str) -> Mapping[names.LinkId, master.Relay]:
     """Return the site relays that cannot store the prepared revision, keyed by connection id."""
     relays, values = ctx.master.relays, ctx.component(prepare_answers.Looks).relays
     return {relay.link: relay for relay in relays if _state(values.get(relay.link), digest) == "refused"}

@@ -27,15 +27,15 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> change_summ
     Release 0.1.0 stored no summaries. For a revision of that release, the summary is computed now, provided that
     the document is small.
     """
-    noted = await chunks.read(ctx.store, keys.changes(revision))
-    if noted is not None:
-        return _SUMMARY.decode(noted)
+    stored = await chunks.read(ctx.store, keys.changes(revision))
+    if stored is not None:
+        return _SUMMARY.decode(stored)
     if revision not in ctx.state.records:
         return None
     before, after = await ctx.body(rollout.parent(ctx, revision)), await ctx.body(revision)
     if before is None or after is None or len(after) > plan.LARGE_BYTES:
         return None
-    compare = functools.partial(_compared, ctx, before, after)
+    compare = functools.partial(_summarise_difference, ctx, before, after)
     return await anyio.to_thread.run_sync(compare)
 
 
@@ -49,6 +49,6 @@ def check_server(ctx: context.RequestContext, name: str) -> None:
         )
 
 
-def _compared(ctx: context.RequestContext, before: bytes, after: bytes) -> change_summary.Summary:
-    found = diff.difference(model.decode(before), model.decode(after), ctx.catalogue)
-    return change_summary.summary(found)
+def _summarise_difference(ctx: context.RequestContext, before: bytes, after: bytes) -> change_summary.Summary:
+    difference = diff.difference(model.decode(before), model.decode(after), ctx.catalogue)
+    return change_summary.summary(difference)

@@ -53,18 +53,18 @@ async def pinned(
     if not secret_references.may_be_in(ready.body):
         return ready
     stored = await records.load(ctx)
-    picture = ctx.master.convergence
+    observed = ctx.master.convergence
     too_old = {
-        asked.name
-        for server, asked in picture.asked.items()
-        if not (facts := picture.facts[server]).links
+        target.name
+        for server, target in observed.asked.items()
+        if not (facts := observed.facts[server]).links
         and facts.ack
         and facts.ack.speaks < secret_references.PROTOCOL
     }
-    return await anyio.to_thread.run_sync(_pinned, ctx, ready, stored, rotation, too_old)
+    return await anyio.to_thread.run_sync(_pin_versions, ctx, ready, stored, rotation, too_old)
 
 
-def _pinned(
+def _pin_versions(
     ctx: context.RequestContext,
     ready: document_source.Prepared,
     stored: dict[str, secret_index.Secret],

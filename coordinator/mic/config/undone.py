@@ -22,23 +22,29 @@ async def warnings(
     ctx: context.RequestContext, document: document_source.Prepared
 ) -> tuple[transition.Warned, ...]:
     """Return one warning for each recent revision whose changes the new document would partly or wholly undo."""
-    found: dict[int, undone.Found] = {}
+    by_revision: dict[int, undone.Found] = {}
     number, current = ctx.state.version.revision, ctx.state
     for _ in range(LOOKED_AT):
         parent = request_rollout.parent(ctx, number)
         before, after = await ctx.body(parent), await ctx.body(number)
         if before is None or after is None:
             break
-        look = functools.partial(_with, found, number, (before, after, current.body, document.body))
-        found = await plan.beside(document, look)
-        if number not in found:
+        add_revision = functools.partial(
+            _add_revision, by_revision, number, (before, after, current.body, document.body)
+        )
+        by_revision = await plan.beside(document, add_revision)
+        if number not in by_revision:
             break
         number = parent
-    return tuple(_told(ctx, number, changes.undone) for number, changes in found.items() if changes.undone)
+    return tuple(
+        _build_warning(ctx, number, changes.undone)
+        for number, changes in by_revision.items()
+        if changes.undone
+    )
 
 
-def _with(
-    found: dict[int, undone.Found], number: int, bodies: tuple[bytes, bytes, bytes, bytes]
+def _add_revision(
+    by_revision: dict[int, undone.Found], number: int, bodies: tuple[bytes, bytes, bytes, bytes]
 ) -> dict[int, undone.Found]:
     """Add revision `number` to the revisions that the new document would undo, and return the updated mapping. The
     revision is not added if the new document contains all of its changes.
@@ -48,24 +54,26 @@ def _with(
     """
     before, after, active, target = bodies
     changes = undone.places(before, after, active, target)
-    replaced = [place for newer in found.values() for place in newer.replaced]
+    replaced = [place for newer in by_revision.values() for place in newer.replaced]
     if not changes.undone and not changes.replaced and not undone.touches(before, after, replaced):
-        return found
+        return by_revision
     restored = undone.holding(before, active, target, replaced) if replaced else frozenset()
-    return {newer: _settled(known, restored) for newer, known in found.items()} | {number: changes}
+    return {newer: _mark_undone(known, restored) for newer, known in by_revision.items()} | {number: changes}
 
 
-def _settled(known: undone.Found, restored: frozenset[undone.Place]) -> undone.Found:
+def _mark_undone(known: undone.Found, restored: frozenset[undone.Place]) -> undone.Found:
     return undone.Found(
         (*known.undone, *(place for place in known.replaced if place in restored)),
         tuple(place for place in known.replaced if place not in restored),
     )
 
 
-def _told(ctx: context.RequestContext, number: int, places: tuple[undone.Place, ...]) -> transition.Warned:
+def _build_warning(
+    ctx: context.RequestContext, number: int, places: tuple[undone.Place, ...]
+) -> transition.Warned:
     record = ctx.state.records[number]
-    why = f" ({record.message})" if record.message else ""
+    suffix = f" ({record.message})" if record.message else ""
     listed = wording.listing(map(undone.told, places), NAMED)
     return transition.Warned(
-        RULE, f"the change of revision {number} by {record.author}{why} would be undone: {listed}"
+        RULE, f"the change of revision {number} by {record.author}{suffix} would be undone: {listed}"
     )

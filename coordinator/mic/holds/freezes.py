@@ -21,7 +21,7 @@ _WITHOUT_EFFECT = ("schema", "requirements", "overrides", "transition", "rollout
 
 def check(ctx: context.RequestContext, plan: transition.Plan, document: model.Document) -> None:
     """Raise `RefusedError` if a freeze forbids the change."""
-    reason, site = _found(ctx, plan.difference, document)
+    reason, site = _find_blocking_freeze(ctx, plan.difference, document)
     if reason:
         thaw = f"tiercast thaw{site and f' --site {site}'}"
         raise errors.RefusedError(reason, hint=f"wait until the freeze ends, or run `{thaw}`")
@@ -29,10 +29,10 @@ def check(ctx: context.RequestContext, plan: transition.Plan, document: model.Do
 
 def forbidden(ctx: context.RequestContext, difference: diff.Difference, document: model.Document) -> str:
     """Return why a freeze forbids the change, or an empty string if none does."""
-    return _found(ctx, difference, document)[0]
+    return _find_blocking_freeze(ctx, difference, document)[0]
 
 
-def _found(
+def _find_blocking_freeze(
     ctx: context.RequestContext, difference: diff.Difference, document: model.Document
 ) -> tuple[str, str]:
     """Return why a freeze forbids the change, and the frozen site. The site is empty for a system-wide freeze.
@@ -44,11 +44,11 @@ def _found(
             return f"all changes are frozen {holds.told(freeze)}", ""
     if not current:
         return "", ""
-    found = reached(ctx.state.document, document, difference)
+    by_site = reached(ctx.state.document, document, difference)
     for freeze in current:
-        what = found.get(names.SiteName(freeze.site), found.get(None))
-        if what:
-            items = wording.listing(what, NAMED)
+        affected = by_site.get(names.SiteName(freeze.site), by_site.get(None))
+        if affected:
+            items = wording.listing(affected, NAMED)
             return (
                 f"site {freeze.site} is frozen {holds.told(freeze)}; this would change {items}",
                 freeze.site,
@@ -61,14 +61,14 @@ def reached(
 ) -> dict[names.SiteName | None, list[str]]:
     """Return what a change affects at each site. The key None stands for all sites."""
     result: dict[names.SiteName | None, list[str]] = {}
-    for site, what in _concerned(difference, (topology.places(old), topology.places(new))):
+    for site, description in _affected_items(difference, (topology.places(old), topology.places(new))):
         items = result.setdefault(site, [])
-        if what not in items:
-            items.append(what)
+        if description not in items:
+            items.append(description)
     return result
 
 
-def _concerned(
+def _affected_items(
     difference: diff.Difference, places: tuple[Mapping[names.ServerName, names.SiteName], ...]
 ) -> Iterator[tuple[names.SiteName | None, str]]:
     """Yield a (site, description) pair for each role, site, server and setting that a change affects. `places` maps

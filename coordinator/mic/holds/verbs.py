@@ -47,15 +47,15 @@ async def maintain(
     """
     async with ctx.write_lock:
         ctx.may_change()
-        until, message = _lasting(ctx, request.until, request.seconds, request.message)
-        subjects = _meant(ctx, request.names)
+        until, message = _validate_end_and_reason(ctx, request.until, request.seconds, request.message)
+        subjects = _resolve_names(ctx, request.names)
         new = [
             records.Hold(
                 holds.MAINTENANCE, server, site, until, ctx.clock.wall(), caller.name, message=message
             )
             for server, site in subjects
         ]
-        await _commit(ctx, caller, new, f"maintenance of {_listed(subjects)} {holds.told(new[0])}")
+        await _commit(ctx, caller, new, f"maintenance of {_format_subjects(subjects)} {holds.told(new[0])}")
     return apitypes_holds.Holds(views(ctx))
 
 
@@ -71,32 +71,32 @@ async def end_maintenance(
             (item.server, item.site)
             for item in holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.MAINTENANCE)
         }
-        subjects = [_held(name, current) for name in dict.fromkeys(request.names)]
+        subjects = [_find_in_maintenance(name, current) for name in dict.fromkeys(request.names)]
         if not subjects:
             raise errors.UsageError(
                 "the request names no server or site", hint="name at least one server or site"
             )
         ended = [(holds.MAINTENANCE, *subject) for subject in subjects]
-        await _commit(ctx, caller, (), f"maintenance of {_listed(subjects)} ended", ended)
+        await _commit(ctx, caller, (), f"maintenance of {_format_subjects(subjects)} ended", ended)
     return apitypes_holds.Holds(views(ctx))
 
 
-def _held(name: str, current: Iterable[_Subject]) -> _Subject:
+def _find_in_maintenance(name: str, current: Iterable[_Subject]) -> _Subject:
     """Find the server or site with this name among those that are in maintenance, or raise `NotFoundError`. The
     document is not consulted, because it may no longer list the name.
     """
     subjects = {
         word: item for item in current for word in (f"site:{item[1]}" if item[1] else f"server:{item[0]}",)
     }
-    found = [subjects[word] for word in (name, f"server:{name}", f"site:{name}") if word in subjects]
-    if not found:
+    matches = [subjects[word] for word in (name, f"server:{name}", f"site:{name}") if word in subjects]
+    if not matches:
         known = [item[0] or item[1] for item in subjects.values()]
         hint = findings.near(name[:64], known, "run `tiercast maintenance` to see what is in maintenance")
         raise errors.NotFoundError(f"{name[:64]} is not in maintenance", hint=hint)
-    return found[0]
+    return matches[0]
 
 
-def _meant(ctx: context.RequestContext, words: Iterable[str]) -> list[_Subject]:
+def _resolve_names(ctx: context.RequestContext, words: Iterable[str]) -> list[_Subject]:
     """Resolve names to servers and sites. Raises `UsageError` if no name is given or a name is ambiguous, and
     `NotFoundError` if a name is unknown.
     """
@@ -111,12 +111,12 @@ def _meant(ctx: context.RequestContext, words: Iterable[str]) -> list[_Subject]:
         kind, colon, name = word.partition(":")
         kinds = [kind] if colon else list(known)
         name = name if colon else word
-        found = [item for item in kinds if name in known.get(item, ())]
-        if len(found) > 1:
+        matches = [item for item in kinds if name in known.get(item, ())]
+        if len(matches) > 1:
             raise errors.UsageError(
                 f"{name} is the name of both a server and a site", hint=f"write server:{name} or site:{name}"
             )
-        if not found:
+        if not matches:
             hint = findings.near(
                 name[:64],
                 [*servers, *known["site"]],
@@ -124,7 +124,7 @@ def _meant(ctx: context.RequestContext, words: Iterable[str]) -> list[_Subject]:
             )
             sort = " and no ".join(kinds if set(kinds) <= known.keys() else known)
             raise errors.NotFoundError(f"there is no {sort} {name[:64]}", hint=hint)
-        result.append((name, "") if found[0] == "server" else ("", name))
+        result.append((name, "") if matches[0] == "server" else ("", name))
     if not result:
         raise errors.UsageError(
             "the request names no server or site", hint="name at least one server or site"
@@ -132,7 +132,7 @@ def _meant(ctx: context.RequestContext, words: Iterable[str]) -> list[_Subject]:
     return result
 
 
-def _listed(subjects: Iterable[_Subject]) -> str:
+def _format_subjects(subjects: Iterable[_Subject]) -> str:
     return ", ".join(f"site {site}" if site else f"server {server}" for server, site in subjects)
 
 
@@ -147,14 +147,14 @@ async def freeze(
     """
     async with ctx.write_lock:
         ctx.may_change()
-        until, message = _lasting(ctx, request.until, request.seconds, request.message)
+        until, message = _validate_end_and_reason(ctx, request.until, request.seconds, request.message)
         if not message:
             raise errors.UsageError(
                 "a freeze needs a reason, but none was given",
                 hint="add -m REASON; users see the reason when the freeze blocks their change",
             )
         if request.site:
-            _meant(ctx, (f"site:{request.site}",))
+            _resolve_names(ctx, (f"site:{request.site}",))
         new = records.Hold(
             holds.FREEZE, "", request.site, until, ctx.clock.wall(), caller.name, message=message
         )
@@ -188,7 +188,9 @@ def _subject(site: str) -> str:
 # --- both -------------------------------------------------------------------------------------------------------------
 
 
-def _lasting(ctx: context.RequestContext, until: float, seconds: float, message: str) -> tuple[float, str]:
+def _validate_end_and_reason(
+    ctx: context.RequestContext, until: float, seconds: float, message: str
+) -> tuple[float, str]:
     """Validate and return the end time and the reason of a maintenance period or freeze. Raises `UsageError` if
     either is invalid.
     """
@@ -222,33 +224,37 @@ async def _commit(
     Raises `NoSpaceError` or the error of a failed commit.
     """
     added = tuple(new)
-    gone = {*ended, *(item.subject for item in added)}
+    replaced = {*ended, *(item.subject for item in added)}
     current = holds.in_force(ctx.state.holds, ctx.clock.wall())
-    kept = (*(item for item in current if item.subject not in gone), *added)
-    if len(kept) > limits.HOLDS:
+    remaining = (*(item for item in current if item.subject not in replaced), *added)
+    if len(remaining) > limits.HOLDS:
         raise errors.NoSpaceError(
-            f"too many maintenance periods and freezes: {len(kept)} (limit {limits.HOLDS})"
+            f"too many maintenance periods and freezes: {len(remaining)} (limit {limits.HOLDS})"
         )
-    put = commands.put(keys.HOLDS, msgspec.msgpack.encode(kept)) if kept else commands.delete(keys.HOLDS)
-    after = msgspec.structs.replace(ctx.state, holds=kept)
+    put = (
+        commands.put(keys.HOLDS, msgspec.msgpack.encode(remaining))
+        if remaining
+        else commands.delete(keys.HOLDS)
+    )
+    after = msgspec.structs.replace(ctx.state, holds=remaining)
     change = context.Change((put,), after, caller=caller, detail=detail, publish=True)
     by = "" if caller is None else caller.name
-    announcements = [(item.subject, f"{_begun(item)} {holds.told(item)}") for item in added]
-    announcements += [(item, f"{_over(*item)} by {by}") for item in ended]
+    announcements = [(item.subject, f"{_describe_start(item)} {holds.told(item)}") for item in added]
+    announcements += [(item, f"{_describe_end(*item)} by {by}") for item in ended]
     await change_events.commit(ctx, change, tuple(_event(ctx, by, *item) for item in announcements))
 
 
-def _begun(item: records.Hold) -> str:
+def _describe_start(item: records.Hold) -> str:
     if item.kind == holds.FREEZE:
         return f"{_subject(item.site)} frozen"
-    return f"maintenance of {_listed([(item.server, item.site)])}"
+    return f"maintenance of {_format_subjects([(item.server, item.site)])}"
 
 
-def _over(kind: str, server: str, site: str) -> str:
+def _describe_end(kind: str, server: str, site: str) -> str:
     return (
         f"{_subject(site)} thawed"
         if kind == holds.FREEZE
-        else f"maintenance of {_listed([(server, site)])} ended"
+        else f"maintenance of {_format_subjects([(server, site)])} ended"
     )
 
 

@@ -143,33 +143,35 @@ class _Collector:
             reports = {
                 server: table.reports.get(server, {}) for server in itertools.islice(first, SAVED_AT_ONCE)
             }
-            news = [item for item in table.news if item[0] in reports]
+            new_runs = [item for item in table.news if item[0] in reports]
             operations = [
                 commands.put(job_table.REPORTS + server.encode(), msgspec.msgpack.encode(jobs))
                 for server, jobs in reports.items()
             ]
             await self._commit(
                 operations,
-                [(server, run.result, job_table.describe(role, run)) for server, role, run in news],
+                [(server, run.result, job_table.describe(role, run)) for server, role, run in new_runs],
             )
-        stored = set(map(id, news))
+        stored = set(map(id, new_runs))
         table.news = [item for item in table.news if id(item) not in stored]
         table.unsaved -= {server for server, jobs in reports.items() if table.reports.get(server, {}) is jobs}
         if not table.unsaved:
             self._progress.saved_at = ctx.clock.monotonic()
 
     async def _commit(
-        self, operations: Sequence[commands.Operation], news: Sequence[tuple[names.ServerName, str, str]]
+        self,
+        operations: Sequence[commands.Operation],
+        event_fields: Sequence[tuple[names.ServerName, str, str]],
     ) -> None:
         """Commit the operations, together with one event for each combination of server, state and reason. The
         caller must hold the write lock.
         """
         ctx = self._ctx
         log, wall, version = await past_events.log(ctx), ctx.clock.wall(), ctx.state.version
-        sites = topology.places(ctx.state.document) if news else {}
+        sites = topology.places(ctx.state.document) if event_fields else {}
         events = tuple(
             records.Event(wall, "job", version, sites.get(server, ""), server, now=state, reason=reason)
-            for server, state, reason in news
+            for server, state, reason in event_fields
         )
         await ctx.commit(context.Change((*operations, *kept_events.writes(log, events)), ctx.state))
         if events:

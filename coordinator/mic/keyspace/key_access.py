@@ -31,17 +31,17 @@ def full(name: bytes) -> bytes:
             "the key must not be empty",
             hint="use a name such as app/leader, which is stored as /kv/app/leader",
         )
-    return _bounded(key)
+    return _check_length(key)
 
 
 def full_prefix(name: bytes) -> bytes:
     """Return the store's key prefix for a user's prefix. An empty name stands for everything under `/kv/`. Raises
     `TooLargeError` if the prefix is too long.
     """
-    return _bounded(name if name.startswith(b"/") else keys.KV + name)
+    return _check_length(name if name.startswith(b"/") else keys.KV + name)
 
 
-def _bounded(key: bytes) -> bytes:
+def _check_length(key: bytes) -> bytes:
     if len(key) > limits.STORE_KEY_BYTES:
         raise errors.TooLargeError(
             f"the key is too long: {len(key)} bytes (limit {limits.STORE_KEY_BYTES})",
@@ -65,7 +65,7 @@ class Rights:
     def may_read(self, key: bytes) -> None:
         """Raise `NotAllowedError` unless the account may read this key, or every key with this prefix."""
         if key.startswith(keys.KV):
-            self._below(key, writes=False)
+            self._check_domain_and_scopes(key, writes=False)
         elif not key.startswith(SHOWN):
             raise errors.NotAllowedError(
                 f"keys under {shown(key)!r} cannot be read",
@@ -76,7 +76,7 @@ class Rights:
                 f"{shown(key)!r} is a system key, which only administrators of the master domain can read"
             )
         else:
-            self._narrowed(key, writes=False)
+            self._check_scopes(key, writes=False)
 
     def may_write(self, key: bytes) -> None:
         """Raise `NotAllowedError` unless the account may write this key, or every key with this prefix."""
@@ -89,7 +89,7 @@ class Rights:
             raise errors.NotAllowedError(
                 f"writing keys requires the operator role; your role is {self._person.rank.word}"
             )
-        self._below(key, writes=True)
+        self._check_domain_and_scopes(key, writes=True)
 
     def prefixes(self, *, writes: bool) -> tuple[bytes, ...]:
         """Return the prefixes under `/kv/` that the account may read, or may write if `writes` is set. The returned
@@ -106,18 +106,20 @@ class Rights:
         }
         return tuple(sorted(prefix for prefix in allowed if not prefix.startswith(tuple(allowed - {prefix}))))
 
-    def _below(self, key: bytes, *, writes: bool) -> None:
+    def _check_domain_and_scopes(self, key: bytes, *, writes: bool) -> None:
         if not self._of_master and not key.startswith(own := of_domain(self._person.domain)):
             raise errors.NotAllowedError(
                 f"access to {shown(key)!r} is denied: accounts of domain {self._person.domain} can only use keys under {shown(own)}"
             )
-        self._narrowed(key, writes=writes)
+        self._check_scopes(key, writes=writes)
 
-    def _narrowed(self, key: bytes, *, writes: bool) -> None:
+    def _check_scopes(self, key: bytes, *, writes: bool) -> None:
         if not scopes.reach_key(self._person.scopes, AREA, key, writes=writes):
-            have = ", ".join(map(str, self._person.scopes))
-            act = "write" if writes else "read"
-            raise errors.NotAllowedError(f"this token may not {act} {shown(key)!r}; its scopes are {have}")
+            scope_list = ", ".join(map(str, self._person.scopes))
+            action = "write" if writes else "read"
+            raise errors.NotAllowedError(
+                f"this token may not {action} {shown(key)!r}; its scopes are {scope_list}"
+            )
 
 
 def shown(key: bytes) -> str:
@@ -129,14 +131,14 @@ def given(text: str, encoding: kv.Encoding) -> bytes:
     """Decode a key or value of a request. Raises `UsageError` if it is not in the request's encoding."""
     try:
         return base64.b64decode(text, validate=True) if encoding else text.encode()
-    except ValueError as wrong:  # invalid base64 or UTF-8, or characters outside ASCII
-        why = (
-            redaction.reason(wrong)
-            if isinstance(wrong, UnicodeError)
+    except ValueError as error:  # invalid base64 or UTF-8, or characters outside ASCII
+        reason = (
+            redaction.reason(error)
+            if isinstance(error, UnicodeError)
             else "the padding is missing or a character is invalid"
         )
         raise errors.UsageError(
-            f"a key or value in the request is not {encoding or 'UTF-8'}: {why}"
+            f"a key or value in the request is not {encoding or 'UTF-8'}: {reason}"
         ) from None
 
 

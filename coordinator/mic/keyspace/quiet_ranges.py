@@ -15,7 +15,7 @@ REMEMBERED: Final = 10_000  # ranges whose watches have ended; about 300 bytes e
 Range = tuple[bytes, bytes]
 
 
-class _Past(msgspec.Struct, frozen=True):
+class _QuietPeriod(msgspec.Struct, frozen=True):
     since: int
     until: int
 
@@ -25,7 +25,7 @@ class QuietRanges:
 
     def __init__(self) -> None:
         self._open: dict[Range, dict[object, Callable[[], tuple[int, int]]]] = {}
-        self._past: dict[Range, _Past] = {}
+        self._past: dict[Range, _QuietPeriod] = {}
 
     def begin(self, wanted: Range, watch: object, quiet: Callable[[], tuple[int, int]]) -> None:
         """Register an open watch. `quiet` returns the first and the last revision of the latest period in which
@@ -44,11 +44,11 @@ class QuietRanges:
             self._open.pop(wanted, None)
         if quiet is None:
             return
-        fresh, known = _Past(*quiet()), self._past.pop(wanted, None)
+        fresh, known = _QuietPeriod(*quiet()), self._past.pop(wanted, None)
         if known is not None and known.until > fresh.until:
             fresh, known = known, fresh
         if known is not None and known.until >= fresh.since - 1:
-            fresh = _Past(min(known.since, fresh.since), fresh.until)
+            fresh = _QuietPeriod(min(known.since, fresh.since), fresh.until)
         self._past[wanted] = fresh
         if len(self._past) > REMEMBERED:
             del self._past[next(iter(self._past))]
@@ -57,7 +57,7 @@ class QuietRanges:
         """Return the last revision up to which a key range is known to have stayed unchanged since `revision`.
         Return 0 if no watch has shown that the range was unchanged at `revision`.
         """
-        seen = [_Past(*quiet()) for quiet in self._open.get(wanted, {}).values()]
+        seen = [_QuietPeriod(*quiet()) for quiet in self._open.get(wanted, {}).values()]
         if wanted in self._past:
             seen.append(self._past[wanted])
         return max((item.until for item in seen if item.since <= revision <= item.until), default=0)

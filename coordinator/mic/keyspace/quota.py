@@ -65,8 +65,12 @@ class Usage:
             if new != old:
                 self.published.count(key, bool(new) - bool(old), new - old)
         self.revision = batch.revision
-        self._held = {held for held in self._held if not held.revision or held.revision > batch.revision}
-        self._held_bytes = sum(held.size_bytes for held in self._held)
+        self._held = {
+            reservation
+            for reservation in self._held
+            if not reservation.revision or reservation.revision > batch.revision
+        }
+        self._held_bytes = sum(reservation.size_bytes for reservation in self._held)
         self._counted.set()
 
     async def counted(self) -> None:
@@ -115,10 +119,10 @@ class Usage:
                 f"too many keys under /kv/: the request adds {fresh} to the existing {self.keys} (limit {limits.KV_KEYS})",
                 hint="delete keys, or attach them to leases so that they expire; configuration changes are not affected",
             )
-        held = Held(added, growth)
-        self._held.add(held)
+        reservation = Held(added, growth)
+        self._held.add(reservation)
         self._held_bytes += growth
-        return held
+        return reservation
 
     def release(self, held: "Held") -> None:
         """End a quota reservation. If something was written, the space stays reserved until the usage count

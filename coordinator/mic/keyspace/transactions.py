@@ -99,7 +99,7 @@ class Keyspace:
         """Run a user's transaction. If `request`, the idempotency key, has been used before, return the earlier
         result instead.
 
-        Raises:
+        The possible errors are:
 
         - `ConflictError` if other clients keep changing the transaction's keys.
         - `ReusedKeyError` if the idempotency key was used for a different transaction.
@@ -110,7 +110,7 @@ class Keyspace:
         Any other error of the store means that nothing was written.
         """
         async with self._lock, self._slots:
-            return await self._committed(arguments, request)
+            return await self._commit_with_quota(arguments, request)
 
     @contextlib.asynccontextmanager
     async def alone(self) -> AsyncIterator[Callable[[Branches], Awaitable[port.TxnResult]]]:
@@ -120,9 +120,9 @@ class Keyspace:
         The context manager yields a function that must be used instead of `commit` inside the block.
         """
         async with self._lock.alone():
-            yield self._committed
+            yield self._commit_with_quota
 
-    async def _committed(self, arguments: Branches, request: str = "") -> port.TxnResult:
+    async def _commit_with_quota(self, arguments: Branches, request: str = "") -> port.TxnResult:
         if self._turn.locked():
             with anyio.move_on_after(YIELD_S):
                 while self._turn.locked():  # noqa: ASYNC110 the lock has no event
@@ -132,13 +132,13 @@ class Keyspace:
             for item in (*arguments.success, *arguments.failure)
             if isinstance(item, commands.Put) and item.key.startswith(keys.KV)
         }
-        held = await self.usage.reserve(puts)
+        reservation = await self.usage.reserve(puts)
         try:
             marker = await self._marker(arguments, request) if request else None
-            result = await self._done(arguments, marker)
-            held.revision = result.revision if puts else 0
+            result = await self._run_branches(arguments, marker)
+            reservation.revision = result.revision if puts else 0
         finally:
-            self.usage.release(held)
+            self.usage.release(reservation)
         return result
 
     # --- leases -----------------------------------------------------------------------------------------------------
@@ -147,52 +147,54 @@ class Keyspace:
         """Create a lease and return its id. Raises `DeposedError` if this coordinator is no longer the leader, or
         any error of the store.
         """
-        return await self._bound(self.store.grant(ttl_s, (self._office.guard,)))
+        return await self._await_as_leader(self.store.grant(ttl_s, (self._office.guard,)))
 
     async def keep_alive(self, lease: int) -> None:
         """Renew a lease. Raises `NotFoundError` if the lease does not exist, `DeposedError` if this coordinator is
         no longer the leader, or any error of the store.
         """
-        await self._bound(self.store.keep_alive(lease, (self._office.guard,)))
+        await self._await_as_leader(self.store.keep_alive(lease, (self._office.guard,)))
 
     async def revoke(self, lease: int) -> None:
         """Revoke a lease. Raises `NotFoundError` if the lease does not exist, `DeposedError` if this coordinator is
         no longer the leader, or any error of the store.
         """
         async with self._lock:
-            await self._bound(self.store.revoke(lease, (self._office.guard,)))
+            await self._await_as_leader(self.store.revoke(lease, (self._office.guard,)))
 
-    async def _bound(self, act: Awaitable[T]) -> T:
+    async def _await_as_leader(self, act: Awaitable[T]) -> T:
         try:
             return await act
-        except errors.ConflictError as wrong:
-            raise leadership.replaced() from wrong
+        except errors.ConflictError as error:
+            raise leadership.replaced() from error
 
     # --- transactions -----------------------------------------------------------------------------------------------
 
-    async def _done(self, request: Branches, marker: "_Marker | None") -> port.TxnResult:
+    async def _run_branches(self, request: Branches, marker: "_Marker | None") -> port.TxnResult:
         """Run a user's transaction, trying its success branch first.
 
         If the transaction's conditions do not hold, run its failure branch, provided that the compared keys have
         not changed in the meantime.
         """
         if marker is None and not request.compare:
-            return await self._unconditional(request.success)
+            return await self._commit_unconditionally(request.success)
         for _ in range(TRIES):
-            result, results = await self._first(request, marker)
+            result, results = await self._try_success_branch(request, marker)
             if result is not None:
                 return result
             still = (
                 commands.compare_mod(key, 0 if item is None else item.mod_revision)
                 for key, item in results.items()
             )
-            other = await self._once(
-                (*_unmade(marker), *still),
-                _marked(request.failure, marker, b"0"),
+            other = await self._commit_once(
+                (*_marker_is_absent(marker), *still),
+                _with_marker(request.failure, marker, b"0"),
                 (commands.read(keys.TERM),),
             )
             if other.succeeded:
-                return port.TxnResult(False, other.revision, _own(other, request.failure), other.repeated)
+                return port.TxnResult(
+                    False, other.revision, _user_responses(other, request.failure), other.repeated
+                )
             if not other.repeated:
                 self._check_term(other.responses[0])
         raise errors.ConflictError(
@@ -200,7 +202,7 @@ class Keyspace:
             hint="nothing was written; try again",
         )
 
-    async def _first(
+    async def _try_success_branch(
         self, request: Branches, marker: "_Marker | None"
     ) -> tuple[port.TxnResult | None, dict[bytes, port.KeyValue | None]]:
         """Try to commit the success branch of a user's transaction. If that decides the transaction, return its
@@ -213,12 +215,14 @@ class Keyspace:
             and not marker
         )
         after = request.failure if plain else tuple(map(commands.read, compared))
-        conditions = (*_unmade(marker), *request.compare)
-        result = await self._once(conditions, _marked(request.success, marker, b"1"), (*reads, *after))
+        conditions = (*_marker_is_absent(marker), *request.compare)
+        result = await self._commit_once(
+            conditions, _with_marker(request.success, marker, b"1"), (*reads, *after)
+        )
         if result.succeeded:
-            return msgspec.structs.replace(result, responses=_own(result, request.success)), {}
+            return msgspec.structs.replace(result, responses=_user_responses(result, request.success)), {}
         if result.repeated:  # nothing was written, and the values that were read are not stored
-            return await self._first(request, marker)
+            return await self._try_success_branch(request, marker)
         self._check_term(result.responses[0])
         if marker is not None and (known := _item(result.responses[1])) is not None:
             return marker.result(known), {}
@@ -230,16 +234,16 @@ class Keyspace:
         )
         return None, results
 
-    async def _unconditional(self, operations: tuple[commands.Operation, ...]) -> port.TxnResult:
+    async def _commit_unconditionally(self, operations: tuple[commands.Operation, ...]) -> port.TxnResult:
         """Commit operations on the sole condition that this coordinator's leadership term has not ended. Raises
         `DeposedError` if it has.
         """
-        result = await self._once((), operations, ())
+        result = await self._commit_once((), operations, ())
         if not result.succeeded:
             raise leadership.replaced()
         return result
 
-    async def _once(
+    async def _commit_once(
         self,
         compare: Sequence[commands.Compare],
         success: Sequence[commands.Operation],
@@ -248,7 +252,7 @@ class Keyspace:
         """Commit a transaction, retrying with the same request id until the outcome is known."""
         if not self._can_lose_results:
             if not self._office.left_s:
-                raise self._lost(doubtful=False)
+                raise self._failure_error(doubtful=False)
             return await self.store.commit(
                 commands.Txn((self._office.guard, *compare), tuple(success), tuple(failure))
             )
@@ -258,24 +262,24 @@ class Keyspace:
         number, session = self._number, self._session
         self._under_way.add(number)
         try:
-            for tried in range(leadership.TRIES):
+            for attempt in range(leadership.TRIES):
                 if not self._office.left_s:
-                    raise self._lost(doubtful=tried > 0)
+                    raise self._failure_error(doubtful=attempt > 0)
                 request = commands.RequestId(session, number, min(self._under_way))
                 txn = commands.Txn((self._office.guard, *compare), tuple(success), tuple(failure), request)
                 try:
                     return await self.store.commit(txn)
                 except errors.UnknownOutcomeError:
-                    await anyio.sleep(leadership.RETRY_S * min(tried, 1))
+                    await anyio.sleep(leadership.RETRY_S * min(attempt, 1))
                 except errors.TiercastError:
-                    if not tried:
+                    if not attempt:
                         raise
                     await anyio.sleep(leadership.RETRY_S)
-            raise self._lost(doubtful=True)
+            raise self._failure_error(doubtful=True)
         finally:
             self._under_way.discard(number)
 
-    def _lost(self, *, doubtful: bool) -> errors.TiercastError:
+    def _failure_error(self, *, doubtful: bool) -> errors.TiercastError:
         self._session = 0  # a new session starts without the forgotten results
         if doubtful:
             return errors.UnknownOutcomeError(
@@ -306,8 +310,8 @@ class Keyspace:
                 f"too many requests with an Idempotency-Key (limit {limits.KV_REPEATABLE} in {MARKER_TTL_S / 60:.0f} minutes)",
                 hint="send requests without an Idempotency-Key, or combine several operations in one transaction",
             )
-        made, count = self._remembered.pop()
-        self._remembered.append((made, count + 1))
+        created_at, count = self._remembered.pop()
+        self._remembered.append((created_at, count + 1))
         txn = commands.Txn(arguments.compare, arguments.success, arguments.failure)
         digest = hashlib.sha256(digests.transaction(txn)).digest()
         return _Marker(
@@ -335,11 +339,11 @@ class _Marker(msgspec.Struct, frozen=True):
         return port.TxnResult(item.value[:1] == b"1", item.mod_revision, repeated=True)
 
 
-def _unmade(marker: _Marker | None) -> tuple[commands.Compare, ...]:
+def _marker_is_absent(marker: _Marker | None) -> tuple[commands.Compare, ...]:
     return () if marker is None else (commands.absent(marker.key),)
 
 
-def _marked(
+def _with_marker(
     operations: tuple[commands.Operation, ...], marker: _Marker | None, outcome: bytes
 ) -> tuple[commands.Operation, ...]:
     if marker is None:
@@ -347,7 +351,9 @@ def _marked(
     return (*operations, commands.put(marker.key, outcome + marker.digest, lease=marker.lease))
 
 
-def _own(result: port.TxnResult, request: tuple[commands.Operation, ...]) -> tuple[port.Response, ...]:
+def _user_responses(
+    result: port.TxnResult, request: tuple[commands.Operation, ...]
+) -> tuple[port.Response, ...]:
     """Return the responses to the user's operations, omitting the responses to operations that this module added."""
     return result.responses[: len(request)]
 

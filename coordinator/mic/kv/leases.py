@@ -27,14 +27,14 @@ async def grant(
         raise errors.UsageError(
             f"invalid lease TTL: {request.ttl_s:.10g} s (must be between {limits.KV_LEASE_MIN_S:g} s and {limits.KV_LEASE_MAX_S / 86400:g} days)"
         )
-    held = await access.space.store.scan(keys.KV_LEASES, limit=limits.KV_LEASES)
-    if len(held.items) >= limits.KV_LEASES:
+    existing = await access.space.store.scan(keys.KV_LEASES, limit=limits.KV_LEASES)
+    if len(existing.items) >= limits.KV_LEASES:
         raise errors.NoSpaceError(
             f"too many leases (limit {limits.KV_LEASES})", hint="revoke leases that you no longer need"
         )
     lease = await access.space.grant(request.ttl_s)
-    kept = records.UserLease(request.ttl_s, caller.name, _scopes(caller))
-    entry = commands.put(keys.kv_lease(lease), records.encode(kept), lease=lease)
+    record = records.UserLease(request.ttl_s, caller.name, _scopes(caller))
+    entry = commands.put(keys.kv_lease(lease), records.encode(record), lease=lease)
     await access.space.commit(transactions.Branches(success=(entry,)))
     access.space.renewed[lease] = ctx.clock.monotonic()
     return asked_of.Lease(lease=lease, ttl_s=request.ttl_s, left_s=request.ttl_s, holder=caller.name)
@@ -47,10 +47,10 @@ async def keep_alive(
     store.
     """
     access = _writer(ctx, caller)
-    kept = _own(ctx, caller, await _kept(access.space.store, request.lease))
+    record = _check_owner(ctx, caller, await _read_record(access.space.store, request.lease))
     await access.space.keep_alive(request.lease)
     access.space.renewed[request.lease] = ctx.clock.monotonic()
-    return asked_of.Lease(lease=request.lease, ttl_s=kept.ttl_s, left_s=kept.ttl_s, holder=kept.holder)
+    return asked_of.Lease(lease=request.lease, ttl_s=record.ttl_s, left_s=record.ttl_s, holder=record.holder)
 
 
 async def revoke(
@@ -60,7 +60,7 @@ async def revoke(
     or any error of the store.
     """
     access = _writer(ctx, caller)
-    _own(ctx, caller, await _kept(access.space.store, request.lease))
+    _check_owner(ctx, caller, await _read_record(access.space.store, request.lease))
     await access.space.revoke(request.lease)
     access.space.renewed.pop(request.lease, None)
     return asked_of.Ended(lease=request.lease)
@@ -74,8 +74,8 @@ async def listed(
     now = ctx.clock.monotonic()
     result = (await space.store.scan(keys.KV_LEASES)).items
     known = {int(item.key[len(keys.KV_LEASES) :]): records.USER_LEASE.decode(item.value) for item in result}
-    for gone in space.renewed.keys() - known.keys():
-        del space.renewed[gone]
+    for ended_lease in space.renewed.keys() - known.keys():
+        del space.renewed[ended_lease]
     return asked_of.Leases(
         leases=tuple(
             asked_of.Lease(
@@ -106,22 +106,24 @@ def _scopes(caller: context.Caller) -> tuple[str, ...]:
     return tuple(map(str, caller.person.scopes))
 
 
-def _own(ctx: context.RequestContext, caller: context.Caller, kept: records.UserLease) -> records.UserLease:
+def _check_owner(
+    ctx: context.RequestContext, caller: context.Caller, record: records.UserLease
+) -> records.UserLease:
     """Return the lease's record. Raises `NotAllowedError` if the lease belongs to another user, unless the caller
     may write all keys.
     """
-    if (kept.holder, kept.scopes) != (caller.name, _scopes(caller)):
+    if (record.holder, record.scopes) != (caller.name, _scopes(caller)):
         try:
             key_access.Rights(caller.person, ctx.master_domain).may_write(keys.KV)
         except errors.NotAllowedError:
             raise errors.NotAllowedError(
-                f"this lease belongs to {kept.holder}, and may hold keys that you are not allowed to write",
+                f"this lease belongs to {record.holder}, and may hold keys that you are not allowed to write",
                 hint="use the token that created the lease, or a token that may write all of /kv/",
             ) from None
-    return kept
+    return record
 
 
-async def _kept(store: port.Store, lease: int) -> records.UserLease:
+async def _read_record(store: port.Store, lease: int) -> records.UserLease:
     item = await store.get(keys.kv_lease(lease)) if lease > 0 else None
     if item is None:
         raise errors.NotFoundError(f"lease {lease} does not exist or has expired")

@@ -58,12 +58,12 @@ class Access:
         """Return the store key for a key in the request. Raises `UsageError` or `TooLargeError` if the key is
         invalid, and `NotAllowedError` if the caller may not access it.
         """
-        return self._allowed(key_access.full(key_access.given(text, encoding)), writes=writes)
+        return self._check_permission(key_access.full(key_access.given(text, encoding)), writes=writes)
 
     def prefix(self, text: str, encoding: asked_of.Encoding, *, writes: bool) -> bytes:
-        return self._allowed(key_access.full_prefix(key_access.given(text, encoding)), writes=writes)
+        return self._check_permission(key_access.full_prefix(key_access.given(text, encoding)), writes=writes)
 
-    def _allowed(self, key: bytes, *, writes: bool) -> bytes:
+    def _check_permission(self, key: bytes, *, writes: bool) -> bytes:
         if writes:
             self.rights.may_write(key)
         else:
@@ -95,7 +95,7 @@ async def get(
         page = await store.scan(prefix, limit=limit, revision=request.revision, after=after)
     access.charge(len(page.items))
     items = [item for item in page.items if not exact or item.key == exact]
-    fitting = _fitting(items, keys_only=request.keys_only)
+    fitting = _count_fitting(items, keys_only=request.keys_only)
     more = (page.more and not exact) or fitting < len(items)
     return asked_of.Ranged(revision=page.revision, items=_items(items[:fitting], request), more=more)
 
@@ -106,7 +106,7 @@ def _items(items: Sequence[port.KeyValue], request: asked_of.Range) -> tuple[ask
     )
 
 
-def _fitting(
+def _count_fitting(
     items: Sequence[port.KeyValue], *, keys_only: bool, room: int = limits.KV_PAGE_BYTES, least: int = 1
 ) -> int:
     """Return how many of the leading items fit into `room` bytes of a response. The first `least` items are always
@@ -146,13 +146,15 @@ async def watch(
                     return asked_of.Watched(revision=batch.revision, reset=True)
                 events = [event for event in batch.events if not exact or event.item.key == exact]
                 if events:
-                    return _watched(events, batch.revision, request.encoding)
+                    return _watch_response(events, batch.revision, request.encoding)
         return asked_of.Watched(revision=max(following.revision, after - 1))
     finally:
         following.close()
 
 
-def _watched(events: Sequence[port.Event], revision: int, encoding: asked_of.Encoding) -> asked_of.Watched:
+def _watch_response(
+    events: Sequence[port.Event], revision: int, encoding: asked_of.Encoding
+) -> asked_of.Watched:
     """Build the response to a watch request. If there are too many events for one response, the list is cut between
     two transactions, and the client fetches the remaining events with its next request.
     """
@@ -221,15 +223,15 @@ async def txn(ctx: context.RequestContext, caller: context.Caller, arguments: as
     request = f"{access.holder}\0{arguments.request}" if arguments.request else ""
     result = await access.space.commit(branches, request)
     operations = arguments.success if result.succeeded else arguments.failure
-    room = limits.KV_PAGE_BYTES
-    lines = []
+    free_bytes = limits.KV_PAGE_BYTES
+    responses = []
     for operation, response in zip(operations, result.responses, strict=False):
-        lines.append(_response(operation, response, arguments.encoding, room))
-        room -= sum(len(item.key) + len(item.value) for item in lines[-1].items)
+        responses.append(_response(operation, response, arguments.encoding, free_bytes))
+        free_bytes -= sum(len(item.key) + len(item.value) for item in responses[-1].items)
     return asked_of.Done(
         revision=result.revision,
         succeeded=result.succeeded,
-        responses=tuple(lines),
+        responses=tuple(responses),
         repeated=result.repeated,
     )
 
@@ -262,8 +264,8 @@ async def bounded(access: Access, branches: transactions.Branches) -> None:
     """Raise `NotFoundError` if a transaction attaches a key to a lease that is not an existing user's lease. Raise
     `TooLargeError` if it deletes so many keys that it would block the store.
     """
-    for delete in (*branches.success, *branches.failure):
-        match delete:
+    for operation in (*branches.success, *branches.failure):
+        match operation:
             case commands.Put(lease=lease) if (
                 lease and await access.space.store.get(keys.kv_lease(lease)) is None
             ):
@@ -299,12 +301,12 @@ _RELATIONS: Final = {
 
 def _compare(access: Access, compare: asked_of.Compare, encoding: asked_of.Encoding) -> commands.Compare:
     key = access.key(compare.key, encoding, writes=False)
-    _operand_fits(compare)
+    _check_operand(compare)
     operand = key_access.given(compare.value, encoding) if compare.target == "value" else compare.number
     return commands.Compare(key, _TARGETS[compare.target], _RELATIONS[compare.relation], operand)
 
 
-def _operand_fits(compare: asked_of.Compare) -> None:
+def _check_operand(compare: asked_of.Compare) -> None:
     """Reject a condition whose operand is in the wrong field, because it would silently compare with 0 or an
     empty value.
     """
@@ -351,6 +353,6 @@ def _response(
         case port.Deleted(count):
             return asked_of.Response(op=operation.op, deleted=count)
         case port.Ranged(items, more):
-            fitting = _fitting(items, keys_only=False, room=room, least=0)
+            fitting = _count_fitting(items, keys_only=False, room=room, least=0)
             result = tuple(key_access.item(item, encoding=encoding) for item in items[:fitting])
             return asked_of.Response(op=operation.op, items=result, more=more or fitting < len(items))

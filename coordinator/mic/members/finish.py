@@ -58,9 +58,9 @@ async def finish(ctx: context.RequestContext, *, late: bool = False) -> tuple[st
             waits = (*waits, problem)
     if waits:
         return waits
-    gone = [commands.delete(keys.sealed(server)) for server in move.former]
-    gone += [commands.delete(keys.member(server)) for server in move.former if move.external]
+    deletes = [commands.delete(keys.sealed(server)) for server in move.former]
+    deletes += [commands.delete(keys.member(server)) for server in move.former if move.external]
     async with ctx.write_lock:
-        await ctx.commit(context.Change((commands.delete(keys.MOVE), *gone), ctx.state))
+        await ctx.commit(context.Change((commands.delete(keys.MOVE), *deletes), ctx.state))
     _LOG.info("the store has moved", members=len(move.members), former=len(move.former))
     return ()

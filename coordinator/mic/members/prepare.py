@@ -51,7 +51,7 @@ class _Orders:
         return self._sent
 
 
-class _Present(msgspec.Struct, frozen=True):
+class _CurrentMembers(msgspec.Struct, frozen=True):
     """The current members of the store."""
 
     addresses: Mapping[names.ServerId, str]
@@ -83,8 +83,8 @@ async def prepare(
     if missing:
         return tuple(f"{name} is not enrolled" for name in missing)
     by_id = {live[name].server_id: address for name, address in wanted.items()}
-    present = await _present(ctx)
-    if _same(present, by_id):
+    present = await _current_members(ctx)
+    if _has_members(present, by_id):
         return ()
     move = await record(ctx)
     if move is not None and move.decided:
@@ -92,8 +92,8 @@ async def prepare(
             "the previous move of the store is not complete, because its former members still have keys and data",
         )
     if move is None or not _leads_to(move, by_id):
-        move = await _begun(ctx, by_id, present, caller, abandoned=_new(move, present))
-    return await _waits(ctx, move, present)
+        move = await _begin_move(ctx, by_id, present, caller, abandoned=_non_members(move, present))
+    return await _pending_reasons(ctx, move, present)
 
 
 async def cancel(ctx: context.RequestContext) -> None:
@@ -105,19 +105,19 @@ async def cancel(ctx: context.RequestContext) -> None:
     move = await record(ctx)
     if move is None or move.decided:
         return
-    servers = _new(move, await _present(ctx))
+    servers = _non_members(move, await _current_members(ctx))
     if any([await left(ctx, server) for server in servers]):
         return
-    gone = [commands.delete(keys.sealed(server)) for server in servers]
+    deletes = [commands.delete(keys.sealed(server)) for server in servers]
     async with ctx.write_lock:
         if await record(ctx) == move:  # it may have been decided meanwhile
-            await ctx.commit(context.Change((commands.delete(keys.MOVE), *gone), ctx.state))
+            await ctx.commit(context.Change((commands.delete(keys.MOVE), *deletes), ctx.state))
 
 
 async def ready(ctx: context.RequestContext) -> moves.Move | None:
     """Return the prepared move of the store if the move can be committed now, and None otherwise."""
     move = await record(ctx)
-    if move is None or move.decided or await _waits(ctx, move, await _present(ctx)):
+    if move is None or move.decided or await _pending_reasons(ctx, move, await _current_members(ctx)):
         return None
     return move
 
@@ -131,17 +131,17 @@ async def decision(
     Once the operations are committed, `ctx.moving` equals the result of `leaves` for them. Raises `RefusedError` if
     the document would place the coordinator on too few members of the store.
     """
-    live, wanted = membership.by_name(ctx.state.content), _placed(expanded)
+    live, wanted = membership.by_name(ctx.state.content), _coordinator_addresses(expanded)
     by_id = {live[name].server_id: address for name, address in wanted.items() if name in live}
-    present = await _present(ctx)
-    if _same(present, by_id):
+    present = await _current_members(ctx)
+    if _has_members(present, by_id):
         return ()
     move = await ready(ctx)
     if move is None or not _leads_to(move, by_id):
         _check_quorum(present, by_id)
         return ()
     new = [seat.server for seat in move.seats if seat.server not in present.addresses]
-    boxes = await _sealed(ctx, new)
+    boxes = await _encrypt_keys_for(ctx, new)
     decided = msgspec.structs.replace(move, decided=True)
     operations: list[commands.Operation] = [*boxes, commands.put(keys.MOVE, msgspec.msgpack.encode(decided))]
     if move.external:
@@ -159,7 +159,7 @@ def leaves(decided: tuple[commands.Operation, ...]) -> bool:
     return any(isinstance(one, commands.Delete) and one.key == keys.LEASE for one in decided)
 
 
-def _check_quorum(present: _Present, placed: Mapping[names.ServerId, str]) -> None:
+def _check_quorum(present: _CurrentMembers, placed: Mapping[names.ServerId, str]) -> None:
     """Raise `RefusedError` if the coordinator would lose access to the store.
 
     This is a safety net: the change rules normally reject such a change earlier, with a better message.
@@ -172,28 +172,28 @@ def _check_quorum(present: _Present, placed: Mapping[names.ServerId, str]) -> No
         )
 
 
-def _placed(expanded: expansion.Expanded) -> dict[names.ServerName, str]:
-    found = topology.instances(expanded, core_params.MIC)
-    return {placed.server: placed.address for placed in found if placed.server is not None}
+def _coordinator_addresses(expanded: expansion.Expanded) -> dict[names.ServerName, str]:
+    instances = topology.instances(expanded, core_params.MIC)
+    return {placed.server: placed.address for placed in instances if placed.server is not None}
 
 
 # --- what there is ----------------------------------------------------------------------------------------------------
 
 
-async def _present(ctx: context.RequestContext) -> _Present:
+async def _current_members(ctx: context.RequestContext) -> _CurrentMembers:
     status = await ctx.store.status()
     if status.shared:
-        held = (await ctx.store.scan(keys.MEMBERS)).items
-        servers = {names.ServerId(item.key.removeprefix(keys.MEMBERS).decode()): "" for item in held}
-        return _Present(servers or {ctx.deps.server_id: ""}, status)
+        member_keys = (await ctx.store.scan(keys.MEMBERS)).items
+        servers = {names.ServerId(item.key.removeprefix(keys.MEMBERS).decode()): "" for item in member_keys}
+        return _CurrentMembers(servers or {ctx.deps.server_id: ""}, status)
     addresses: dict[names.ServerId, str] = {}
     for member in status.members:
         seat = seats.seat(member.member)
         addresses[ctx.deps.server_id if seat is None else seat.server] = "" if seat is None else seat.address
-    return _Present(addresses, status)
+    return _CurrentMembers(addresses, status)
 
 
-def _same(present: _Present, wanted: Mapping[names.ServerId, str]) -> bool:
+def _has_members(present: _CurrentMembers, wanted: Mapping[names.ServerId, str]) -> bool:
     """Return whether the store already has exactly the wanted members. Addresses are not compared if there is a
     single member or the store is external.
     """
@@ -202,7 +202,7 @@ def _same(present: _Present, wanted: Mapping[names.ServerId, str]) -> bool:
     return dict(present.addresses) == dict(wanted)
 
 
-def _new(move: moves.Move | None, present: _Present) -> tuple[names.ServerId, ...]:
+def _non_members(move: moves.Move | None, present: _CurrentMembers) -> tuple[names.ServerId, ...]:
     """Return the servers that are not members of the store but may hold a copy of it from an uncommitted move."""
     servers = () if move is None else (*(seat.server for seat in move.seats), *move.former)
     return tuple(server for server in dict.fromkeys(servers) if server not in present.addresses)
@@ -212,7 +212,9 @@ def _leads_to(move: moves.Move, wanted: Mapping[names.ServerId, str]) -> bool:
     return {seat.server: seat.address for seat in move.seats} == dict(wanted)
 
 
-async def _sealed(ctx: context.RequestContext, servers: Sequence[names.ServerId]) -> tuple[commands.Put, ...]:
+async def _encrypt_keys_for(
+    ctx: context.RequestContext, servers: Sequence[names.ServerId]
+) -> tuple[commands.Put, ...]:
     """Encrypt the certificate authority's keys for each of these servers. Raises `UnreachableError` if a server
     does not respond, and `IdentityError` if its public key is not the expected one.
     """
@@ -220,10 +222,10 @@ async def _sealed(ctx: context.RequestContext, servers: Sequence[names.ServerId]
     return tuple(commands.put(keys.sealed(one), sealing.sealed(publics[one], data, one)) for one in servers)
 
 
-async def _begun(
+async def _begin_move(
     ctx: context.RequestContext,
     wanted: Mapping[names.ServerId, str],
-    present: _Present,
+    present: _CurrentMembers,
     caller: context.Caller | None,
     *,
     abandoned: tuple[names.ServerId, ...],
@@ -231,15 +233,15 @@ async def _begun(
     """Record the start of a move of the store to the servers in `wanted`. The servers in `abandoned` still have
     data from an earlier move, and must delete that data like former members.
     """
-    made = [
+    new_seats = [
         seats.Seat(ctx.deps.random.token(seats.TOKEN_BYTES), server, address)
         for server, address in sorted(wanted.items())
     ]
     former = tuple(server for server in (*present.addresses, *abandoned) if server not in wanted)
-    move = moves.Move(tuple(seat.member for seat in made), former, external=present.status.shared)
+    move = moves.Move(tuple(seat.member for seat in new_seats), former, external=present.status.shared)
     puts: tuple[commands.Put, ...] = (commands.put(keys.MOVE, msgspec.msgpack.encode(move)),)
     if move.external:  # there the store itself is not copied, and the keys go first
-        puts += await _sealed(ctx, [server for server in wanted if server not in present.addresses])
+        puts += await _encrypt_keys_for(ctx, [server for server in wanted if server not in present.addresses])
     known = ctx.state.content.admissions
     detail = f"the store is copied to {', '.join(known[server].content.name for server in wanted)}"
     async with ctx.write_lock:
@@ -250,21 +252,25 @@ async def _begun(
 # --- how far it is ----------------------------------------------------------------------------------------------------
 
 
-async def _waits(ctx: context.RequestContext, move: moves.Move, present: _Present) -> tuple[str, ...]:
+async def _pending_reasons(
+    ctx: context.RequestContext, move: moves.Move, present: _CurrentMembers
+) -> tuple[str, ...]:
     """Describe what still prevents each future member of the store from starting. The result is empty if all are
     ready.
     """
     result = []
-    heard = {_server(one): one for one in present.status.members}
+    status_by_server = {_server(one): one for one in present.status.members}
     for seat in move.seats:
         name = ctx.state.content.admissions[seat.server].content.name
         known = present.addresses.get(seat.server)
         if known is None or (known not in {"", seat.address} and len(move.members) > 1):
-            waits = await _copying(ctx, seat)
+            waits = await _advance_copy(ctx, seat)
         elif seat.server == ctx.deps.server_id:
-            waits = await _own(ctx, move, seat)
+            waits = await _check_own_member(ctx, move, seat)
         else:
-            waits = "" if move.external else _standing(present.status, heard.get(seat.server))
+            waits = (
+                "" if move.external else _member_problem(present.status, status_by_server.get(seat.server))
+            )
         if waits:
             result.append(f"{name} {waits}")
     return tuple(result)
@@ -302,7 +308,7 @@ def _runs_mic(ctx: context.RequestContext, server: names.ServerId) -> bool:
     )
 
 
-async def _own(ctx: context.RequestContext, move: moves.Move, seat: seats.Seat) -> str:
+async def _check_own_member(ctx: context.RequestContext, move: moves.Move, seat: seats.Seat) -> str:
     if len(move.members) == 1 or ctx.deps.copies is None or move.external:
         return ""
     try:
@@ -317,7 +323,7 @@ def _server(member: port.MemberStatus) -> names.ServerId | None:
     return None if seat is None else seat.server
 
 
-def _standing(status: port.StoreStatus, member: port.MemberStatus | None) -> str:
+def _member_problem(status: port.StoreStatus, member: port.MemberStatus | None) -> str:
     """Describe the problem of an existing store member that is unresponsive or lagging, or return an empty string.
     Only the store's leader tracks the other members, so every member appears healthy if the local member is not the
     leader.
@@ -329,18 +335,18 @@ def _standing(status: port.StoreStatus, member: port.MemberStatus | None) -> str
     return "" if status.committed - member.matched < LAG else "has a store member that is lagging behind"
 
 
-async def _copying(ctx: context.RequestContext, seat: seats.Seat) -> str:
-    said = None if ctx.deps.copies is None else ctx.deps.copies.taking(seat.server)
-    if said is None:
+async def _advance_copy(ctx: context.RequestContext, seat: seats.Seat) -> str:
+    progress = None if ctx.deps.copies is None else ctx.deps.copies.taking(seat.server)
+    if progress is None:
         return await order(ctx, seat.server, seat.address) or "is starting to copy the store"
-    if said.trouble:
-        return f"cannot copy the store yet: {said.trouble}"
-    if said.whole or said.behind == 0:
+    if progress.trouble:
+        return f"cannot copy the store yet: {progress.trouble}"
+    if progress.whole or progress.behind == 0:
         return ""
     return (
         "is copying the store"
-        if said.behind < 0
-        else f"is copying the store, with {said.behind} entries left"
+        if progress.behind < 0
+        else f"is copying the store, with {progress.behind} entries left"
     )
 
 
@@ -363,8 +369,8 @@ async def order(ctx: context.RequestContext, server: names.ServerId, address: st
         topology.coordinator_parents(ctx.state.expanded), key=lambda one: one.server != ctx.deps.server
     )
     parents = tuple((one.address, one.port) for one in known) if address else ()
-    made = orders.StoreOrder(server, ack.epoch.boot, number, address, parents)
-    code, data = await ctx.servers.ask(server, requests.STORE, orders.signed(ctx.signer, made))
+    store_order = orders.StoreOrder(server, ack.epoch.boot, number, address, parents)
+    code, data = await ctx.servers.ask(server, requests.STORE, orders.signed(ctx.signer, store_order))
     if code == "not_allowed":
         return "runs a version that is too old to move the store, and must be upgraded first"
     if code:
@@ -376,11 +382,11 @@ async def left(ctx: context.RequestContext, server: names.ServerId) -> str:
     """Tell a former or abandoned store member to delete its copy of the store and the coordinator's keys. Return
     the reason why the server has not done so yet, or an empty string if it has deleted them or has been revoked.
     """
-    seat = ctx.state.content.admissions.get(server)
-    if seat is None or seat.content.state is objects.AdmissionState.EXPELLED:
+    admission = ctx.state.content.admissions.get(server)
+    if admission is None or admission.content.state is objects.AdmissionState.EXPELLED:
         return ""
     problem = await order(ctx, server)
-    return f"{seat.content.name} still has the coordinator's keys: it {problem}" if problem else ""
+    return f"{admission.content.name} still has the coordinator's keys: it {problem}" if problem else ""
 
 
 # --- for changes in several steps -----------------------------------------------------------------------------------
@@ -397,10 +403,10 @@ async def fact(ctx: context.RequestContext, _goal: model.Document) -> Mapping[st
     """Report the store's current members to a migration, under the key `migration.mic.FACT`. If a move of the store
     is ready to commit, report the future members instead.
     """
-    move, present = await ready(ctx), await _present(ctx)
-    held = present.addresses if move is None else {seat.server: seat.address for seat in move.seats}
+    move, present = await ready(ctx), await _current_members(ctx)
+    addresses = present.addresses if move is None else {seat.server: seat.address for seat in move.seats}
     if present.status.shared:
-        held = dict.fromkeys(held, "")
+        addresses = dict.fromkeys(addresses, "")
     known = ctx.state.content.admissions
-    by_name = {known[one].content.name: address for one, address in held.items() if one in known}
+    by_name = {known[one].content.name: address for one, address in addresses.items() if one in known}
     return {mic.FACT: mic.told(by_name)}

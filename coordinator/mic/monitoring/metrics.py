@@ -85,18 +85,18 @@ async def _of_server(ctx: context.RequestContext, name: names.ServerName) -> tup
         )
     try:
         families = msgspec.json.decode(data, type=tuple[measurements.Family, ...])
-    except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
-        raise errors.ProtocolError(f"the response from {name} cannot be read") from wrong
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise errors.ProtocolError(f"the response from {name} cannot be read") from error
     return tuple(family for family in families if family.usable)
 
 
 async def _count(ctx: context.RequestContext) -> None:
     """Fetch the restart counts from the servers whose acks have changed, until the time limit is reached."""
     facts, totals = ctx.master.convergence.facts, ctx.component(server_counts.Totals)
-    room = anyio.CapacityLimiter(COUNTED_AT_ONCE)
+    limiter = anyio.CapacityLimiter(COUNTED_AT_ONCE)
 
     async def count(server: names.ServerId) -> None:
-        async with room:
+        async with limiter:
             ack = facts[server].ack
             code, data = await ctx.servers.ask(server, requests.COUNTS)
             now = ctx.clock.monotonic()
@@ -134,21 +134,21 @@ def _of_mic(ctx: context.RequestContext) -> Iterator[measurements.Family]:
 
 
 def _of_servers(ctx: context.RequestContext) -> Iterator[measurements.Family]:
-    picture, now = ctx.master.convergence, ctx.clock.monotonic()
-    counts = Counter(picture.facts[server].sync for server in picture.asked)
+    observed, now = ctx.master.convergence, ctx.clock.monotonic()
+    counts = Counter(observed.facts[server].sync for server in observed.asked)
     counts[convergence.Sync.PARKED] = len(unplaced.admissions(ctx))
     states: dict[str, float] = {str(sync): counts[sync] for sync in convergence.Sync}
     yield _values("servers", "Number of servers by state, as in `tiercast status`", "state", states)
-    asked: dict[str, float] = {}
+    targeted: dict[str, float] = {}
     ready: dict[str, float] = {}
     contact: dict[str, float] = {}
     for site, servers in status.by_site(ctx).items():
         if servers:
-            facts = [picture.facts[server] for server in servers]
-            asked[site] = len(facts)
+            facts = [observed.facts[server] for server in servers]
+            targeted[site] = len(facts)
             ready[site] = sum(one.sync is convergence.Sync.CONVERGED for one in facts)
             contact[site] = min(0.0 if _is_heard(one) else max(0.0, now - one.since) for one in facts)
-    yield _values("site_servers", "Number of servers in a site", "site", asked)
+    yield _values("site_servers", "Number of servers in a site", "site", targeted)
     yield _values("site_servers_ready", "Number of converged servers in a site", "site", ready)
     text = "Time since the coordinator last heard from a site; 0 while one of its servers is connected or in maintenance"
     yield _values("site_contact_age_seconds", text, "site", contact)
@@ -160,21 +160,25 @@ def _is_heard(facts: convergence.Facts) -> bool:
 
 
 def _of_rollout(ctx: context.RequestContext) -> Iterator[measurements.Family]:
-    picture, target = ctx.master.convergence, ctx.state.version
-    linked = (picture.facts[server] for server in picture.asked)
+    observed, target = ctx.master.convergence, ctx.state.version
+    linked = (observed.facts[server] for server in observed.asked)
     known = [one.ack.version.revision for one in linked if one.links and one.ack is not None]
     yield _value("revision_active", "The active revision, which all servers should run", target.revision)
     running = min(known, default=target.revision)
     yield _value("revision_running", "The oldest revision that a connected server follows", running)
-    held = ctx.state.rollouts.get(ctx.state.rollout)
-    if held is None:
+    rollout = ctx.state.rollouts.get(ctx.state.rollout)
+    if rollout is None:
         return
-    shown = request_rollout.now(ctx, held)
-    states: dict[str, float] = {str(one): one == shown.state for one in convergence.RolloutState}
+    current = request_rollout.now(ctx, rollout)
+    states: dict[str, float] = {str(one): one == current.state for one in convergence.RolloutState}
     yield _values("rollout_state", "1 for the state of the active revision's rollout", "state", states)
     text = "Time from the activation to the last ack, or until now"
-    yield _value("rollout_duration_seconds", text, request_rollout.elapsed_s(ctx, held))
-    numbers: dict[str, float] = {"ready": shown.ready, "reachable": shown.reachable, "asked": shown.asked}
+    yield _value("rollout_duration_seconds", text, request_rollout.elapsed_s(ctx, rollout))
+    numbers: dict[str, float] = {
+        "ready": current.ready,
+        "reachable": current.reachable,
+        "asked": current.asked,
+    }
     yield _values("rollout_servers", "Number of servers in the active revision's rollout", "count", numbers)
 
 

@@ -50,11 +50,11 @@ def steps(way: Way) -> tuple[traces.Step, ...]:
     """
     left, result = way.heard_ms, list[traces.Step]()
 
-    def step(tier: str, name: str, what: str, took_ms: float) -> None:
+    def step(tier: str, name: str, phase: str, took_ms: float) -> None:
         nonlocal left
         took_ms = min(max(took_ms, 0.0), left)
         left -= took_ms
-        result.append(traces.Step(tier, name, what, took_ms))
+        result.append(traces.Step(tier, name, phase, took_ms))
 
     ic, server = way.at_ic, way.at_server
     if ic is not None:
@@ -76,15 +76,15 @@ async def trace(
     if the revision has no trace.
     """
     entry = request_rollout.find(ctx, request.rollout)
-    kept = await revision_traces.of_revision(ctx, entry.version.revision)
-    if kept is not None and kept.view:
-        return msgspec.json.decode(kept.view, type=traces.TraceView)
-    if not _is_seen(ctx, entry):
+    stored_trace = await revision_traces.of_revision(ctx, entry.version.revision)
+    if stored_trace is not None and stored_trace.view:
+        return msgspec.json.decode(stored_trace.view, type=traces.TraceView)
+    if not _is_tracked(ctx, entry):
         raise errors.NotFoundError(
             f"revision {entry.version.revision} has no trace, because it was superseded or the coordinator changed before its rollout ended",
             hint=f"to see its outcome, run `tiercast rollout status {entry.version.revision}`",
         )
-    return await _traced(ctx, entry, kept or records.Trace())
+    return await _build_trace(ctx, entry, stored_trace or records.Trace())
 
 
 class _Stored:
@@ -97,20 +97,20 @@ class _Stored:
 async def reconcile(ctx: context.RequestContext) -> None:
     """Store the trace of the active rollout when it ends, and again once the offline servers have caught up."""
     active, stored = ctx.state.rollouts.get(ctx.state.rollout), ctx.component(_Stored)
-    if active is None or not _is_seen(ctx, active):
+    if active is None or not _is_tracked(ctx, active):
         return
     state = str(request_rollout.now(ctx, active).state)
     has_completed = state == convergence.RolloutState.CONVERGED and stored.state != state
     if state != _RUNNING and (stored.rollout != active.id or has_completed):
         stored.rollout, stored.state = active.id, state
-        await _keep(ctx, active)
+        await _store_trace(ctx, active)
 
 
-async def _keep(ctx: context.RequestContext, entry: records.Rollout) -> None:
+async def _store_trace(ctx: context.RequestContext, entry: records.Rollout) -> None:
     revision = entry.version.revision
     try:
         begun = await revision_traces.of_revision(ctx, revision) or records.Trace()
-        view = await _traced(ctx, entry, begun)
+        view = await _build_trace(ctx, entry, begun)
         async with ctx.write_lock:
             if revision in ctx.state.records:
                 put = revision_traces.ended(revision, begun, view)
@@ -119,12 +119,12 @@ async def _keep(ctx: context.RequestContext, entry: records.Rollout) -> None:
         _LOG.warning("could not store the rollout trace", revision=revision, reason=problem.message)
 
 
-def _is_seen(ctx: context.RequestContext, entry: records.Rollout) -> bool:
+def _is_tracked(ctx: context.RequestContext, entry: records.Rollout) -> bool:
     """Return whether this coordinator activated the revision and is still tracking its rollout."""
     return request_rollout.is_active(ctx, entry) and entry.id in ctx.rollout_progress.activated_at
 
 
-async def _traced(
+async def _build_trace(
     ctx: context.RequestContext, entry: records.Rollout, begun: records.Trace
 ) -> traces.TraceView:
     now = request_rollout.now(ctx, entry)
@@ -132,7 +132,9 @@ async def _traced(
         max(0.0, ctx.master.convergence.activated - ctx.rollout_progress.activated_at[entry.id]) * 1000
     )
     sites, slowest = _sites(ctx)
-    ways = await _asked(ctx, entry.version, [slowest[names.SiteName(site.site)] for site in sites[:DETAILED]])
+    ways = await _request_timings(
+        ctx, entry.version, [slowest[names.SiteName(site.site)] for site in sites[:DETAILED]]
+    )
     sites = [
         msgspec.structs.replace(site, steps=steps(ways[site.slowest])) if site.slowest in ways else site
         for site in sites
@@ -158,59 +160,59 @@ def _sites(
     ctx: context.RequestContext,
 ) -> tuple[list[traces.SiteTrace], dict[names.SiteName, names.ServerId]]:
     """Return the sites that have a ready server, slowest first, and the slowest server of each site."""
-    picture = ctx.master.convergence
+    observed = ctx.master.convergence
     ready = collections.defaultdict[names.SiteName, dict[float, list[names.ServerId]]](dict)
     others = collections.Counter[names.SiteName]()
     converged = convergence.Sync.CONVERGED
-    for server, facts in picture.facts.items():  # few steps for each of 10,000 servers
-        asked = facts.asked
-        if asked is None:
+    for server, facts in observed.facts.items():  # few steps for each of 10,000 servers
+        target = facts.asked
+        if target is None:
             continue
         if facts.sync is converged and facts.links:
-            since, times = facts.since, ready[asked.site]
+            since, times = facts.since, ready[target.site]
             if since in times:  # as most: an IC reports many at once
                 times[since].append(server)
             else:
                 times[since] = [server]
         else:
-            others[asked.site] += 1
+            others[target.site] += 1
     result, slowest = [], {}
     for site, times in ready.items():
         first, since = min(times), max(times)
-        first_ms, last_ms = (max(0.0, at - picture.activated) * 1000 for at in (first, since))
+        first_ms, last_ms = (max(0.0, at - observed.activated) * 1000 for at in (first, since))
         last = slowest[site] = max(times[since])
-        name, count = picture.asked[last].name, sum(map(len, times.values()))
+        name, count = observed.asked[last].name, sum(map(len, times.values()))
         result.append(traces.SiteTrace(site, count + others[site], count, first_ms, last_ms, name))
     return sorted(result, key=lambda one: (-one.last_ms, one.site)), slowest
 
 
-async def _asked(
+async def _request_timings(
     ctx: context.RequestContext, version: names.Version, servers: Sequence[names.ServerId]
 ) -> dict[str, Way]:
     """Ask these servers and their site relays how long they took to process a revision, and return the timings by
     server name. Timings that arrive too late are omitted.
     """
-    picture = ctx.master.convergence
+    observed = ctx.master.convergence
     ways: dict[str, Way] = {}
 
-    async def ask(server: names.ServerId, way: Way) -> None:
-        code, data = await ctx.servers.ask(server, requests.TRACE, _encoded(version))
-        ways[way.server] = msgspec.structs.replace(ways[way.server], at_server=_read(code, data))
+    async def ask(server: names.ServerId, timing: Way) -> None:
+        code, data = await ctx.servers.ask(server, requests.TRACE, _encode_request(version))
+        ways[timing.server] = msgspec.structs.replace(ways[timing.server], at_server=_read(code, data))
 
-    async def ask_relay(link: names.LinkId, server: names.ServerId, way: Way) -> None:
-        code, data = await ctx.servers.ask_relay(link, requests.TRACE, _encoded(version, server))
-        ways[way.server] = msgspec.structs.replace(ways[way.server], at_ic=_read(code, data))
+    async def ask_relay(link: names.LinkId, server: names.ServerId, timing: Way) -> None:
+        code, data = await ctx.servers.ask_relay(link, requests.TRACE, _encode_request(version, server))
+        ways[timing.server] = msgspec.structs.replace(ways[timing.server], at_ic=_read(code, data))
 
     with anyio.move_on_after(ASKED_WITHIN_S):
         async with anyio.create_task_group() as tasks:
             for server in servers:
-                facts, name = picture.facts[server], picture.asked[server].name
-                heard_ms = max(0.0, facts.since - picture.activated) * 1000
+                facts, name = observed.facts[server], observed.asked[server].name
+                heard_ms = max(0.0, facts.since - observed.activated) * 1000
                 link, ic = _relay(ctx, facts.links)
-                way = ways[name] = Way(name, heard_ms, ic)
-                tasks.start_soon(ask, server, way)
+                timing = ways[name] = Way(name, heard_ms, ic)
+                tasks.start_soon(ask, server, timing)
                 if link is not None:
-                    tasks.start_soon(ask_relay, link, server, way)
+                    tasks.start_soon(ask_relay, link, server, timing)
     return ways
 
 
@@ -223,7 +225,7 @@ def _relay(ctx: context.RequestContext, links: Iterable[names.LinkId]) -> tuple[
     return None, ""
 
 
-def _encoded(version: names.Version, child: str = "") -> bytes:
+def _encode_request(version: names.Version, child: str = "") -> bytes:
     return msgspec.json.encode(stopwatch.Asked(version, child))
 
 

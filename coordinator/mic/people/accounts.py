@@ -33,18 +33,18 @@ def domain_meant(ctx: context.RequestContext, caller: context.Caller, domain: st
     caller may not manage the domain, and `NotFoundError` if the document does not define it.
     """
     own, master = caller.person.domain, ctx.master_domain
-    meant = domain or own
-    if own not in {meant, master}:
+    selected = domain or own
+    if own not in {selected, master}:
         raise errors.NotAllowedError(
-            f"you cannot manage domain {meant[:64]!r}: your account is in {own}, and only accounts in {master} can manage other domains",
+            f"you cannot manage domain {selected[:64]!r}: your account is in {own}, and only accounts in {master} can manage other domains",
             hint=f"ask an administrator of {master}",
         )
-    if meant not in {master, *ctx.state.document.domains}:
-        have = ", ".join(sorted(ctx.state.document.domains))
+    if selected not in {master, *ctx.state.document.domains}:
+        domain_list = ", ".join(sorted(ctx.state.document.domains))
         raise errors.NotFoundError(
-            f"domain {meant[:64]!r} is not defined in the document; the defined domains are {have}"
+            f"domain {selected[:64]!r} is not defined in the document; the defined domains are {domain_list}"
         )
-    return meant
+    return selected
 
 
 def domain_kept(ctx: context.RequestContext, caller: context.Caller, domain: str) -> str:
@@ -65,9 +65,9 @@ def check_reach(caller: context.Caller, *ranks: accounts.Rank) -> None:
     most = scopes.highest(caller.person.scopes, AREA)
     if max(ranks, default=0) > most:
         needed = max(ranks).word
-        held = ", ".join(map(str, caller.person.scopes))
+        scope_list = ", ".join(map(str, caller.person.scopes))
         raise errors.NotAllowedError(
-            f"this token cannot manage accounts with the role {needed}; its scopes are {held}",
+            f"this token cannot manage accounts with the role {needed}; its scopes are {scope_list}",
             hint=f"use a token with the scope {AREA}:{needed}, or a token without scopes",
         )
 
@@ -140,8 +140,8 @@ async def followed(
     changed.
     """
     rights = {person.name: (person.rank, person.sites) for person in changed}
-    held = await accounts.tokens_of(ctx.store, domain)
-    own = (token for token in held if token.name in rights and token.kind is not accounts.Kind.FIRST)
+    domain_tokens = await accounts.tokens_of(ctx.store, domain)
+    own = (token for token in domain_tokens if token.name in rights and token.kind is not accounts.Kind.FIRST)
     return puts(*(token.of(*rights[token.name]) for token in own))
 
 
@@ -159,11 +159,13 @@ async def listed(
     everywhere = caller.person.domain == ctx.master_domain and not request.domain
     domain = "" if everywhere else domain_meant(ctx, caller, request.domain)
     tokens = await accounts.tokens_of(ctx.store, domain)
-    held = Counter((token.domain, token.name) for token in tokens if token.kind is not accounts.Kind.FIRST)
+    token_counts = Counter(
+        (token.domain, token.name) for token in tokens if token.kind is not accounts.Kind.FIRST
+    )
     return apitypes_people.PeopleView(
         tuple(
             apitypes_people.PersonView(
-                person.name, person.domain, person.rank.word, bool(person.password), held[person.domain, person.name], person.note,
+                person.name, person.domain, person.rank.word, bool(person.password), token_counts[person.domain, person.name], person.note,
                 person.made, person.by, site_limits.view(person.sites),
             )
             for person in await accounts.known(ctx.store, domain)
@@ -187,9 +189,9 @@ async def add(
     ctx.may_change()
     stored = await ctx.password_workers.hashed(plain) if plain else ""
     async with ctx.write_lock:
-        there = await accounts.find(ctx.store, domain, name)
-        if there is not None:
-            if caller.request and (there.request, there.by, there.rank) == (
+        existing = await accounts.find(ctx.store, domain, name)
+        if existing is not None:
+            if caller.request and (existing.request, existing.by, existing.rank) == (
                 caller.request,
                 caller.name,
                 rank,
@@ -205,11 +207,11 @@ async def add(
             raise errors.NoSpaceError(
                 f"domain {domain} has reached its limit of {limits.PEOPLE_PER_DOMAIN} accounts"
             )
-        made = accounts.PersonRecord(
+        record = accounts.PersonRecord(
             domain, name, rank, stored, note, ctx.clock.wall(), caller.name, caller.request, sites
         )
         await commit(
-            ctx, caller, puts(made), f"added {name}@{domain} as {rank.word}{site_limits.suffix(sites)}"
+            ctx, caller, puts(record), f"added {name}@{domain} as {rank.word}{site_limits.suffix(sites)}"
         )
     return apitypes_people.Done(
         f"added {name} to domain {domain} with the role {rank.word}{site_limits.suffix(sites)}"
@@ -292,17 +294,17 @@ async def set_password(
         await proven(ctx, caller, person, request.present)
     stored = await ctx.password_workers.hashed(plain)
     async with ctx.write_lock:
-        now = await find(ctx, domain, name)
+        current = await find(ctx, domain, name)
         if not own:
-            check_reach(caller, now.rank)
-        elif now.password != person.password:  # the password was changed by another request meanwhile
+            check_reach(caller, current.rank)
+        elif current.password != person.password:  # the password was changed by another request meanwhile
             raise errors.UnauthenticatedError(f"wrong name or password (for {account(name, domain)!r})")
         ended = [
             token
             for token in await accounts.tokens_of(ctx.store, domain, name)
             if token.kind is accounts.Kind.LOGIN and token.id != caller.person.token
         ]
-        after = msgspec.structs.replace(now, password=stored)
+        after = msgspec.structs.replace(current, password=stored)
         await commit(ctx, caller, puts(after) + drops(ended), f"set the password of {name}@{domain}")
     return apitypes_people.Done(
         f"set the password of {name}@{domain} and ended {wording.count(len(ended), 'other login')}"

@@ -36,12 +36,12 @@ async def listed(
                 await ctx.notifier.wait()
     first, last = max(0, ctx.state.audit_next - limits.AUDIT_ENTRIES), ctx.state.audit_next - 1
     start = _start(request, first, last)
-    shown, ahead = await _page(
+    entries, ahead = await _page(
         ctx, request, range(start, last + 1) if request.oldest_first else range(start, first - 1, -1)
     )
     following = ahead - 1 if request.oldest_first else ahead + 1
     more = first <= ahead <= last
-    return people.AuditPage(tuple(shown), first, last, following, more)
+    return people.AuditPage(tuple(entries), first, last, following, more)
 
 
 def _start(request: people.ListAudit, first: int, last: int) -> int:
@@ -57,15 +57,15 @@ async def _page(
     request's filters, and the number at which the next page starts.
     """
     limit = max(1, min(request.limit, limits.AUDIT_PAGE))
-    shown: list[people.AuditView] = []
+    entries: list[people.AuditView] = []
     for passed in range(0, min(len(numbers), limits.AUDIT_LOOKED_AT), BLOCK):
         for number, entry in await _read(ctx, numbers[passed : passed + BLOCK]):
             if _matches(entry, request):
-                if len(shown) == limit:
-                    return shown, number
-                shown.append(_view(number, entry))
+                if len(entries) == limit:
+                    return entries, number
+                entries.append(_view(number, entry))
     ahead = numbers[limits.AUDIT_LOOKED_AT] if len(numbers) > limits.AUDIT_LOOKED_AT else numbers.stop
-    return shown, ahead
+    return entries, ahead
 
 
 async def _read(ctx: context.RequestContext, numbers: range) -> list[_Found]:
@@ -82,8 +82,8 @@ async def _read(ctx: context.RequestContext, numbers: range) -> list[_Found]:
 
 def _matches(entry: records.AuditEntry, request: people.ListAudit) -> bool:
     outcome = request.outcome in {"", entry.outcome} or (request.outcome == REFUSED and entry.outcome != OK)
-    named = request.who in {"", entry.who} and request.verb in {"", entry.verb}
-    return outcome and named and entry.wall >= request.since
+    request_matches = request.who in {"", entry.who} and request.verb in {"", entry.verb}
+    return outcome and request_matches and entry.wall >= request.since
 
 
 def _view(number: int, entry: records.AuditEntry) -> people.AuditView:

@@ -38,10 +38,15 @@ async def export(
     domain = keeping.domain_kept(ctx, caller, request.domain)
     async with ctx.write_lock:
         ctx.may_change()
-        held, entities = await accounts.known(ctx.store, domain), await accounts.entities(ctx.store, domain)
-        keeping.check_reach(caller, *(item.rank for item in held))  # the hashes allow offline guessing
+        domain_accounts, entities = (
+            await accounts.known(ctx.store, domain),
+            await accounts.entities(ctx.store, domain),
+        )
+        keeping.check_reach(
+            caller, *(item.rank for item in domain_accounts)
+        )  # the hashes allow offline guessing
         await keeping.commit(
-            ctx, caller, (), f"exported domain {domain} with {wording.count(len(held), 'account')}"
+            ctx, caller, (), f"exported domain {domain} with {wording.count(len(domain_accounts), 'account')}"
         )
     file = apitypes_people.Carried(
         format=FORMAT,
@@ -56,7 +61,7 @@ async def export(
                 person.note,
                 site_limits.view(person.sites) or msgspec.UNSET,
             )
-            for person in held
+            for person in domain_accounts
         ),
         entities=tuple(
             apitypes_people.CarriedEntity(entity.name, entity.role, entity.note) for entity in entities
@@ -77,16 +82,16 @@ async def take(
     new = _read(request.file, domain, ctx.clock.wall(), caller.name)
     async with ctx.write_lock:
         ctx.may_change()
-        judged = await _judged(ctx, domain, new)
+        judged = await _plan_import(ctx, domain, new)
         if judged.conflicts and not request.replace and not request.dry_run:
-            shown = ", ".join(judged.conflicts[:NAMED])
+            conflict_list = ", ".join(judged.conflicts[:NAMED])
             raise errors.ConflictError(
-                f"these entries already exist in domain {domain} and differ from the file: {shown}",
+                f"these entries already exist in domain {domain} and differ from the file: {conflict_list}",
                 hint="use --replace to overwrite them with the entries from the file",
             )
         if request.dry_run:
             return msgspec.structs.replace(judged, dry_run=True)
-        wanted = [entity for entity in new if _called(entity) in {*judged.added, *judged.conflicts}]
+        wanted = [entity for entity in new if _display_name(entity) in {*judged.added, *judged.conflicts}]
         changed = [person for person in wanted if isinstance(person, accounts.PersonRecord)]
         before = {person.name: person.rank for person in await accounts.known(ctx.store, domain)}
         keeping.check_reach(
@@ -137,20 +142,28 @@ def _read(file: apitypes_people.Carried, domain: str, wall: float, by: str) -> l
     for thing in file.entities:
         name, role = keeping.name_meant(thing.name, "an entity"), keeping.name_meant(thing.role, "a role")
         result.append(accounts.EntityRecord(domain, name, role, keeping.note_meant(thing.note), wall, by))
-    if len({_called(entity) for entity in result}) < len(result):
+    if len({_display_name(entity) for entity in result}) < len(result):
         raise errors.UsageError("the export file contains two accounts or two entities with the same name")
     return result
 
 
-async def _judged(ctx: context.RequestContext, domain: str, new: list[_Record]) -> apitypes_people.Imported:
+async def _plan_import(
+    ctx: context.RequestContext, domain: str, new: list[_Record]
+) -> apitypes_people.Imported:
     """Determine which accounts and entities an import would add, and which would conflict with existing ones.
     Raises `NoSpaceError` if the domain would exceed its limit, and `NotFoundError` if an entity's role does not
     exist.
     """
-    here: dict[str, _Record] = {_called(person): person for person in await accounts.known(ctx.store, domain)}
-    here |= {_called(item): item for item in await accounts.entities(ctx.store, domain)}
-    added = [item for item in new if _called(item) not in here]
-    different = [item for item in new if _called(item) in here and not _same(item, here[_called(item)])]
+    existing: dict[str, _Record] = {
+        _display_name(person): person for person in await accounts.known(ctx.store, domain)
+    }
+    existing |= {_display_name(item): item for item in await accounts.entities(ctx.store, domain)}
+    added = [item for item in new if _display_name(item) not in existing]
+    different = [
+        item
+        for item in new
+        if _display_name(item) in existing and not _is_same(item, existing[_display_name(item)])
+    ]
     for entity in (*added, *different):
         if (
             isinstance(entity, accounts.EntityRecord)
@@ -160,24 +173,24 @@ async def _judged(ctx: context.RequestContext, domain: str, new: list[_Record]) 
                 f"the entity {entity.name} is attached to the role {entity.role}, which does not exist in this system",
                 hint="add the role to the document before you import the domain",
             )
-    if len(here) + len(added) > 2 * limits.PEOPLE_PER_DOMAIN:
+    if len(existing) + len(added) > 2 * limits.PEOPLE_PER_DOMAIN:
         raise errors.NoSpaceError(
             f"the import would take domain {domain} over its limit of {limits.PEOPLE_PER_DOMAIN} accounts"
         )
     return apitypes_people.Imported(
         domain=domain,
-        added=tuple(_called(item) for item in added),
+        added=tuple(_display_name(item) for item in added),
         replaced=(),
         unchanged=len(new) - len(added) - len(different),
-        conflicts=tuple(_called(item) for item in different),
+        conflicts=tuple(_display_name(item) for item in different),
     )
 
 
-def _called(entity: _Record) -> str:
+def _display_name(entity: _Record) -> str:
     return entity.name if isinstance(entity, accounts.PersonRecord) else f"entity {entity.name}"
 
 
-def _same(entity: _Record, other: _Record) -> bool:
+def _is_same(entity: _Record, other: _Record) -> bool:
     """Return whether two accounts or two entities are equal, apart from creation time and author."""
     plain = {"made": 0.0, "by": ""} | ({"request": ""} if isinstance(entity, accounts.PersonRecord) else {})
     return bool(msgspec.structs.replace(entity, **plain) == msgspec.structs.replace(other, **plain))

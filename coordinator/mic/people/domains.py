@@ -27,8 +27,8 @@ async def listed(
     """List all domains if the caller belongs to the master domain, and only the caller's domain otherwise."""
     own, master, document = caller.person.domain, ctx.master_domain, ctx.state.document
     people, entities = await accounts.known(ctx.store), await accounts.entities(ctx.store)
-    kept = {item.domain for item in people} | {item.domain for item in entities}
-    shown = sorted({*document.domains, *kept}) if own == master else [own]
+    domains_with_data = {item.domain for item in people} | {item.domain for item in entities}
+    visible_domains = sorted({*document.domains, *domains_with_data}) if own == master else [own]
     return apitypes_people.DomainsView(
         tuple(
             apitypes_people.DomainView(
@@ -40,15 +40,15 @@ async def listed(
                 administrators=sum(
                     item.domain == domain and item.rank is accounts.Rank.ADMINISTRATOR for item in people
                 ),
-                entities=tuple(_shown(ctx, entity) for entity in entities if entity.domain == domain),
+                entities=tuple(_entity_view(ctx, entity) for entity in entities if entity.domain == domain),
                 configured=domain in document.domains,
             )
-            for domain in shown
+            for domain in visible_domains
         )
     )
 
 
-def _shown(ctx: context.RequestContext, entity: accounts.EntityRecord) -> apitypes_people.EntityView:
+def _entity_view(ctx: context.RequestContext, entity: accounts.EntityRecord) -> apitypes_people.EntityView:
     placed = ctx.state.expanded.roles.get(names.RoleName(entity.role))
     server = placed.server if placed is not None and placed.running else None
     return apitypes_people.EntityView(
@@ -67,29 +67,33 @@ async def attach(
     name, note = keeping.name_meant(request.name, "an entity"), keeping.note_meant(request.note)
     async with ctx.write_lock:
         ctx.may_change()
-        _running(ctx, caller, request.role)
-        held = {entity.name: entity for entity in await accounts.entities(ctx.store, domain)}
-        before = held.get(name)
+        _check_role_runs(ctx, caller, request.role)
+        entities = {entity.name: entity for entity in await accounts.entities(ctx.store, domain)}
+        before = entities.get(name)
         text = f"attached {name} of domain {domain} to {request.role}"
         if before is not None and (before.role, before.note) == (request.role, note):
             return apitypes_people.Done(text, unchanged=True)
-        if before is None and len(held) >= limits.ENTITIES_PER_DOMAIN:
+        if before is None and len(entities) >= limits.ENTITIES_PER_DOMAIN:
             raise errors.NoSpaceError(
                 f"domain {domain} has reached its limit of {limits.ENTITIES_PER_DOMAIN} entities"
             )
-        made = accounts.EntityRecord(domain, name, request.role, note, ctx.clock.wall(), caller.name)
-        was = f" (previously attached to {before.role})" if before is not None else ""
-        await keeping.commit(ctx, caller, keeping.puts(made), text + was)
-    return apitypes_people.Done(text + was)
+        record = accounts.EntityRecord(domain, name, request.role, note, ctx.clock.wall(), caller.name)
+        suffix = f" (previously attached to {before.role})" if before is not None else ""
+        await keeping.commit(ctx, caller, keeping.puts(record), text + suffix)
+    return apitypes_people.Done(text + suffix)
 
 
-def _running(ctx: context.RequestContext, caller: context.Caller, role: str) -> None:
+def _check_role_runs(ctx: context.RequestContext, caller: context.Caller, role: str) -> None:
     """Raise `NotFoundError` unless the role runs on a server that the caller may see."""
     placed = ctx.state.expanded.roles.get(names.RoleName(role))
-    seen = visibility.sites(ctx, caller.person)
-    there = placed is not None and (seen is None or placed.site in seen)
-    if placed is None or not there:
-        known = [item for item, held in ctx.state.expanded.roles.items() if seen is None or held.site in seen]
+    visible_sites = visibility.sites(ctx, caller.person)
+    is_visible = placed is not None and (visible_sites is None or placed.site in visible_sites)
+    if placed is None or not is_visible:
+        known = [
+            item
+            for item, candidate in ctx.state.expanded.roles.items()
+            if visible_sites is None or candidate.site in visible_sites
+        ]
         raise errors.NotFoundError(
             f"role {role[:64]!r} does not exist",
             hint=findings.near(role[:64], known, "run `tiercast roles` to see the existing roles"),
@@ -110,14 +114,14 @@ async def detach(
     domain = keeping.domain_kept(ctx, caller, request.domain)
     async with ctx.write_lock:
         ctx.may_change()
-        held = {entity.name: entity for entity in await accounts.entities(ctx.store, domain)}
-        if request.name not in held:
+        entities = {entity.name: entity for entity in await accounts.entities(ctx.store, domain)}
+        if request.name not in entities:
             raise errors.NotFoundError(
                 f"entity {request.name[:64]!r} does not exist in domain {domain}",
                 hint="run `tiercast domains list` to see the existing entities",
             )
-        text = f"detached {request.name} of domain {domain} from {held[request.name].role}"
-        await keeping.commit(ctx, caller, [commands.delete(held[request.name].key)], text)
+        text = f"detached {request.name} of domain {domain} from {entities[request.name].role}"
+        await keeping.commit(ctx, caller, [commands.delete(entities[request.name].key)], text)
     return apitypes_people.Done(text)
 
 
@@ -146,12 +150,16 @@ async def kept(ctx: context.RequestContext, leaving: Iterable[str] = ()) -> Kept
     for entity in entities:
         role = names.RoleName(entity.role)
         attached[role] = (*attached.get(role, ()), accounts.called(entity.name, entity.domain, master))
-    living, things = Counter(item.domain for item in people), Counter(item.domain for item in entities)
+    account_counts, entity_counts = (
+        Counter(item.domain for item in people),
+        Counter(item.domain for item in entities),
+    )
     inhabited = {
         domain: " and ".join(
-            wording.count(number, *words) for number, *words in _both(living[domain], things[domain])
+            wording.count(number, *words)
+            for number, *words in _nonzero_counts(account_counts[domain], entity_counts[domain])
         )
-        for domain in {*living, *things}
+        for domain in {*account_counts, *entity_counts}
     }
     for domain in leaving:
         if (await ctx.store.scan(key_access.of_domain(domain), limit=1)).items:
@@ -160,6 +168,6 @@ async def kept(ctx: context.RequestContext, leaving: Iterable[str] = ()) -> Kept
     return Kept(attached, inhabited)
 
 
-def _both(living: int, things: int) -> tuple[tuple[int, str, str], ...]:
-    both = ((living, "account", "accounts"), (things, "entity", "entities"))
+def _nonzero_counts(account_count: int, entity_count: int) -> tuple[tuple[int, str, str], ...]:
+    both = ((account_count, "account", "accounts"), (entity_count, "entity", "entities"))
     return tuple(item for item in both if item[0])

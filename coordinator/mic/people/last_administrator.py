@@ -17,12 +17,14 @@ async def not_the_last(
     """Raise `RefusedError` if no administrator of the master domain could log in after an account is changed or
     removed. `after` is the changed account, or None if the account is removed.
     """
-    if not _enters(ctx, person) or (after is not None and _enters(ctx, after)):
+    if not _is_admin_with_password(ctx, person) or (
+        after is not None and _is_admin_with_password(ctx, after)
+    ):
         return
     others = [
         account for account in await accounts.known(ctx.store, person.domain) if account.name != person.name
     ]
-    if any(_enters(ctx, account) for account in others) or await firsts(ctx):
+    if any(_is_admin_with_password(ctx, account) for account in others) or await firsts(ctx):
         return
     raise errors.RefusedError(
         f"{person.name} is the last administrator of {person.domain} who can log in",
@@ -30,7 +32,7 @@ async def not_the_last(
     )
 
 
-def _enters(ctx: context.RequestContext, person: accounts.PersonRecord) -> bool:
+def _is_admin_with_password(ctx: context.RequestContext, person: accounts.PersonRecord) -> bool:
     """Return whether the account is an administrator of the master domain and has a password. Such an account can
     always log in, whereas tokens expire.
     """
@@ -45,7 +47,7 @@ async def still_enters(
     after = {person.name: person for person in (*await accounts.known(ctx.store, domain), *new)}
     if (
         domain == ctx.master_domain
-        and not any(_enters(ctx, person) for person in after.values())
+        and not any(_is_admin_with_password(ctx, person) for person in after.values())
         and not await firsts(ctx)
     ):
         raise errors.RefusedError(f"after this import, no administrator could log in to domain {domain}")
@@ -53,7 +55,9 @@ async def still_enters(
 
 async def somebody_enters(ctx: context.RequestContext) -> None:
     """Raise `RefusedError` if no administrator of the master domain has a password."""
-    if not any(_enters(ctx, person) for person in await accounts.known(ctx.store, ctx.master_domain)):
+    if not any(
+        _is_admin_with_password(ctx, person) for person in await accounts.known(ctx.store, ctx.master_domain)
+    ):
         raise errors.RefusedError(
             "the one-time secret cannot be revoked, because no other administrator of the master domain can log in",
             hint="run `tiercast login` first: it uses the one-time secret to create an administrator account",

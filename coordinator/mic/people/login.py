@@ -34,25 +34,27 @@ async def login(
     await keeping.proven(ctx, caller, person, request.password, account)
     assert person is not None
     async with ctx.write_lock:
-        now = await accounts.find(ctx.store, domain, request.name)
-        if now is None or now.password != person.password:
+        current = await accounts.find(ctx.store, domain, request.name)
+        if current is None or current.password != person.password:
             raise errors.UnauthenticatedError(f"wrong name or password (for {account!r})")
-        named = _as(ctx, caller, now)
-        made, token, operations = await tokens.made(
-            ctx, named, tokens.Wanted(now, accounts.Kind.LOGIN, ttl_s)
+        authenticated = _authenticated_caller(ctx, caller, current)
+        record, token, operations = await tokens.made(
+            ctx, authenticated, tokens.Wanted(current, accounts.Kind.LOGIN, ttl_s)
         )
-        operations += keeping.drops(await _over(ctx, now))
-        await keeping.commit(ctx, named, operations, f"{account} logged in")
-    return tokens.issued(made, token)
+        operations += keeping.drops(await _one_time_secrets_to_revoke(ctx, current))
+        await keeping.commit(ctx, authenticated, operations, f"{account} logged in")
+    return tokens.issued(record, token)
 
 
-def _as(ctx: context.RequestContext, caller: context.Caller, person: accounts.PersonRecord) -> context.Caller:
+def _authenticated_caller(
+    ctx: context.RequestContext, caller: context.Caller, person: accounts.PersonRecord
+) -> context.Caller:
     """Return a copy of `caller` that carries the identity of the account that has just been authenticated."""
     result = accounts.Person(person.name, person.rank, "", person.domain)
     return msgspec.structs.replace(caller, name=result.called(ctx.master_domain), person=result)
 
 
-async def _over(
+async def _one_time_secrets_to_revoke(
     ctx: context.RequestContext, person: accounts.PersonRecord
 ) -> tuple[accounts.TokenRecord, ...]:
     """Return the token records of the one-time secret of `server init` if a login of this account invalidates that
@@ -100,15 +102,18 @@ async def claim(
             wall,
             caller.name,
         )
-        named = _as(ctx, caller, person)
-        made, token, operations = await tokens.made(
-            ctx, named, tokens.Wanted(person, accounts.Kind.LOGIN, ttl_s)
+        authenticated = _authenticated_caller(ctx, caller, person)
+        record, token, operations = await tokens.made(
+            ctx, authenticated, tokens.Wanted(person, accounts.Kind.LOGIN, ttl_s)
         )
         operations += [*keeping.puts(person), *keeping.drops(await last_administrator.firsts(ctx))]
         await keeping.commit(
-            ctx, named, operations, f"created {name}@{domain} with the one-time secret of `server init`"
+            ctx,
+            authenticated,
+            operations,
+            f"created {name}@{domain} with the one-time secret of `server init`",
         )
-    return tokens.issued(made, token)
+    return tokens.issued(record, token)
 
 
 async def logout(
@@ -124,8 +129,8 @@ async def logout(
         )
     async with ctx.write_lock:
         ctx.may_change()
-        held = await accounts.tokens_of(ctx.store, caller.person.domain, caller.person.name)
-        own = [token for token in held if token.id == caller.person.token]
+        account_tokens = await accounts.tokens_of(ctx.store, caller.person.domain, caller.person.name)
+        own = [token for token in account_tokens if token.id == caller.person.token]
         await keeping.commit(ctx, caller, keeping.drops(own), f"{caller.name} logged out")
     return apitypes_people.Done(f"{caller.name} is logged out")
 
@@ -143,8 +148,8 @@ async def reset_administrator(ctx: context.RequestContext, name: str, password: 
     caller = context.Caller("root", "this machine", "server.reset-admin", "")
     domain = ctx.master_domain
     async with ctx.write_lock:
-        there = await accounts.find(ctx.store, domain, name)
-        person = there or accounts.PersonRecord(
+        existing = await accounts.find(ctx.store, domain, name)
+        person = existing or accounts.PersonRecord(
             domain, name, accounts.Rank.ADMINISTRATOR, "", "", ctx.clock.wall(), "root"
         )
         after = msgspec.structs.replace(person, rank=accounts.Rank.ADMINISTRATOR, password=stored, sites=None)

@@ -25,12 +25,12 @@ async def recall(ctx: context.RequestContext) -> None:
     if item is None:
         return
     try:
-        kept = records.TRIED.decode(item.value)
-    except msgspec.DecodeError as wrong:  # not a reason to fail the start: `store check` reports it
-        _LOG.warning("could not load the saved login attempts", reason=redaction.reason(wrong))
+        saved = records.TRIED.decode(item.value)
+    except msgspec.DecodeError as error:  # not a reason to fail the start: `store check` reports it
+        _LOG.warning("could not load the saved login attempts", reason=redaction.reason(error))
         return
-    now, ago_s = ctx.clock.monotonic(), ctx.clock.wall() - kept.wall
-    ctx.password_workers.tries.restore(login_limits.Kept(kept.spent, kept.entered), now, ago_s)
+    now, ago_s = ctx.clock.monotonic(), ctx.clock.wall() - saved.wall
+    ctx.password_workers.tries.restore(login_limits.Kept(saved.spent, saved.entered), now, ago_s)
 
 
 class _Saved:
@@ -57,9 +57,9 @@ async def save(ctx: context.RequestContext) -> float:
 
 
 async def _write(ctx: context.RequestContext) -> None:
-    held = ctx.password_workers.tries.kept(ctx.clock.monotonic())
+    counts = ctx.password_workers.tries.kept(ctx.clock.monotonic())
     put = commands.put(
-        keys.TRIES, msgspec.msgpack.encode(records.Tried(ctx.clock.wall(), held.spent, held.entered))
+        keys.TRIES, msgspec.msgpack.encode(records.Tried(ctx.clock.wall(), counts.spent, counts.entered))
     )
     async with ctx.write_lock:
         await ctx.commit(context.Change((put,), ctx.state))

@@ -37,7 +37,7 @@ async def renew(
     issued for this token.
     """
     public, _digest = enroll.requested(request.request_pem)
-    if not _has(ctx, caller.person.token, request.certificate_pem):
+    if not _is_issued_for(ctx, caller.person.token, request.certificate_pem):
         raise errors.RefusedError(
             "this certificate does not belong to the token that sent the request",
             hint="create a token that has a certificate with `tiercast admin token create NAME --certificate DIR`",
@@ -47,15 +47,15 @@ async def renew(
         item = await ctx.store.get(accounts.token_key(caller.person.token))
         if item is None:
             raise errors.UnauthenticatedError("this token was revoked while the request was being processed")
-        held, wall = accounts.TOKEN.decode(item.value), ctx.clock.wall()
-        renewed = msgspec.structs.replace(held, made=wall, expires=wall + held.expires - held.made)
-        report = f"renewed token {held.id} of {held.name}@{held.domain}"
+        record, wall = accounts.TOKEN.decode(item.value), ctx.clock.wall()
+        renewed = msgspec.structs.replace(record, made=wall, expires=wall + record.expires - record.made)
+        report = f"renewed token {record.id} of {record.name}@{record.domain}"
         await keeping.commit(ctx, caller, keeping.puts(renewed), report)
     ca_pem = ctx.deps.authority.ca_pem.decode()
     return apitypes_people.Renewed(renewed.id, renewed.expires, issue(ctx, renewed, public), ca_pem)
 
 
-def _has(ctx: context.RequestContext, token: str, pem: str) -> bool:
+def _is_issued_for(ctx: context.RequestContext, token: str, pem: str) -> bool:
     """Return whether the coordinator issued this certificate for the token.
 
     The certificate contains an HMAC of the token's id (the field `mark`), which only the coordinator can compute.

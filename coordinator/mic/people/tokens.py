@@ -72,23 +72,27 @@ async def made(
         key=lambda token: token.made,
     )
     repeated = [token for token in own if caller.request and token.request == caller.request]
-    gone = [*expired, *repeated, *_too_many(person, [token for token in own if token not in repeated])]
-    if len(every) - len(gone) >= limits.TOKENS:
+    obsolete = [
+        *expired,
+        *repeated,
+        *_logins_to_evict(person, [token for token in own if token not in repeated]),
+    ]
+    if len(every) - len(obsolete) >= limits.TOKENS:
         raise errors.NoSpaceError(f"the system has reached its limit of {limits.TOKENS} tokens")
     if wanted.kind is accounts.Kind.SSO:
-        _check_sessions(every, {token.id for token in gone})
+        _check_sessions(every, {token.id for token in obsolete})
     cap = wanted.rank or person.rank
     record = accounts.TokenRecord(
         new.id, tokens.digest(new.text), person.name, cap, wall, person.domain, wanted.kind,
         wall + wanted.ttl_s, wanted.scopes, wanted.note, caller.name, caller.request, cap, person.sites,
         wanted.groups,
     )  # fmt: skip
-    return record, new, [*keeping.drops(gone), *keeping.puts(record)]
+    return record, new, [*keeping.drops(obsolete), *keeping.puts(record)]
 
 
-def _check_sessions(every: tuple[accounts.TokenRecord, ...], gone: set[str]) -> None:
+def _check_sessions(every: tuple[accounts.TokenRecord, ...], deleted_ids: set[str]) -> None:
     """Raise `NoSpaceError` if there is no space for another single sign-on session."""
-    sessions = [token for token in every if token.kind is accounts.Kind.SSO and token.id not in gone]
+    sessions = [token for token in every if token.kind is accounts.Kind.SSO and token.id not in deleted_ids]
     if len(sessions) >= limits.SSO_SESSIONS:
         raise errors.NoSpaceError(
             f"too many single sign-on sessions (limit {limits.SSO_SESSIONS:,})",
@@ -96,7 +100,9 @@ def _check_sessions(every: tuple[accounts.TokenRecord, ...], gone: set[str]) -> 
         )
 
 
-def _too_many(person: accounts.PersonRecord, own: list[accounts.TokenRecord]) -> list[accounts.TokenRecord]:
+def _logins_to_evict(
+    person: accounts.PersonRecord, own: list[accounts.TokenRecord]
+) -> list[accounts.TokenRecord]:
     """If the account has reached its token limit, return its oldest login token, which the new token replaces.
     Raises `RefusedError` if there is no login token to replace.
     """
@@ -139,7 +145,7 @@ async def create(
             hint="run `tiercast login` first, or specify an account name",
         )
     domain = keeping.domain_meant(ctx, caller, request.domain)
-    held = _scopes(request.scopes, caller.person)
+    token_scopes = _scopes(request.scopes, caller.person)
     ttl_s, note = ttl(request.ttl_s, limits.TOKEN_TTL_MAX_S), keeping.note_meant(request.note)
     public = enroll.requested(request.request_pem)[0] if request.request_pem else b""
     async with ctx.write_lock:
@@ -152,11 +158,13 @@ async def create(
             raise errors.UsageError(
                 f"cannot create a token with the role {rank.word}, because {person.name} only has the role {person.rank.word}"
             )
-        wanted = Wanted(person, accounts.Kind.API, ttl_s, rank, held, note)
+        wanted = Wanted(person, accounts.Kind.API, ttl_s, rank, token_scopes, note)
         record, token, operations = await made(ctx, caller, wanted)
         text = f"created token {record.id} for {person.name}@{domain} with the role {rank.word}"
-        shown = ", ".join(map(str, held))
-        await keeping.commit(ctx, caller, operations, f"{text}, limited to {shown}" if shown else text)
+        scope_list = ", ".join(map(str, token_scopes))
+        await keeping.commit(
+            ctx, caller, operations, f"{text}, limited to {scope_list}" if scope_list else text
+        )
     answer = issued(record, token)
     if not public:
         return answer
@@ -170,31 +178,31 @@ def parse_scopes(texts: tuple[str, ...], inherited: accounts.Scopes = ()) -> acc
     """
     if len(texts) > limits.SCOPES_PER_TOKEN:
         raise errors.UsageError(f"too many scopes: {len(texts)} (limit {limits.SCOPES_PER_TOKEN})")
-    held = tuple(scopes.parse(text) for text in texts) or inherited
-    for scope in held:
+    token_scopes = tuple(scopes.parse(text) for text in texts) or inherited
+    for scope in token_scopes:
         if scope.area not in permissions.AREAS:
-            have = f"use one of these scopes: {', '.join(sorted(permissions.AREAS))}"
-            hint = findings.near(scope.area, permissions.AREAS, have)
+            fallback_hint = f"use one of these scopes: {', '.join(sorted(permissions.AREAS))}"
+            hint = findings.near(scope.area, permissions.AREAS, fallback_hint)
             raise errors.UsageError(f"unknown scope {scope.area!r}", hint=hint)
         if scope.area in scopes.RANKED and scope.writes and not scope.prefix:
-            ways = ", ".join(f"{scope.area}:{rank}" for rank in scopes.RANKED[scope.area])
+            examples = ", ".join(f"{scope.area}:{rank}" for rank in scopes.RANKED[scope.area])
             raise errors.UsageError(
                 f"the scope {str(scope)!r} must specify the highest role that the token may grant",
-                hint=f"use {ways}; or use {scope.area}:r for read-only access",
+                hint=f"use {examples}; or use {scope.area}:r for read-only access",
             )
-    return held
+    return token_scopes
 
 
 def _scopes(texts: tuple[str, ...], person: accounts.Person) -> accounts.Scopes:
     """Return the scopes for a new token that `person` creates. Raises `UsageError` if the requested scopes are
     invalid, and `NotAllowedError` if they are wider than the creator's own scopes.
     """
-    held = parse_scopes(texts, person.scopes)
-    if not scopes.within(held, person.scopes):
+    token_scopes = parse_scopes(texts, person.scopes)
+    if not scopes.within(token_scopes, person.scopes):
         raise errors.NotAllowedError(
             f"a token cannot create a token with wider scopes than its own ({', '.join(map(str, person.scopes))})"
         )
-    return held
+    return token_scopes
 
 
 async def listed(
@@ -228,15 +236,15 @@ async def revoke(
     """
     async with ctx.write_lock:
         ctx.may_change()
-        mine = caller.person.domain
-        every = await accounts.tokens_of(ctx.store, "" if mine == ctx.master_domain else mine)
+        own_domain = caller.person.domain
+        every = await accounts.tokens_of(ctx.store, "" if own_domain == ctx.master_domain else own_domain)
         record = next((token for token in every if token.id == request.token), None)
         if record is None:
             raise errors.NotFoundError(
                 f"token {request.token[:64]!r} does not exist",
                 hint="run `tiercast admin token list` to see the existing tokens",
             )
-        if (record.domain, record.name) != (mine, caller.person.name):
+        if (record.domain, record.name) != (own_domain, caller.person.name):
             keeping.check_reach(caller, record.rank)
         if record.kind is accounts.Kind.FIRST:
             await last_administrator.somebody_enters(ctx)

@@ -64,7 +64,7 @@ class ActiveRoles:
         until the next pass. The servers are polled in `tasks`.
         """
         if not self.recalled:
-            await self._recall(ctx.may_change())
+            await self._load_votes(ctx.may_change())
         is_new = self._contests is None or self._contests[0] is not ctx.state.expanded
         if is_new or anyio.current_time() >= self._next_turn:
             await self.turn(tasks)
@@ -175,12 +175,12 @@ class ActiveRoles:
         return None if facts is None or facts.ack is None else facts.ack.epoch.boot
 
     async def _poll(self, contact: records.Contact, boot: int, message: coordinating.Message) -> None:
-        ctx, office, server = self._ctx, self._ctx.office, contact.server
+        ctx, leader, server = self._ctx, self._ctx.office, contact.server
         code, data = requests.TIMED_OUT, b""
-        if office is not None and office.left_s:
+        if leader is not None and leader.left_s:
             decisions = tuple(decision for some in message.decisions for decision in some)
             request = activity.Decisions(
-                contact.server_id, boot, self.number(office), message.heard_s, decisions,
+                contact.server_id, boot, self.number(leader), message.heard_s, decisions,
                 reports=records.encode(message.reports),
             )  # fmt: skip
             with anyio.move_on_after(ANSWER_S):
@@ -201,7 +201,7 @@ class ActiveRoles:
 
     # --- the store --------------------------------------------------------------------------------------------------
 
-    async def _recall(self, office: leadership.Office) -> None:
+    async def _load_votes(self, leader: leadership.Office) -> None:
         ctx, holders = self._ctx, {}
         try:
             for item in (await ctx.store.scan(keys.VOTES)).items:
@@ -216,7 +216,7 @@ class ActiveRoles:
             name: older.resumed(name, self._stored.get(name), holders.get(name))
             for name in {*self._stored, *holders}
         }
-        run = ctx.state.version.generation << 32 | office.term
+        run = ctx.state.version.generation << 32 | leader.term
         self._machine = coordinating.Coordinator(run, votes, ctx.clock.monotonic())
         self.recalled = True
 

@@ -23,19 +23,19 @@ async def describe(
     ctx: context.RequestContext, caller: context.Caller, asked: programs.DescribeRole
 ) -> programs.RoleDescribed:
     """Request a role's state from its server. Raises `NotFoundError` if the role does not exist."""
-    found = places.role(ctx, caller, asked.role)
+    placed = places.role(ctx, caller, asked.role)
     node, state, history, reason = "", None, programs.History(), ""
     try:
         place = places.find(ctx, caller, asked.role)
-    except errors.NotFoundError as nowhere:
-        reason = nowhere.message
+    except errors.NotFoundError as error:
+        reason = error.message
     else:
         node, state, reason = await _state(ctx, place)
         known = await histories.asked(ctx, place.server_id, place.role)
         history = known.get(place.role, history)
-    described = _described(ctx, found, (node, state, reason), history)
+    described = _build_description(ctx, placed, (node, state, reason), history)
     if asked.with_params and visibility.sites(ctx, caller.person) is None:
-        return msgspec.structs.replace(described, params=_without_secrets(found.running_params))
+        return msgspec.structs.replace(described, params=_without_secrets(placed.running_params))
     return described
 
 
@@ -57,32 +57,32 @@ async def _state(ctx: context.RequestContext, place: places.Place) -> tuple[str,
     if code:
         return "", None, f"{place.server} is offline or did not respond ({code})"
     try:
-        said = msgspec.json.decode(data, type=_Status)
+        status = msgspec.json.decode(data, type=_Status)
     except (msgspec.DecodeError, UnicodeDecodeError):
         return "", None, f"the response from {place.server} cannot be read"
-    for node in said.nodes:
+    for node in status.nodes:
         for one in node.roles:
             if one.role == place.role:
                 return node.node, one, ""
     return "", None, ""
 
 
-def _described(
+def _build_description(
     ctx: context.RequestContext,
-    found: expansion.PlacedRole,
-    said: tuple[str, base.RoleView | None, str],
+    placed: expansion.PlacedRole,
+    report: tuple[str, base.RoleView | None, str],
     history: programs.History,
 ) -> programs.RoleDescribed:
-    node, state, reason = said
-    instances = tuple(_instances(ctx, found))
-    known = ctx.component(failover.Board).sets.get(standby.name_of(found)) if instances else None
+    node, state, reason = report
+    instances = tuple(_instances(ctx, placed))
+    known = ctx.component(failover.Board).sets.get(standby.name_of(placed)) if instances else None
     record = records.Record("") if known is None else known[0]
     return programs.RoleDescribed(
-        role=found.name,
-        type=found.type,
-        enabled=found.enabled,
-        server=found.server or "",
-        site=found.site or "",
+        role=placed.name,
+        type=placed.type,
+        enabled=placed.enabled,
+        server=placed.server or "",
+        site=placed.site or "",
         node=node,
         version=ctx.state.version,
         state=state,
@@ -94,13 +94,13 @@ def _described(
         failure=ctx.component(failover.Board).failure(record.name),
         fence=record.fence,
         voters=tuple(voter for voter in record.settings.voters if voter != records.COORDINATOR),
-        waits=ctx.component(failover.Board).waits.get(standby.name_of(found), "") if instances else "",
+        waits=ctx.component(failover.Board).waits.get(standby.name_of(placed), "") if instances else "",
     )
 
 
-def _instances(ctx: context.RequestContext, found: expansion.PlacedRole) -> Iterator[programs.Instance]:
+def _instances(ctx: context.RequestContext, placed: expansion.PlacedRole) -> Iterator[programs.Instance]:
     """Yield the instances of the role's standby group, in order."""
-    contest = standby.contest_of(ctx.state.expanded, found)
-    for one in () if contest is None else contest.instances:
-        does = ctx.component(failover.Board).instances.get((one.server, one.role), "unknown")
-        yield programs.Instance(one.role, one.server, does)
+    contest = standby.contest_of(ctx.state.expanded, placed)
+    for instance in () if contest is None else contest.instances:
+        state = ctx.component(failover.Board).instances.get((instance.server, instance.role), "unknown")
+        yield programs.Instance(instance.role, instance.server, state)

@@ -55,40 +55,40 @@ class Followers:
 
     async def turn(self) -> None:
         """Send the current active instances to every connected server that has not saved them yet."""
-        another = self._look_at_document()
+        has_changed = self._refresh_followers()
         if not self._followers or not self._deciding.recalled:
             return
-        another = self._look_at_instances() or another
+        has_changed = self._refresh_instances() or has_changed
         now, slots = self._ctx.clock.monotonic(), anyio.CapacityLimiter(AT_ONCE)
-        if not another and now < self._looked + AGAIN_S:
+        if not has_changed and now < self._looked + AGAIN_S:
             return
         self._looked = now
         async with anyio.create_task_group() as tasks:
-            for one in self._followers.values():
-                boot, followed = self._boot(one.server_id), self._followed(one.sets)
-                if boot is not None and one.told != (boot, followed):
-                    tasks.start_soon(self._tell, one, (boot, followed), slots)
+            for follower in self._followers.values():
+                boot, followed = self._boot(follower.server_id), self._followed(follower.sets)
+                if boot is not None and follower.told != (boot, followed):
+                    tasks.start_soon(self._send_update, follower, (boot, followed), slots)
 
-    def _look_at_document(self) -> bool:
+    def _refresh_followers(self) -> bool:
         """Update the list of servers whose programs refer to standby groups. Return whether the document has
         changed since the last call.
         """
-        past = self._ctx.state
-        if self._known[0] is past.expanded and self._known[1] is past.content:
+        state = self._ctx.state
+        if self._known[0] is state.expanded and self._known[1] is state.content:
             return False
-        self._known = (past.expanded, past.content)
-        referring, before = active_references.by_server(past.expanded), self._followers
-        known = membership.by_name(past.content) if referring else {}
+        self._known = (state.expanded, state.content)
+        referring, before = active_references.by_server(state.expanded), self._followers
+        known = membership.by_name(state.content) if referring else {}
         self._followers = {}
         for server, sets in referring.items():
             if server in known:
                 one = before.get(server)
                 same = one is not None and one.server_id == known[server].server_id
-                told = one.told if one is not None and same else None
-                self._followers[server] = Follower(known[server].server_id, sets, told)
+                confirmed = one.told if one is not None and same else None
+                self._followers[server] = Follower(known[server].server_id, sets, confirmed)
         return True
 
-    def _look_at_instances(self) -> bool:
+    def _refresh_instances(self) -> bool:
         """Update the active instances and return whether any changed. An instance stays in use until its
         successor is active.
         """
@@ -107,21 +107,23 @@ class Followers:
         facts = self._ctx.master.convergence.facts.get(server)
         return None if facts is None or not facts.links or facts.ack is None else facts.ack.epoch.boot
 
-    async def _tell(self, one: Follower, what: tuple[int, Followed], slots: anyio.CapacityLimiter) -> None:
-        ctx, (boot, followed) = self._ctx, what
+    async def _send_update(
+        self, follower: Follower, update: tuple[int, Followed], slots: anyio.CapacityLimiter
+    ) -> None:
+        ctx, (boot, followed) = self._ctx, update
         async with slots:
-            held = ctx.office
-            if held is None or not held.left_s:
+            leader = ctx.office
+            if leader is None or not leader.left_s:
                 return
-            number = self._deciding.number(held)
-            decisions = activity.Decisions(one.server_id, boot, number, 0.0, (), followed)
+            number = self._deciding.number(leader)
+            decisions = activity.Decisions(follower.server_id, boot, number, 0.0, (), followed)
             code, data = requests.TIMED_OUT, b""
             with anyio.move_on_after(ANSWER_S):
                 code, data = await ctx.servers.ask(
-                    one.server_id, requests.ACTIVITY, activity.signed(ctx.signer, decisions)
+                    follower.server_id, requests.ACTIVITY, activity.signed(ctx.signer, decisions)
                 )
         if not code and _follows(data):
-            one.told = what
+            follower.told = update
 
 
 def _follows(data: bytes) -> bool:

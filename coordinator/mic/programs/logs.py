@@ -50,8 +50,8 @@ async def read(
         _refuse(ctx, place, code)
     try:
         page = msgspec.json.decode(data, type=programs.LogPage)
-    except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
-        raise errors.ProtocolError(f"the response from {place.server} cannot be read") from wrong
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise errors.ProtocolError(f"the response from {place.server} cannot be read") from error
     return programs.LogView(place.role, place.server, page.lines, page.next, page.more, page.lost)
 
 
@@ -69,8 +69,8 @@ def _check_rank(ctx: context.RequestContext, caller: context.Caller, place: plac
     These logs are restricted because they record denied requests, as the audit log does.
     """
     known = ctx.state.expanded.roles.get(place.role)
-    ours = known is not None and known.type in model.CORE_TYPES
-    if ours and caller.person.rank < accounts.Rank.ADMINISTRATOR:
+    is_core_role = known is not None and known.type in model.CORE_TYPES
+    if is_core_role and caller.person.rank < accounts.Rank.ADMINISTRATOR:
         raise errors.NotAllowedError(
             f"only administrators can read the log of {place.role}",
             hint="ask an administrator of the master domain",

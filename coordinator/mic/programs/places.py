@@ -25,15 +25,15 @@ def role(ctx: context.RequestContext, caller: context.Caller, name: str) -> expa
     """Return a role of the active document. Raises `NotFoundError` if it does not exist or the caller cannot see
     it.
     """
-    seen, known = visibility.sites(ctx, caller.person), ctx.state.expanded.roles
-    found = known.get(names.RoleName(name))
-    if found is None or (seen is not None and found.site not in seen):
-        visible = [one.name for one in known.values() if seen is None or one.site in seen]
-        hint = other_names.hint(ctx.state.document, name, seen) or findings.near(
+    visible_sites, known = visibility.sites(ctx, caller.person), ctx.state.expanded.roles
+    placed = known.get(names.RoleName(name))
+    if placed is None or (visible_sites is not None and placed.site not in visible_sites):
+        visible = [one.name for one in known.values() if visible_sites is None or one.site in visible_sites]
+        hint = other_names.hint(ctx.state.document, name, visible_sites) or findings.near(
             name[:SHOWN], visible, "run `tiercast roles` to see the existing roles"
         )
         raise errors.NotFoundError(f"there is no role {name[:SHOWN]}", hint=hint)
-    return found
+    return placed
 
 
 def server(ctx: context.RequestContext, name: names.ServerName) -> names.ServerId:
@@ -59,19 +59,22 @@ def find(ctx: context.RequestContext, caller: context.Caller, name: str, on: str
     Raises `NotFoundError` if the role is not placed or the server does not exist.
     """
     if on:
-        seen = visibility.sites(ctx, caller.person)
-        if seen is not None and topology.places(ctx.state.document).get(names.ServerName(on)) not in seen:
+        visible_sites = visibility.sites(ctx, caller.person)
+        if (
+            visible_sites is not None
+            and topology.places(ctx.state.document).get(names.ServerName(on)) not in visible_sites
+        ):
             raise errors.NotFoundError(
                 f"there is no server {on[:SHOWN]}", hint="run `tiercast servers` to see the existing servers"
             )
         return Place(names.RoleName(name), names.ServerName(on), server(ctx, names.ServerName(on)))
-    found = role(ctx, caller, name)
-    if found.server is None:
+    placed = role(ctx, caller, name)
+    if placed.server is None:
         raise errors.NotFoundError(
             f"the role {name} is not assigned to a server",
             hint=f"assign {name} to a server in the document, or use --on SERVER to read the log on a server where it ran before",
         )
-    return Place(found.name, found.server, server(ctx, found.server))
+    return Place(placed.name, placed.server, server(ctx, placed.server))
 
 
 def version(ctx: context.RequestContext, server_id: names.ServerId) -> str:

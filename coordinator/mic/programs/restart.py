@@ -17,10 +17,10 @@ async def restart(
     an unknown role, `RefusedError` if the role cannot be restarted now, `UnreachableError` if the server is
     offline, and `UnknownOutcomeError` if the server does not confirm the request.
     """
-    found = places.role(ctx, caller, request.role)
-    if not found.enabled:
+    placed = places.role(ctx, caller, request.role)
+    if not placed.enabled:
         raise errors.RefusedError(
-            f"{found.name} is disabled, so it cannot be restarted",
+            f"{placed.name} is disabled, so it cannot be restarted",
             hint="enable the role in the document and apply the change",
         )
     place = places.find(ctx, caller, request.role)

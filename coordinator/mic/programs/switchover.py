@@ -59,13 +59,13 @@ async def switch(
     return result
 
 
-def _is_settled(ctx: context.RequestContext, contest: standby.Contest, asked: programs.Switchover) -> bool:
+def _is_settled(ctx: context.RequestContext, contest: standby.Contest, request: programs.Switchover) -> bool:
     """Return whether a switchover request can stop waiting, because a suitable standby is ready or no standby will
     be ready soon.
     """
-    named = [one for one in contest.instances if asked.to in {"", one.role, one.server}]
-    states = {ctx.component(failover.Board).instances.get((one.server, one.role), "") for one in named}
-    if asked.force:
+    candidates = [one for one in contest.instances if request.to in {"", one.role, one.server}]
+    states = {ctx.component(failover.Board).instances.get((one.server, one.role), "") for one in candidates}
+    if request.force:
         return states != {""}
     return succession.SYNCED in states or not states & {activity.STANDBY, activity.STOPPED}
 
@@ -89,55 +89,59 @@ def _contest(ctx: context.RequestContext, caller: context.Caller, group: str) ->
             f"the group {group} has no second instance to switch to",
             hint="give two roles of the group a `standby` command and a server; see docs/how-to/standbys.md",
         )
-    named = next((one for one in roles if one.name == group), None)
-    if named is None:
+    placed = next((one for one in roles if one.name == group), None)
+    if placed is None:
         groups = sorted({one.group for one in roles if one.group and one.lease})
         raise errors.NotFoundError(
             f"there is no group {group[:_SHOWN]}",
             hint=findings.near(group[:_SHOWN], groups, "run `tiercast roles` to see the existing roles"),
         )
-    if not named.lease:
+    if not placed.lease:
         raise errors.RefusedError(
             f"{group} has no standby", hint=f"run `tiercast describe {group}` to see the role's state"
         )
     raise errors.NotFoundError(
         f"{group} is a role, not a group",
-        hint=f"run `tiercast switchover {named.group}` to switch over the role's group",
+        hint=f"run `tiercast switchover {placed.group}` to switch over the role's group",
     )
 
 
 def _targets(
-    contest: standby.Contest, active: standby.Instance | None, asked: programs.Switchover
+    contest: standby.Contest, active: standby.Instance | None, request: programs.Switchover
 ) -> list[standby.Instance]:
     """Return the standbys that a switchover request could make active, in order of preference. The request's field
     `to` may name a role or a server.
     """
-    named = [one for one in contest.instances if asked.to in {"", one.role}]
-    named = named or [one for one in contest.instances if one.server == asked.to]
-    if not named:
-        known = [one.role if contest.grouped else one.server for one in contest.instances]
+    candidates = [instance for instance in contest.instances if request.to in {"", instance.role}]
+    candidates = candidates or [instance for instance in contest.instances if instance.server == request.to]
+    if not candidates:
+        known = [instance.role if contest.grouped else instance.server for instance in contest.instances]
         hint = findings.near(
-            asked.to[:_SHOWN],
+            request.to[:_SHOWN],
             known,
             f"run `tiercast describe {contest.instances[0].role}` to see the instances",
         )
-        raise errors.NotFoundError(f"{asked.group} has no instance {asked.to[:_SHOWN]}", hint=hint)
-    others = [one for one in named if one != active]
+        raise errors.NotFoundError(f"{request.group} has no instance {request.to[:_SHOWN]}", hint=hint)
+    others = [instance for instance in candidates if instance != active]
     if not others:
         raise errors.RefusedError(
             f"{active} is already active",
-            hint=f"run `tiercast describe {named[0].role}` to see the other instances",
+            hint=f"run `tiercast describe {candidates[0].role}` to see the other instances",
         )
     return others
 
 
 def _forced_target(ctx: context.RequestContext, others: list[standby.Instance]) -> standby.Instance:
-    reachable = [one for one in others if (one.server, one.role) in ctx.component(failover.Board).instances]
+    reachable = [
+        instance
+        for instance in others
+        if (instance.server, instance.role) in ctx.component(failover.Board).instances
+    ]
     if reachable:
         return min(
             reachable,
-            key=lambda one: (
-                ctx.component(failover.Board).instances[one.server, one.role] != succession.SYNCED
+            key=lambda instance: (
+                ctx.component(failover.Board).instances[instance.server, instance.role] != succession.SYNCED
             ),
         )
     raise errors.RefusedError(
@@ -156,22 +160,24 @@ def _synced_target(
     name = standby.title(contest.name)
     if active is None:
         reason = ctx.component(failover.Board).waits.get(contest.name, "")
-        to = next((one for one in others if states[one] != activity.UNKNOWN), others[0])
+        to = next((instance for instance in others if states[instance] != activity.UNKNOWN), others[0])
         raise errors.RefusedError(
             f"no instance of {name} is known to be active" + (f": {reason}" if reason else ""),
-            hint=f"to accept a loss of data, run `tiercast switchover {name} --to {_word(contest, to)} --force`",
+            hint=f"to accept a loss of data, run `tiercast switchover {name} --to {_instance_name(contest, to)} --force`",
         )
-    homes = [one for one in others if contest.homes.get(one.role) == one.server]
+    homes = [instance for instance in others if contest.homes.get(instance.role) == instance.server]
     if not homes:
         role, server = others[0].role, others[0].server
         raise errors.RefusedError(
             f"cannot switch {role} over to {server}, because {role} is active on the server on which the document places it",
             hint=f"place {role} on {server}, with its current server as `standby_on`, and apply the document",
         )
-    synced = next((one for one in homes if states[one] == succession.SYNCED), None)
+    synced = next((instance for instance in homes if states[instance] == succession.SYNCED), None)
     if synced is None:
         words = {activity.STANDBY: "not synced", activity.UNKNOWN: "offline"}
-        listed = ", ".join(f"{one} is {words.get(states[one], states[one])}" for one in homes)
+        listed = ", ".join(
+            f"{instance} is {words.get(states[instance], states[instance])}" for instance in homes
+        )
         raise errors.RefusedError(
             f"no standby is synced with {active}: {listed}",
             hint=f"run `tiercast describe {homes[0].role}` to see the state of each instance",
@@ -179,5 +185,5 @@ def _synced_target(
     return synced
 
 
-def _word(contest: standby.Contest, instance: standby.Instance) -> names.RoleName | names.ServerName:
+def _instance_name(contest: standby.Contest, instance: standby.Instance) -> names.RoleName | names.ServerName:
     return instance.role if contest.grouped else instance.server

@@ -71,7 +71,7 @@ async def deliver(ctx: context.RequestContext, _caller: context.Caller, body: by
     server has signed the request.
     """
     wanted, signer = secret_transfer.read(ctx.deps.cluster, body)
-    server = _authenticated(ctx, wanted.server_id, signer)
+    server = _authenticate(ctx, wanted.server_id, signer)
     reference = secret_references.Reference(wanted.name, wanted.pin)
     documents = await revisions.distributed(ctx)
     if server.state is not objects.AdmissionState.PLACED or not any(
@@ -85,7 +85,7 @@ async def deliver(ctx: context.RequestContext, _caller: context.Caller, body: by
         return secret_transfer.Piece(
             problem="the coordinator has lost the value of the secret; set it with `tiercast secret put`"
         )
-    _authenticated(ctx, wanted.server_id, signer)  # it may have been revoked in the meantime
+    _authenticate(ctx, wanted.server_id, signer)  # it may have been revoked in the meantime
     return secret_transfer.respond(wanted, payload)
 
 
@@ -100,7 +100,7 @@ async def release(
     return payload
 
 
-def _authenticated(ctx: context.RequestContext, server_id: names.ServerId, signer: str) -> objects.Admission:
+def _authenticate(ctx: context.RequestContext, server_id: names.ServerId, signer: str) -> objects.Admission:
     content = ctx.state.content
     signed = content.admissions.get(server_id)
     if (

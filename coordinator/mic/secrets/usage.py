@@ -39,11 +39,13 @@ async def listed(
         secret = stored.get(name) or secret_index.Secret(name, 0, ())
         version = secret.pinned(pins[name].pin) if name in pins else secret.version(secret.current)
         number = pins[name].version if name in pins else secret.current
-        kept = tuple(one.number for one in secret.versions)
+        stored_versions = tuple(one.number for one in secret.versions)
         if version is None:
-            rows.append(secrets.Listed(name, number, kept, uses[name], lost=True))
+            rows.append(secrets.Listed(name, number, stored_versions, uses[name], lost=True))
         else:
-            rows.append(secrets.Listed(name, number, kept, uses[name], version.author, version.created))
+            rows.append(
+                secrets.Listed(name, number, stored_versions, uses[name], version.author, version.created)
+            )
     return secrets.Listing(tuple(rows))
 
 
@@ -51,8 +53,8 @@ async def status(
     ctx: context.RequestContext, caller: context.Caller, arguments: secrets.Query
 ) -> secrets.Status:
     """Return one row for each secret of each role, with the version that its server last reported."""
-    picture, active = ctx.master.convergence, ctx.state.expanded
-    facts = {asked.name: picture.facts[server] for server, asked in picture.asked.items()}
+    observed, active = ctx.master.convergence, ctx.state.expanded
+    facts = {target.name: observed.facts[server] for server, target in observed.asked.items()}
     acked = {one.ack.version.revision for one in facts.values() if one.ack is not None}
     documents = {revision: await revisions.expanded(ctx, revision) for revision in acked if revision}
     has_pins = any(role.secrets for one in facts.values() if one.ack is not None for role in one.ack.roles)

@@ -36,5 +36,5 @@ def change(
     committed.
     """
     seats = signed(ctx, admissions)
-    past = msgspec.structs.replace(ctx.state, content=ctx.state.content.take_all(seats))
-    return context.Change(puts(seats), past, caller=caller, detail=detail, publish=True)
+    new_state = msgspec.structs.replace(ctx.state, content=ctx.state.content.take_all(seats))
+    return context.Change(puts(seats), new_state, caller=caller, detail=detail, publish=True)

@@ -128,7 +128,7 @@ async def take_receipt(
     """Record the acks that an offline site reports in the receipt of a bundle import. Raises `RefusedError` unless
     a current server of this system has signed the receipt.
     """
-    statement, author = _verified(ctx, request.receipt)
+    statement, author = _verify_receipt(ctx, request.receipt)
     try:
         rows = msgspec.msgpack.decode(statement.payload, type=bundles.Receipt).rows
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -156,7 +156,9 @@ async def take_receipt(
     )
 
 
-def _verified(ctx: context.RequestContext, receipt: bytes) -> tuple[statements.Statement, objects.Admission]:
+def _verify_receipt(
+    ctx: context.RequestContext, receipt: bytes
+) -> tuple[statements.Statement, objects.Admission]:
     try:
         statement = statements.verify(ctx.deps.cluster, bundle_file.RECEIPT, receipt)
     except errors.SignatureError as error:

@@ -34,15 +34,15 @@ async def enroll(ctx: context.RequestContext, caller: context.Caller, request: b
     public, key_digest = requested(request.request_pem)
     async with ctx.write_lock:
         ctx.may_change()
-        held = membership.by_name(ctx.state.content).get(name)
-        if held is not None and held.key_digest != key_digest:
+        member = membership.by_name(ctx.state.content).get(name)
+        if member is not None and member.key_digest != key_digest:
             raise errors.ConflictError(f"a server named {name} already exists", hint="choose another name")
-        if held is None:
+        if member is None:
             new = admission(ctx, name, key_digest)
             change = admissions.change(ctx, (new,), caller, f"server {name} enrolled")
             operations = (*change.operations, commands.put(keys.public_key(new.server_id), public))
             await ctx.commit(msgspec.structs.replace(change, operations=operations))
-        return _answer(ctx, name, public)
+        return _build_response(ctx, name, public)
 
 
 def requested(pem: str) -> tuple[bytes, str]:
@@ -51,10 +51,10 @@ def requested(pem: str) -> tuple[bytes, str]:
     """
     try:
         key = proven_key(x509.load_pem_x509_csr(pem.encode(errors="replace")))
-    except (ValueError, TypeError, x509.InvalidVersion, exceptions.UnsupportedAlgorithm) as wrong:
+    except (ValueError, TypeError, x509.InvalidVersion, exceptions.UnsupportedAlgorithm) as error:
         raise errors.UsageError(
             "the certificate signing request cannot be parsed", hint="send a PKCS #10 request in PEM format"
-        ) from wrong
+        ) from error
     return public_pem(key), join_lines.key_digest(join_lines.public_der(key))
 
 
@@ -89,15 +89,15 @@ def admission(ctx: context.RequestContext, name: names.ServerName, key_digest: s
     it, and is unassigned (parked) otherwise. If `name` is empty, the server gets a placeholder name until an
     administrator names it.
     """
-    past = ctx.state
+    current = ctx.state
     server_id = names.ServerId(ctx.deps.random.token(SERVER_ID_BYTES))
-    place = topology.place(past.document, name) if name else None
+    place = topology.place(current.document, name) if name else None
     state = objects.AdmissionState.PARKED if place is None else objects.AdmissionState.PLACED
     site = names.SiteName("") if place is None else place.site
-    parents = bootstrap.coordinator_addresses(past.expanded)
+    parents = bootstrap.coordinator_addresses(current.expanded)
     called = name or membership.unnamed(server_id)
     new = objects.Admission(0, 0, server_id, key_digest, state, called, site, parents)
-    return membership.numbered(past.content, (new,))[0]
+    return membership.numbered(current.content, (new,))[0]
 
 
 async def park(ctx: context.RequestContext, server: names.ServerId) -> None:
@@ -105,11 +105,11 @@ async def park(ctx: context.RequestContext, server: names.ServerId) -> None:
     revision lists it again. Do nothing if the active document still lists the server.
     """
     async with ctx.write_lock:
-        request = ctx.master.convergence.asked.get(server)
-        held = ctx.state.content.admissions.get(server)
-        if request is None or not request.leaving or held is None:
+        target = ctx.master.convergence.asked.get(server)
+        member = ctx.state.content.admissions.get(server)
+        if target is None or not target.leaving or member is None:
             return
-        if held.content.state is objects.AdmissionState.PLACED:
+        if member.content.state is objects.AdmissionState.PLACED:
             await ctx.commit(admissions.change(ctx, membership.parked(ctx.state.content, server)))
 
 
@@ -121,33 +121,33 @@ async def readmit(ctx: context.RequestContext, shown: objects.Admission) -> None
     with a higher number, and with the site that the active document specifies.
     """
     async with ctx.write_lock:
-        past, server = ctx.state, shown.server_id
-        held = past.content.admissions.get(server)
-        named = membership.by_name(past.content).get(shown.name)
+        current, server = ctx.state, shown.server_id
+        member = current.content.admissions.get(server)
+        name_owner = membership.by_name(current.content).get(shown.name)
         if (
             ctx.recovery
-            or server in past.content.trust.content.revoked
-            or (held is not None and held.content.serial >= shown.serial)
-            or (named is not None and named.server_id != server)
+            or server in current.content.trust.content.revoked
+            or (member is not None and member.content.serial >= shown.serial)
+            or (name_owner is not None and name_owner.server_id != server)
         ):
             return
-        new = membership.readmitted(past.content, past.expanded, shown)
+        new = membership.readmitted(current.content, current.expanded, shown)
         await ctx.commit(admissions.change(ctx, (new,)))
 
 
-def _answer(ctx: context.RequestContext, name: names.ServerName, public: bytes) -> base.Enrolled:
-    content, means = ctx.state.content, ctx.deps
-    held = membership.by_name(content)[name]
-    certificate = authority.issue(means.authority, held.server_id, public, ctx.clock.wall())
+def _build_response(ctx: context.RequestContext, name: names.ServerName, public: bytes) -> base.Enrolled:
+    content, deps = ctx.state.content, ctx.deps
+    member = membership.by_name(content)[name]
+    certificate = authority.issue(deps.authority, member.server_id, public, ctx.clock.wall())
     return base.Enrolled(
-        server_id=held.server_id,
+        server_id=member.server_id,
         certificate_pem=certificate.decode(),
-        ca_pem=means.authority.ca_pem.decode(),
+        ca_pem=deps.authority.ca_pem.decode(),
         trust=content.trust.raw,
-        admission=content.admissions[held.server_id].raw,
-        cluster=means.cluster,
+        admission=content.admissions[member.server_id].raw,
+        cluster=deps.cluster,
         parents=tuple(
             (parent_address.server, parent_address.address, parent_address.port)
-            for parent_address in held.parents
+            for parent_address in member.parents
         ),
     )

@@ -27,36 +27,38 @@ async def expel(ctx: context.RequestContext, caller: context.Caller, request: se
     """
     async with ctx.write_lock:
         ctx.may_change()
-        held = _named(ctx, request.server)
-        if held.state is not objects.AdmissionState.EXPELLED:
-            _check_spared(ctx, held)
+        admission = _find_admission(ctx, request.server)
+        if admission.state is not objects.AdmissionState.EXPELLED:
+            _check_not_coordinator(ctx, admission)
             reason = f": {request.reason[:REASON_CHARACTERS]}" if request.reason else ""
-            detail = f"server {held.name} ({held.server_id}) expelled{reason}"
-            await ctx.commit(revoke.change(ctx, held.server_id, caller, detail))
-    secrets = await delivery.known_to(ctx, held.server_id)
-    return servers.Seat(held.server_id, held.name, objects.AdmissionState.EXPELLED.value, held.site, secrets)
+            detail = f"server {admission.name} ({admission.server_id}) expelled{reason}"
+            await ctx.commit(revoke.change(ctx, admission.server_id, caller, detail))
+    secrets = await delivery.known_to(ctx, admission.server_id)
+    return servers.Seat(
+        admission.server_id, admission.name, objects.AdmissionState.EXPELLED.value, admission.site, secrets
+    )
 
 
-def _named(ctx: context.RequestContext, wanted: str) -> objects.Admission:
+def _find_admission(ctx: context.RequestContext, wanted: str) -> objects.Admission:
     """Find a membership record: by name among the current servers, or by id among all servers."""
     live = membership.by_name(ctx.state.content).get(names.ServerName(wanted))
     if live is not None:
         return live
-    held = ctx.state.content.admissions.get(names.ServerId(wanted))
-    if held is None:
+    admission = ctx.state.content.admissions.get(names.ServerId(wanted))
+    if admission is None:
         raise errors.NotFoundError(
             f"server {wanted[:64]!r} does not exist",
             hint="run `tiercast servers` to see all servers with their ids",
         )
-    return held.content
+    return admission.content
 
 
-def _check_spared(ctx: context.RequestContext, held: objects.Admission) -> None:
+def _check_not_coordinator(ctx: context.RequestContext, admission: objects.Admission) -> None:
     """Raise `RefusedError` if the coordinator runs on this server."""
     seats = {parent.server for parent in topology.coordinator_parents(ctx.state.expanded)}
-    if held.server_id == ctx.deps.server_id or held.name in seats:
+    if admission.server_id == ctx.deps.server_id or admission.name in seats:
         raise errors.RefusedError(
-            f"cannot remove {held.name}, because the coordinator runs on it",
+            f"cannot remove {admission.name}, because the coordinator runs on it",
             hint="first apply a document that places the mic role on other servers",
         )
 
@@ -67,30 +69,32 @@ async def leave(ctx: context.RequestContext, caller: context.Caller, body: bytes
     """
     request = join_messages.leave(body)
     async with ctx.write_lock:
-        held = ctx.state.content.admissions.get(request.server_id)
-        if held is not None:
-            _check_spared(ctx, held.content)
-        if held is None or not _own_word(ctx, request, held.content):
+        admission = ctx.state.content.admissions.get(request.server_id)
+        if admission is not None:
+            _check_not_coordinator(ctx, admission.content)
+        if admission is None or not _is_signed_by(ctx, request, admission.content):
             raise errors.UnauthenticatedError(
                 "the request to leave is not signed with the key of the server that it names"
             )
-        seat = held.content
-        placed = topology.place(ctx.state.document, seat.name) is not None
-        left = join_messages.Left(seat.name, placed, ctx.state.version)
-        if seat.state is objects.AdmissionState.EXPELLED:
+        member = admission.content
+        placed = topology.place(ctx.state.document, member.name) is not None
+        left = join_messages.Left(member.name, placed, ctx.state.version)
+        if member.state is objects.AdmissionState.EXPELLED:
             return left
         ctx.may_change()
         if not request.rehearse:
-            named = context.Caller(seat.name, caller.source, caller.verb, caller.request)
-            detail = f"server {seat.name} ({seat.server_id}) leaves"
-            change = revoke.change(ctx, seat.server_id, named, detail)
+            server_caller = context.Caller(member.name, caller.source, caller.verb, caller.request)
+            detail = f"server {member.name} ({member.server_id}) leaves"
+            change = revoke.change(ctx, member.server_id, server_caller, detail)
             await ctx.commit(msgspec.structs.replace(change, publish=False))
             ctx.publish_after_response()
         return left
 
 
-def _own_word(ctx: context.RequestContext, request: join_messages.Leave, seat: objects.Admission) -> bool:
-    pinned = bool(seat.key_digest) and seat.names_key(join_lines.key_digest(request.public))
+def _is_signed_by(
+    ctx: context.RequestContext, request: join_messages.Leave, admission: objects.Admission
+) -> bool:
+    pinned = bool(admission.key_digest) and admission.names_key(join_lines.key_digest(request.public))
     return pinned and join_lines.says_leave(
         request.public, request.signature, ctx.deps.cluster, request.server_id
     )

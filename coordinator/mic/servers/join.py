@@ -46,18 +46,20 @@ async def create(
     name, wall = names.ServerName(request.server), ctx.clock.wall()
     async with ctx.write_lock:
         ctx.may_change()
-        _check_free(ctx, name)
-        gone = join_tokens.pruned(await join_tokens.scan(ctx.store), wall)
+        _check_name_is_free(ctx, name)
+        deletes = join_tokens.pruned(await join_tokens.scan(ctx.store), wall)
         line_id = ctx.deps.random.token(join_lines.ID_BYTES)
-        made = join_tokens.Join(line_id, name, caller.name, wall, wall + request.ttl_s)
+        token = join_tokens.Join(line_id, name, caller.name, wall, wall + request.ttl_s)
         detail = f"created join token {line_id} for {name or 'any server'}"
-        fresh = commands.absent(made.key)
-        await ctx.commit(context.Change((*gone, join_tokens.put(made)), ctx.state, (fresh,), caller, detail))
+        fresh = commands.absent(token.key)
+        await ctx.commit(
+            context.Change((*deletes, join_tokens.put(token)), ctx.state, (fresh,), caller, detail)
+        )
     line = _line(ctx, line_id)
-    return servers.LineMade(line_id, line.text, name, made.expires, _places(ctx))
+    return servers.LineMade(line_id, line.text, name, token.expires, _coordinator_addresses(ctx))
 
 
-def _places(ctx: context.RequestContext) -> tuple[str, ...]:
+def _coordinator_addresses(ctx: context.RequestContext) -> tuple[str, ...]:
     """Return the addresses of the coordinator's instances."""
     result = topology.coordinator_parents(ctx.state.expanded)
     return tuple(written(parent.address, parent.port) for parent in result)
@@ -69,13 +71,13 @@ def written(address: str, port: int) -> str:
 
 
 def _line(ctx: context.RequestContext, line_id: str) -> join_lines.Line:
-    held = ctx.deps.authority
+    ca = ctx.deps.authority
     return join_lines.Line(
-        join_lines.pin(held.ca_pem), line_id, join_lines.secret(held.ca_key_pem, ctx.deps.cluster, line_id)
+        join_lines.pin(ca.ca_pem), line_id, join_lines.secret(ca.ca_key_pem, ctx.deps.cluster, line_id)
     )
 
 
-def _check_free(ctx: context.RequestContext, name: names.ServerName) -> None:
+def _check_name_is_free(ctx: context.RequestContext, name: names.ServerName) -> None:
     """Raise `ConflictError` if a current server has this name."""
     if name and name in membership.by_name(ctx.state.content):
         raise errors.ConflictError(
@@ -88,13 +90,13 @@ async def lines(
     ctx: context.RequestContext, _caller: context.Caller, request: servers.ListLines
 ) -> servers.Lines:
     wall = ctx.clock.wall()
-    shown = [_view(ctx, join, wall) for join in await join_tokens.scan(ctx.store)]
-    return servers.Lines(tuple(line for line in shown if request.every or line.state == "open"))
+    token_views = [_view(ctx, join, wall) for join in await join_tokens.scan(ctx.store)]
+    return servers.Lines(tuple(line for line in token_views if request.every or line.state == "open"))
 
 
 def _view(ctx: context.RequestContext, join: join_tokens.Join, wall: float) -> servers.LineView:
-    held = ctx.state.content.admissions.get(join.server_id)
-    name = join.server if held is None else held.content.name
+    admission = ctx.state.content.admissions.get(join.server_id)
+    name = join.server if admission is None else admission.content.name
     return servers.LineView(
         join.id, join.state(wall), name, join.server_id, join.author, join.made, join.expires
     )
@@ -108,20 +110,20 @@ async def revoke(
     """
     async with ctx.write_lock:
         ctx.may_change()
-        held = await join_tokens.read(ctx.store, request.id[: 2 * join_lines.ID_BYTES])
-        if held is None or held.id != request.id:
+        token = await join_tokens.read(ctx.store, request.id[: 2 * join_lines.ID_BYTES])
+        if token is None or token.id != request.id:
             raise errors.NotFoundError(
                 f"join token {request.id[:40]!r} does not exist",
                 hint="run `tiercast token list --all` to see the existing join tokens",
             )
-        if held.key_digest:
-            named = _view(ctx, held, 0.0).server
+        if token.key_digest:
+            server_name = _view(ctx, token, 0.0).server
             raise errors.ConflictError(
-                f"this join token was already used by {named}",
-                hint=f"to remove that server, run `tiercast server expel {named}`",
+                f"this join token was already used by {server_name}",
+                hint=f"to remove that server, run `tiercast server expel {server_name}`",
             )
-        revoked = msgspec.structs.replace(held, revoked=True)
-        detail = f"revoked join token {held.id}"
+        revoked = msgspec.structs.replace(token, revoked=True)
+        detail = f"revoked join token {token.id}"
         await ctx.commit(context.Change((join_tokens.put(revoked),), ctx.state, caller=caller, detail=detail))
     return _view(ctx, revoked, ctx.clock.wall())
 
@@ -137,7 +139,7 @@ async def join(ctx: context.RequestContext, caller: context.Caller, body: bytes)
     `NotAllowedError` if the token is unknown, revoked, expired or already used by another key.
     """
     request = join_messages.request(body)
-    public, public_der = _requested(request.csr)
+    public, public_der = _parse_signing_request(request.csr)
     key_digest = join_lines.key_digest(public_der)
     line = _line(ctx, request.line[: 2 * join_lines.ID_BYTES])
     proof = join_lines.request_proof(line, ctx.deps.cluster, public_der, request.wall)
@@ -149,78 +151,78 @@ async def join(ctx: context.RequestContext, caller: context.Caller, body: bytes)
     _check_clock(request.wall, ctx.clock.wall())
     async with ctx.write_lock:
         ctx.may_change()
-        held = _usable(await join_tokens.read(ctx.store, line.id), key_digest, ctx.clock.wall())
-        server_id = held.server_id if held.key_digest else await _admit(ctx, caller, held, key_digest)
+        token = _check_usable(await join_tokens.read(ctx.store, line.id), key_digest, ctx.clock.wall())
+        server_id = token.server_id if token.key_digest else await _admit(ctx, caller, token, key_digest)
         grant = _grant(ctx, server_id, public)
     return join_messages.Sealed(grant, join_lines.grant_proof(line, ctx.deps.cluster, public_der, grant))
 
 
-def _requested(csr: bytes) -> tuple[bytes, bytes]:
+def _parse_signing_request(csr: bytes) -> tuple[bytes, bytes]:
     """Return the requested public key as PEM and as DER. Raises `UsageError` if the signing request cannot be
     parsed.
     """
     try:
         key = enroll.proven_key(x509.load_der_x509_csr(csr))
-    except (ValueError, TypeError, x509.InvalidVersion, exceptions.UnsupportedAlgorithm) as wrong:
-        raise errors.UsageError("the certificate signing request cannot be parsed") from wrong
+    except (ValueError, TypeError, x509.InvalidVersion, exceptions.UnsupportedAlgorithm) as error:
+        raise errors.UsageError("the certificate signing request cannot be parsed") from error
     return enroll.public_pem(key), join_lines.public_der(key)
 
 
-def _check_clock(theirs: float, ours: float) -> None:
+def _check_clock(machine_time: float, coordinator_time: float) -> None:
     """Raise `ClockSkewError` if the clock of a joining machine differs from the coordinator's by more than `SKEW_S`
     seconds. The check is skipped if the machine sends 0 as its time.
     """
-    if theirs and not abs(theirs - ours) <= SKEW_S:
+    if machine_time and not abs(machine_time - coordinator_time) <= SKEW_S:
         raise errors.ClockSkewError(
-            f"the clocks differ too much: the new machine shows {_moment(theirs)}, and the coordinator shows {_moment(ours)}",
+            f"the clocks differ too much: the new machine shows {_format_time(machine_time)}, and the coordinator shows {_format_time(coordinator_time)}",
             hint="set the new machine's clock and run the command again, or use --any-clock",
         )
 
 
-def _moment(wall_s: float) -> str:
+def _format_time(wall_s: float) -> str:
     try:
         return f"{dt.datetime.fromtimestamp(wall_s, dt.UTC):%Y-%m-%d %H:%M:%SZ}"
     except (OverflowError, ValueError, OSError):
         return f"{wall_s:g}"
 
 
-def _usable(held: join_tokens.Join | None, key_digest: str, wall: float) -> join_tokens.Join:
+def _check_usable(token: join_tokens.Join | None, key_digest: str, wall: float) -> join_tokens.Join:
     """Return the join token if the machine with this public key may use it. Otherwise raise `NotAllowedError`
     with the reason.
     """
     again = "create a new join token with `tiercast token create`"
-    if held is None:
+    if token is None:
         raise errors.NotAllowedError("this join token is unknown or was deleted", hint=again)
-    if held.key_digest == key_digest:
-        return held
-    match held.state(wall):
+    if token.key_digest == key_digest:
+        return token
+    match token.state(wall):
         case "used":
             raise errors.NotAllowedError(
-                f"this join token was used by another machine {durations.written(max(0.0, wall - held.used))} ago (server {held.server_id})",
-                hint=f"{again}; if you do not recognise that server, remove it with `tiercast server expel {held.server_id}`",
+                f"this join token was used by another machine {durations.written(max(0.0, wall - token.used))} ago (server {token.server_id})",
+                hint=f"{again}; if you do not recognise that server, remove it with `tiercast server expel {token.server_id}`",
             )
         case "revoked":
             raise errors.NotAllowedError("this join token was revoked", hint=again)
         case "expired":
             raise errors.NotAllowedError(
-                f"this join token expired {durations.written(max(0.0, wall - held.expires))} ago", hint=again
+                f"this join token expired {durations.written(max(0.0, wall - token.expires))} ago", hint=again
             )
         case _:
-            return held
+            return token
 
 
 async def _admit(
-    ctx: context.RequestContext, caller: context.Caller, held: join_tokens.Join, key_digest: str
+    ctx: context.RequestContext, caller: context.Caller, token: join_tokens.Join, key_digest: str
 ) -> names.ServerId:
     """Commit the first use of a join token. The caller must hold the write lock. Raises `ConflictError` if the
     server's name is taken.
     """
-    _check_free(ctx, held.server)
-    new = enroll.admission(ctx, held.server, key_digest)
+    _check_name_is_free(ctx, token.server)
+    new = enroll.admission(ctx, token.server, key_digest)
     used = msgspec.structs.replace(
-        held, key_digest=key_digest, server_id=new.server_id, used=ctx.clock.wall()
+        token, key_digest=key_digest, server_id=new.server_id, used=ctx.clock.wall()
     )
-    detail = f"server {new.name} joined with token {held.id}, created by {held.author}"
+    detail = f"server {new.name} joined with token {token.id}, created by {token.author}"
     change = admissions.change(ctx, (new,), caller, detail)
     both = (*change.operations, join_tokens.put(used))
     await ctx.commit(msgspec.structs.replace(change, operations=both))
@@ -228,23 +230,23 @@ async def _admit(
 
 
 def _grant(ctx: context.RequestContext, server_id: names.ServerId, public: bytes) -> bytes:
-    content, means = ctx.state.content, ctx.deps
-    seat = content.admissions.get(server_id)
-    if seat is None or seat.content.state is objects.AdmissionState.EXPELLED:
+    content, deps = ctx.state.content, ctx.deps
+    admission = content.admissions.get(server_id)
+    if admission is None or admission.content.state is objects.AdmissionState.EXPELLED:
         raise errors.NotAllowedError(
             f"server {server_id}, which joined with this token, has been expelled",
             hint="create a new join token with `tiercast token create`",
         )
-    certificate = authority.issue(means.authority, server_id, public, ctx.clock.wall())
+    certificate = authority.issue(deps.authority, server_id, public, ctx.clock.wall())
     grant = join_messages.Grant(
         server_id,
-        seat.content.name,
-        seat.content.state.value,
+        admission.content.name,
+        admission.content.state.value,
         certificate,
-        means.authority.ca_pem,
+        deps.authority.ca_pem,
         content.trust.raw,
-        seat.raw,
-        tuple((parent_address.address, parent_address.port) for parent_address in seat.content.parents),
+        admission.raw,
+        tuple((parent_address.address, parent_address.port) for parent_address in admission.content.parents),
     )
     return join_messages.encode(grant)
 
@@ -262,24 +264,24 @@ async def accept(
     name = names.ServerName(request.name)
     async with ctx.write_lock:
         ctx.may_change()
-        held = _by_id(ctx, request.server)
-        if held.name == name:
-            return _seat(held)
-        if not membership.is_unnamed(held.name):
+        admission = _by_id(ctx, request.server)
+        if admission.name == name:
+            return _seat(admission)
+        if not membership.is_unnamed(admission.name):
             raise errors.ConflictError(
-                f"cannot give server {held.server_id} the name {name}, because it is already named {held.name}"
+                f"cannot give server {admission.server_id} the name {name}, because it is already named {admission.name}"
             )
-        _check_free(ctx, name)
+        _check_name_is_free(ctx, name)
         place = topology.place(ctx.state.document, name)
         parked, placed = objects.AdmissionState.PARKED, objects.AdmissionState.PLACED
-        named = msgspec.structs.replace(
-            held,
+        renamed = msgspec.structs.replace(
+            admission,
             name=name,
             state=parked if place is None else placed,
             site=names.SiteName("") if place is None else place.site,
         )
-        new = membership.numbered(ctx.state.content, (named,))
-        await ctx.commit(admissions.change(ctx, new, caller, f"server {held.server_id} is named {name}"))
+        new = membership.numbered(ctx.state.content, (renamed,))
+        await ctx.commit(admissions.change(ctx, new, caller, f"server {admission.server_id} is named {name}"))
         return _seat(new[0])
 
 

@@ -24,53 +24,55 @@ async def renew(
     """
     wanted = certificate_renewal.read(ctx.deps.cluster, body)
     async with ctx.write_lock:
-        held = _live(ctx, wanted)
-        after = _after(held, wanted)
-        if after != held:
+        admission = _authenticate(ctx, wanted)
+        after = _updated_admission(admission, wanted)
+        if after != admission:
             ctx.may_change()
             numbered = membership.numbered(ctx.state.content, (after,))
-            named = context.Caller(held.name, caller.source, caller.verb, caller.request)
-            detail = f"server {held.name} ({held.server_id}): {_change_text(held, after)}"
-            await ctx.commit(admissions.change(ctx, numbered, named, detail))
-        return _issued(ctx, wanted)
+            server_caller = context.Caller(admission.name, caller.source, caller.verb, caller.request)
+            detail = f"server {admission.name} ({admission.server_id}): {_change_text(admission, after)}"
+            await ctx.commit(admissions.change(ctx, numbered, server_caller, detail))
+        return _issue_certificate(ctx, wanted)
 
 
-def _live(ctx: context.RequestContext, wanted: certificate_renewal.Wanted) -> objects.Admission:
+def _authenticate(ctx: context.RequestContext, wanted: certificate_renewal.Wanted) -> objects.Admission:
     content = ctx.state.content
-    held = content.admissions.get(wanted.server_id)
+    admission = content.admissions.get(wanted.server_id)
     if (
-        held is None
+        admission is None
         or wanted.server_id in content.trust.content.revoked
-        or held.content.state is objects.AdmissionState.EXPELLED
-        or not held.content.names_key(wanted.signer)
+        or admission.content.state is objects.AdmissionState.EXPELLED
+        or not admission.content.names_key(wanted.signer)
     ):
         raise errors.UnauthenticatedError("the request is not signed by a server of this cluster")
-    return held.content
+    return admission.content
 
 
-def _after(held: objects.Admission, wanted: certificate_renewal.Wanted) -> objects.Admission:
+def _updated_admission(admission: objects.Admission, wanted: certificate_renewal.Wanted) -> objects.Admission:
     """Return a server's membership record, updated with the key from its certificate renewal request. Raises
     `UnauthenticatedError` if the request was signed by a key that has already been replaced.
     """
-    if not held.key_digest:  # the key is pinned from the first renewal on
-        return msgspec.structs.replace(held, key_digest=wanted.digest)
-    if wanted.digest == held.key_digest:
-        done = wanted.uses and wanted.signer == held.key_digest
-        return msgspec.structs.replace(held, former="") if done else held
-    if wanted.signer != held.key_digest:
+    if not admission.key_digest:  # the key is pinned from the first renewal on
+        return msgspec.structs.replace(admission, key_digest=wanted.digest)
+    if wanted.digest == admission.key_digest:
+        done = wanted.uses and wanted.signer == admission.key_digest
+        return msgspec.structs.replace(admission, former="") if done else admission
+    if wanted.signer != admission.key_digest:
         raise errors.UnauthenticatedError(
             "the renewal request is signed with a key that has already been replaced, which cannot authorise another key"
         )
-    return msgspec.structs.replace(held, key_digest=wanted.digest, former=held.key_digest)
+    return msgspec.structs.replace(admission, key_digest=wanted.digest, former=admission.key_digest)
 
 
-def _change_text(held: objects.Admission, after: objects.Admission) -> str:
-    if after.key_digest != held.key_digest and held.key_digest:
+def _change_text(admission: objects.Admission, after: objects.Admission) -> str:
+    if after.key_digest != admission.key_digest and admission.key_digest:
         return "received a certificate for a new key"
-    return "recorded its key" if not held.key_digest else "switched to its new key"
+    return "recorded its key" if not admission.key_digest else "switched to its new key"
 
 
-def _issued(ctx: context.RequestContext, wanted: certificate_renewal.Wanted) -> certificate_renewal.Renewed:
+def _issue_certificate(
+    ctx: context.RequestContext, wanted: certificate_renewal.Wanted
+) -> certificate_renewal.Renewed:
     content, keys = ctx.state.content, ctx.deps.authority
     server: names.ServerId = wanted.server_id
     certificate = authority.issue(keys, server, wanted.public_pem, ctx.clock.wall())

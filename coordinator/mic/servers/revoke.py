@@ -39,13 +39,13 @@ def change(
     body = content.trust.content
     revoked = (*(server_id for server_id in body.revoked if server_id != server), server)
     signed: list[mirror.AnySigned] = [trust(ctx, msgspec.structs.replace(body, revoked=revoked))]
-    held = content.admissions.get(server)
-    if held is not None:
+    admission = content.admissions.get(server)
+    if admission is not None:
         out = objects.AdmissionState.EXPELLED
-        gone = msgspec.structs.replace(held.content, state=out, site=names.SiteName(""), parents=())
-        signed += admissions.signed(ctx, membership.numbered(content, (gone,)))
-    past = msgspec.structs.replace(ctx.state, content=content.take_all(tuple(signed)))
-    return context.Change(puts(signed), past, caller=caller, detail=detail, publish=True)
+        expelled = msgspec.structs.replace(admission.content, state=out, site=names.SiteName(""), parents=())
+        signed += admissions.signed(ctx, membership.numbered(content, (expelled,)))
+    new_state = msgspec.structs.replace(ctx.state, content=content.take_all(tuple(signed)))
+    return context.Change(puts(signed), new_state, caller=caller, detail=detail, publish=True)
 
 
 def trust(ctx: context.RequestContext, body: signing.TrustBody) -> mirror.SignedTrust:
@@ -61,15 +61,15 @@ def trust(ctx: context.RequestContext, body: signing.TrustBody) -> mirror.Signed
 
 def puts(signed: list[mirror.AnySigned]) -> tuple[commands.Operation, ...]:
     """Return the writes that store these signed objects, each under the store key for its kind."""
-    made: list[commands.Operation] = []
+    operations: list[commands.Operation] = []
     for record in signed:
         match record:
             case mirror.SignedTrust():
-                made.append(commands.put(keys.TRUST, record.raw))
+                operations.append(commands.put(keys.TRUST, record.raw))
             case mirror.SignedAdmission():
-                made.append(commands.put(keys.admission(record.content.server_id), record.raw))
+                operations.append(commands.put(keys.admission(record.content.server_id), record.raw))
             case mirror.SignedTarget():
-                made.append(commands.put(keys.TARGET, record.raw))
+                operations.append(commands.put(keys.TARGET, record.raw))
             case mirror.SignedRecord():
-                made.append(commands.put(keys.record(record.content.revision), record.raw))
-    return tuple(made)
+                operations.append(commands.put(keys.record(record.content.revision), record.raw))
+    return tuple(operations)

@@ -82,8 +82,8 @@ async def publics(ctx: context.RequestContext, members: Iterable[names.ServerId]
 
 
 async def _public_key(ctx: context.RequestContext, server: names.ServerId) -> bytes:
-    seat = ctx.state.content.admissions.get(server)
-    name = server if seat is None else seat.content.name
+    admission = ctx.state.content.admissions.get(server)
+    name = server if admission is None else admission.content.name
     code, data = await ctx.servers.ask(server, "status")
     if code:
         raise errors.UnreachableError(
@@ -93,11 +93,11 @@ async def _public_key(ctx: context.RequestContext, server: names.ServerId) -> by
     try:
         public = msgspec.json.decode(data, type=_Shown).public_key.encode()
         digest = certificates.key_digest(certificates.public_key(public))
-    except (msgspec.DecodeError, UnicodeDecodeError, errors.IdentityError) as wrong:
+    except (msgspec.DecodeError, UnicodeDecodeError, errors.IdentityError) as error:
         raise errors.IdentityError(
             f"{name} does not report its public key", hint="upgrade Tiercast on that server first"
-        ) from wrong
-    if seat is None or not seat.content.key_digest or not seat.content.names_key(digest):
+        ) from error
+    if admission is None or not admission.content.key_digest or not admission.content.names_key(digest):
         raise errors.IdentityError(f"{name} reports a key that differs from the key in its membership record")
     return public
 
@@ -153,9 +153,9 @@ async def _announce(
         commands.put(state_keys.sealed(server), sealing.sealed(public, after.encode(), server))
         for server, public in publics.items()
     )
-    past = msgspec.structs.replace(ctx.state, content=ctx.state.content.take(signed))
+    new_state = msgspec.structs.replace(ctx.state, content=ctx.state.content.take(signed))
     change = context.Change(
-        (*boxes, *revoke.puts([signed])), past, caller=caller, detail=detail, publish=True
+        (*boxes, *revoke.puts([signed])), new_state, caller=caller, detail=detail, publish=True
     )
     await ctx.commit(change)
     ctx.rekey(after)
@@ -169,43 +169,45 @@ async def sign_anew(ctx: context.RequestContext) -> None:
     """Re-sign with the current signing key every stored object that an older key signed. The call is idempotent.
     Raises the error of the store if the commit fails.
     """
-    await _records(ctx)
+    await _sign_records_again(ctx)
     while True:
         async with ctx.write_lock:
             ctx.may_change()
             content = ctx.state.content
-            stale = [a.content for a in content.admissions.values() if _old(ctx, a.raw)][:AT_ONCE]
+            stale = [a.content for a in content.admissions.values() if _has_old_signature(ctx, a.raw)][
+                :AT_ONCE
+            ]
             signed: list[mirror.AnySigned] = [
                 mirror.SignedAdmission(ctx.sign(objects.Kind.ADMISSION, admission), admission)
                 for admission in membership.numbered(content, tuple(stale))
             ]
-            if not stale and content.target is not None and _old(ctx, content.target.raw):
-                signed += _target(ctx, content.target.content)
+            if not stale and content.target is not None and _has_old_signature(ctx, content.target.raw):
+                signed += _sign_target_again(ctx, content.target.content)
             if not signed:
                 return
-            past = msgspec.structs.replace(ctx.state, content=content.take_all(tuple(signed)))
-            await ctx.commit(context.Change(revoke.puts(signed), past, publish=True))
+            new_state = msgspec.structs.replace(ctx.state, content=content.take_all(tuple(signed)))
+            await ctx.commit(context.Change(revoke.puts(signed), new_state, publish=True))
 
 
-def _target(ctx: context.RequestContext, held: objects.Target) -> list[mirror.AnySigned]:
+def _sign_target_again(ctx: context.RequestContext, target: objects.Target) -> list[mirror.AnySigned]:
     """Re-sign the target, which identifies the active revision, and the record of that revision. The new target
     gets the next serial number.
     """
     record = ctx.state.content.record
     assert record is not None
     signed = mirror.SignedRecord(ctx.sign(objects.Kind.RECORD, record.content), record.content)
-    again = msgspec.structs.replace(held, seq=held.seq + 1)
+    again = msgspec.structs.replace(target, seq=target.seq + 1)
     return [signed, signed_revision.sign_target(ctx.signer, again, signed)]
 
 
-async def _records(ctx: context.RequestContext) -> None:
+async def _sign_records_again(ctx: context.RequestContext) -> None:
     """Sign the records of earlier revisions again, because the next leader could not verify their old signatures
     after the old key is retired.
     """
     async with ctx.write_lock:
         ctx.may_change()
         raws = [item.value for item in (await ctx.store.scan(state_keys.RECORDS)).items]
-        stale = [ctx.state.records.get(_revision(raw)) for raw in raws if _old(ctx, raw)]
+        stale = [ctx.state.records.get(_revision(raw)) for raw in raws if _has_old_signature(ctx, raw)]
         puts = tuple(
             commands.put(state_keys.record(record.revision), ctx.sign(objects.Kind.RECORD, record))
             for record in stale
@@ -219,7 +221,7 @@ def _revision(raw: bytes) -> int:
     return objects.decode_record(signing.opened(raw).payload).revision
 
 
-def _old(ctx: context.RequestContext, raw: bytes) -> bool:
+def _has_old_signature(ctx: context.RequestContext, raw: bytes) -> bool:
     return signing.opened(raw).key != ctx.signer.key_id
 
 
@@ -238,29 +240,29 @@ def progress(ctx: context.RequestContext) -> Progress:
         if under_way
         else []
     )
-    missing = [admission for admission in live if not _has_taken(ctx, admission)]
-    named = tuple(_waited(ctx, admission) for admission in missing[:NAMED])
+    missing = [admission for admission in live if not _has_newest_keys(ctx, admission)]
+    listed = tuple(_describe_waiting(ctx, admission) for admission in missing[:NAMED])
     newest = ctx.deps.authority.public_ca_pem.decode()
-    return Progress(len(body.roots), active, named, len(missing), newest)
+    return Progress(len(body.roots), active, listed, len(missing), newest)
 
 
-def _waited(ctx: context.RequestContext, seat: objects.Admission) -> Waited:
-    parked = seat.state is objects.AdmissionState.PARKED
-    return Waited(seat.name, seat.server_id, parked, unplaced.place(ctx, seat.server_id))
+def _describe_waiting(ctx: context.RequestContext, admission: objects.Admission) -> Waited:
+    parked = admission.state is objects.AdmissionState.PARKED
+    return Waited(admission.name, admission.server_id, parked, unplaced.place(ctx, admission.server_id))
 
 
-def _has_taken(ctx: context.RequestContext, seat: objects.Admission) -> bool:
+def _has_newest_keys(ctx: context.RequestContext, admission: objects.Admission) -> bool:
     """Return whether the server has reported that it has all current signed objects and a certificate from the
     newest CA.
     """
     content = ctx.state.content
-    ack = unplaced.ack(ctx, seat.server_id)
+    ack = unplaced.ack(ctx, admission.server_id)
     if ack is None:
         return False
-    placed = seat.state is objects.AdmissionState.PLACED
+    placed = admission.state is objects.AdmissionState.PLACED
     return (
         ack.holds.trust >= content.trust.content.serial
-        and ack.holds.admission >= seat.serial
+        and ack.holds.admission >= admission.serial
         and (not placed or ack.holds.target >= content.numbers.target)
         and ack.issuer == signing.root_id(ctx.deps.authority.ca_pem)
     )
@@ -282,7 +284,7 @@ async def retire(ctx: context.RequestContext) -> bool:
         body = ctx.state.content.trust.content
         alone = msgspec.structs.replace(body, roots=(ctx.deps.authority.ca_pem,), retired=retired)
         signed = revoke.trust(ctx, alone)
-        past = msgspec.structs.replace(ctx.state, content=ctx.state.content.take(signed))
-        await ctx.commit(context.Change(revoke.puts([signed]), past, publish=True))
+        new_state = msgspec.structs.replace(ctx.state, content=ctx.state.content.take(signed))
+        await ctx.commit(context.Change(revoke.puts([signed]), new_state, publish=True))
     _LOG.info("old keys retired", roots=1, retired=len(retired))
     return True

@@ -18,11 +18,11 @@ def admissions(ctx: context.RequestContext) -> tuple[objects.Admission, ...]:
     """Return the membership records of the unassigned servers, sorted by name. A server that still runs an older
     revision is not included.
     """
-    request = ctx.master.convergence.asked
+    targets = ctx.master.convergence.asked
     parked = [
         admission.content
         for server, admission in ctx.state.content.admissions.items()
-        if server not in request and admission.content.state is not objects.AdmissionState.EXPELLED
+        if server not in targets and admission.content.state is not objects.AdmissionState.EXPELLED
     ]
     return tuple(sorted(parked, key=lambda admission: admission.name))
 
@@ -36,8 +36,8 @@ def view(ctx: context.RequestContext, admission: objects.Admission) -> base.Serv
     """Describe an unassigned server for `status` and `describe`."""
     server = admission.server_id
     link = place(ctx, server)
-    why = "waiting for a name" if membership.is_unnamed(admission.name) else "not listed in the document"
-    parts = [_remark(ctx, server), why, link]
+    reason = "waiting for a name" if membership.is_unnamed(admission.name) else "not listed in the document"
+    parts = [_remark(ctx, server), reason, link]
     return base.ServerView(
         server=admission.name,
         site="",
@@ -56,8 +56,8 @@ def place(ctx: context.RequestContext, server: names.ServerId) -> str:
     facts = ctx.master.convergence.facts.get(server)
     if facts is not None and facts.links:
         through = next(reversed(facts.links))
-    elif (way := ctx.master.sightings.way(server)) is not None:
-        through = way
+    elif (relay_link := ctx.master.sightings.way(server)) is not None:
+        through = relay_link
     else:
         return ""
     child = ctx.master.publisher.children.get(through)

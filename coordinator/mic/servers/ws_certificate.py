@@ -55,15 +55,15 @@ def issue(ctx: context.RequestContext, child: children.Child | None, data: bytes
         TypeError,
         x509.InvalidVersion,
         exceptions.UnsupportedAlgorithm,
-    ) as wrong:
+    ) as error:
         raise errors.UsageError(
             "the certificate signing request cannot be parsed", hint="send a PKCS #10 request in PEM format"
-        ) from wrong
+        ) from error
     places = addresses(ctx.state.document, child.admit.server)
     host_names = (child.admit.server, "localhost")
-    held = ctx.deps.authority
-    made = authority.issue_https(held, enroll.public_pem(key), places, host_names, ctx.clock.wall())
-    return Issued(made.decode(), held.ca_pem.decode())
+    ca = ctx.deps.authority
+    certificate = authority.issue_https(ca, enroll.public_pem(key), places, host_names, ctx.clock.wall())
+    return Issued(certificate.decode(), ca.ca_pem.decode())
 
 
 def addresses(document: model.Document, server: str) -> tuple[str, ...]:

@@ -87,7 +87,7 @@ class Provider:
         return identities.identity(claims, self._settings)
 
     async def _published_keys(self) -> tuple[dict[str, Any], ...]:
-        return _decoded(
+        return _decode(
             await transport.request(self._metadata.jwks_uri, self._settings), _Keys, "signing keys"
         ).keys
 
@@ -109,8 +109,8 @@ class Provider:
             headers["Authorization"] = f"Basic {base64.b64encode(credentials.encode()).decode()}"
         response = await transport.request(self._metadata.token_endpoint, self._settings, headers, form)
         if response.status in {400, 401, 403}:
-            raise _denied(response)
-        return _decoded(response, _Tokens, "ID token")
+            raise _token_error(response)
+        return _decode(response, _Tokens, "ID token")
 
     async def _user_information(self, access_token: str, subject: str) -> dict[str, Any]:
         """Return the claims that some providers offer only at their UserInfo endpoint."""
@@ -122,7 +122,7 @@ class Provider:
         )
         if response.status in {401, 403}:  # the requested scopes do not cover the endpoint
             return {}
-        claims = _decoded(response, dict[str, Any], "user information")
+        claims = _decode(response, dict[str, Any], "user information")
         if claims.get("sub") != subject:
             raise errors.UnauthenticatedError(
                 "the identity provider sent the information of another user", hint="log in again"
@@ -135,7 +135,7 @@ async def discover(settings: sso.Settings) -> Provider:
     invalid, `ProtocolError` if the document is invalid, and `UnreachableError` if the provider does not respond.
     """
     url = f"{settings.issuer.rstrip('/')}/.well-known/openid-configuration"
-    metadata = _decoded(await transport.request(url, settings), _Metadata, "discovery document")
+    metadata = _decode(await transport.request(url, settings), _Metadata, "discovery document")
     _check_metadata(metadata, settings.issuer)
     return Provider(settings, metadata)
 
@@ -155,7 +155,7 @@ def _check_metadata(metadata: _Metadata, issuer: str) -> None:
             )
 
 
-def _decoded(response: transport.Response, shape: type[_Shape], content: str) -> _Shape:
+def _decode(response: transport.Response, shape: type[_Shape], content: str) -> _Shape:
     if response.status == 200:
         with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             return msgspec.json.decode(response.body, type=shape)
@@ -165,7 +165,7 @@ def _decoded(response: transport.Response, shape: type[_Shape], content: str) ->
     )
 
 
-def _denied(response: transport.Response) -> errors.UnauthenticatedError:
+def _token_error(response: transport.Response) -> errors.UnauthenticatedError:
     """Explain an error response of the token endpoint (RFC 6749, section 5.2)."""
     code = ""
     with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):

@@ -64,7 +64,7 @@ async def configure(
     ctx.may_change()
     before = await sso.load(ctx.store)
     changes = {name: value for name, value in msgspec.structs.asdict(request).items() if value is not None}
-    after = _validated(msgspec.structs.replace(before or sso.Settings(), **changes))
+    after = _validate(msgspec.structs.replace(before or sso.Settings(), **changes))
     if after.secret_name:
         if not re.fullmatch(role.SECRET_NAME, after.secret_name):
             raise access.missing_secret()
@@ -89,7 +89,7 @@ async def configure(
         return await _commit(ctx, caller, [_put(after)], ended, detail)
 
 
-def _validated(new: sso.Settings) -> sso.Settings:
+def _validate(new: sso.Settings) -> sso.Settings:
     """Return the settings with their addresses in canonical form. Raises `UsageError` if a setting is invalid."""
     if not (new.issuer and new.client_id):
         raise errors.UsageError(
@@ -115,10 +115,10 @@ def _validated(new: sso.Settings) -> sso.Settings:
     return msgspec.structs.replace(new, web_urls=tuple(dict.fromkeys(map(urls.origin, new.web_urls))))
 
 
-def _check_text(what: str, text: str) -> None:
+def _check_text(label: str, text: str) -> None:
     if not text or len(text) > TEXT_CHARACTERS or not text.isprintable() or text != text.strip():
         raise errors.UsageError(
-            f"{what} is invalid: it must be a single line of 1 to {TEXT_CHARACTERS} characters, without surrounding spaces"
+            f"{label} is invalid: it must be a single line of 1 to {TEXT_CHARACTERS} characters, without surrounding spaces"
         )
 
 

@@ -37,7 +37,7 @@ def encrypt(keys: Sequence[bytes], pending: Pending) -> str:
     """Encrypt the state of an unfinished login into a ticket for the client. `keys` are the coordinator's keys for
     secrets, newest first.
     """
-    data = secret_values.encrypt(_derived(keys[0]), msgspec.msgpack.encode(pending), _PURPOSE)
+    data = secret_values.encrypt(_derive_key(keys[0]), msgspec.msgpack.encode(pending), _PURPOSE)
     return base64.urlsafe_b64encode(data).decode()
 
 
@@ -45,10 +45,10 @@ def decrypt(keys: Sequence[bytes], ticket: str) -> Pending | None:
     """Decrypt a ticket into the state of an unfinished login. Return None if this system did not issue the ticket."""
     for key in keys:
         with contextlib.suppress(errors.DamagedError, ValueError, msgspec.DecodeError):
-            data = secret_values.decrypt(_derived(key), base64.urlsafe_b64decode(ticket), _PURPOSE)
+            data = secret_values.decrypt(_derive_key(key), base64.urlsafe_b64decode(ticket), _PURPOSE)
             return msgspec.msgpack.decode(data, type=Pending)
     return None
 
 
-def _derived(key: bytes) -> bytes:
+def _derive_key(key: bytes) -> bytes:
     return hmac.digest(key, _PURPOSE.encode(), "sha256")

@@ -104,13 +104,13 @@ def content(seed: Seed, cluster: names.ClusterId) -> mirror.Content:
     """
     keyring = signing.Keyring.trusting(seed.trust, cluster)
     raws = (seed.target, seed.record, seed.admission)
-    taken = mirror.Content(mirror.SignedTrust(seed.trust, keyring.body))
-    taken = taken.take_all(tuple(mirror.verify(raw, keyring) for raw in raws))
-    if taken.digest != model.digest(seed.body):
+    verified = mirror.Content(mirror.SignedTrust(seed.trust, keyring.body))
+    verified = verified.take_all(tuple(mirror.verify(raw, keyring) for raw in raws))
+    if verified.digest != model.digest(seed.body):
         raise errors.SignatureError(
             "the initial configuration from `server init` is damaged: the document does not match its signed digest"
         )
-    return taken
+    return verified
 
 
 def encode(seed: Seed) -> bytes:
@@ -125,10 +125,10 @@ def decode(data: bytes) -> Seed:
     format_number.check(FILE, format_number.of(data), _FORMAT)
     try:
         file = msgspec.msgpack.decode(data, type=_File)
-    except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise errors.DamagedError(
-            f"the initial configuration from `server init` cannot be read: {redaction.reason(wrong)}"
-        ) from wrong
+            f"the initial configuration from `server init` cannot be read: {redaction.reason(error)}"
+        ) from error
     if file.format != _FORMAT:
         raise errors.DamagedError(
             f"the initial configuration from `server init` has format {file.format}, "

@@ -33,10 +33,10 @@ def joined(items: Iterable[port.KeyValue]) -> bytes | None:
         return None
     try:
         data = zstd.ZstdDecompressor().decompress(packed, max_length=limits.HTTP_BODY_BYTES + 1)
-    except zstd.ZstdError as wrong:
+    except zstd.ZstdError as error:
         raise errors.DamagedError(
-            f"a value in the store cannot be decompressed ({redaction.reason(wrong)})"
-        ) from wrong
+            f"a value in the store cannot be decompressed ({redaction.reason(error)})"
+        ) from error
     if len(data) > limits.HTTP_BODY_BYTES:
         raise errors.DamagedError(
             f"a value in the store is too large after decompression (limit {limits.HTTP_BODY_BYTES} bytes)"

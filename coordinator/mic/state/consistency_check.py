@@ -4,6 +4,7 @@ The check does no I/O: it takes all keys, returns the problems that it finds, an
 finds no problem, the coordinator can load the store at any of its revisions.
 """
 
+import functools
 import hashlib
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
@@ -57,43 +58,47 @@ class Inspected(msgspec.Struct, frozen=True):
 
 def inspect(items: Sequence[port.KeyValue], cluster: names.ClusterId) -> Inspected:
     """Check a store for consistency. `items` must contain all of the store's keys, in sorted order."""
-    held = {item.key: item for item in items}
-    result: list[str] = []
-    signed = _signed(held, cluster, result) if held else ()
-    digests = _bodies(items, result)
+    by_key = {item.key: item for item in items}
+    problems: list[str] = []
+    signed = _check_signatures(by_key, cluster, problems) if by_key else ()
+    digests = _check_documents(items, problems)
     records = (record.content for record in signed if isinstance(record, mirror.SignedRecord))
-    result += [
+    problems += [
         f"revision {record.revision} has no document" for record in records if record.digest not in digests
     ]
-    version = _version(signed, result) if held else names.NO_VERSION
+    version = _check_target(signed, problems) if by_key else names.NO_VERSION
     for start in _TEXTS:
         for prefix, group in _groups(items, start):
-            _tried(prefix, result, lambda group=group: chunks.joined(group))  # type: ignore[misc]
-    _values(items, result)
-    return Inspected(len(items), len(signed), len(digests), version, tuple(result))
+            _call_or_report(prefix, problems, lambda group=group: chunks.joined(group))  # type: ignore[misc]
+    _check_values(items, problems)
+    return Inspected(len(items), len(signed), len(digests), version, tuple(problems))
 
 
-def _signed(
-    held: dict[bytes, port.KeyValue], cluster: names.ClusterId, items: list[str]
+def _check_signatures(
+    by_key: dict[bytes, port.KeyValue], cluster: names.ClusterId, problems: list[str]
 ) -> tuple[mirror.AnySigned, ...]:
     """Return the signed objects whose signatures are valid."""
-    trust = held.get(state_keys.TRUST)
+    trust = by_key.get(state_keys.TRUST)
     if trust is None:
-        items.append("the store has no trust record, so no signature can be verified")
+        problems.append("the store has no trust record, so no signature can be verified")
         return ()
-    keyring = _tried(state_keys.TRUST, items, lambda: signing.Keyring.trusting(trust.value, cluster))
+    keyring = _call_or_report(
+        state_keys.TRUST, problems, lambda: signing.Keyring.trusting(trust.value, cluster)
+    )
     if keyring is None:
         return ()
     wanted = [
         item
-        for key, item in held.items()
+        for key, item in by_key.items()
         if key == state_keys.TARGET or key.startswith((state_keys.RECORDS, state_keys.ADMISSIONS))
     ]
-    made = [_tried(item.key, items, lambda item=item: _verified(item, keyring)) for item in wanted]  # type: ignore[misc]
-    return tuple(item for item in made if item is not None)
+    verified = [
+        _call_or_report(item.key, problems, functools.partial(_verify, item, keyring)) for item in wanted
+    ]
+    return tuple(item for item in verified if item is not None)
 
 
-def _verified(item: port.KeyValue, keyring: signing.Keyring) -> mirror.AnySigned:
+def _verify(item: port.KeyValue, keyring: signing.Keyring) -> mirror.AnySigned:
     """Verify a signed object. Raises `SignatureError` if it is invalid or stored under another object's key."""
     signed = mirror.verify(item.value, keyring)
     match signed:
@@ -112,7 +117,7 @@ def _verified(item: port.KeyValue, keyring: signing.Keyring) -> mirror.AnySigned
     return signed
 
 
-def _version(signed: Iterable[mirror.AnySigned], items: list[str]) -> names.Version:
+def _check_target(signed: Iterable[mirror.AnySigned], problems: list[str]) -> names.Version:
     records = {
         signed_record.content.revision: signed_record.content
         for signed_record in signed
@@ -123,36 +128,36 @@ def _version(signed: Iterable[mirror.AnySigned], items: list[str]) -> names.Vers
         None,
     )
     if target is None:
-        items.append("the store has no target record, which identifies the active revision")
+        problems.append("the store has no target record, which identifies the active revision")
         return names.NO_VERSION
     record = records.get(target.version.revision)
     if record is None:
-        items.append(
+        problems.append(
             f"the target record makes revision {target.version.revision} active, but that revision has no record"
         )
     elif record.digest != target.active.digest:
-        items.append(
+        problems.append(
             f"the target record and the record of revision {record.revision} refer to different documents"
         )
     prepared = target.prepared
     waiting = None if prepared is None else records.get(prepared.revision)
     if prepared is not None and (waiting is None or waiting.digest != prepared.digest):
-        items.append(
+        problems.append(
             f"the target record refers to the prepared revision {prepared.revision}, but no record matches its document"
         )
     return target.version
 
 
-def _bodies(items: Sequence[port.KeyValue], values: list[str]) -> frozenset[str]:
+def _check_documents(items: Sequence[port.KeyValue], problems: list[str]) -> frozenset[str]:
     """Return the digests of the stored documents whose content matches the digest in their key."""
     good = []
     for prefix, group in _groups(items, BODIES):
         digest = prefix.removeprefix(BODIES).rstrip(b"/").decode(errors="replace")
-        body = _tried(prefix, values, lambda group=group: chunks.joined(group))  # type: ignore[misc]
+        body = _call_or_report(prefix, problems, lambda group=group: chunks.joined(group))  # type: ignore[misc]
         if body is None:
             continue
         if hashlib.sha256(body).hexdigest() != digest:
-            values.append(
+            problems.append(
                 f"{prefix.decode(errors='replace')}: the document does not match the digest in its key"
             )
         else:
@@ -171,17 +176,17 @@ def _groups(
     return [(prefix, tuple(group)) for prefix, group in groups.items()]
 
 
-def _values(items: Sequence[port.KeyValue], values: list[str]) -> None:
+def _check_values(items: Sequence[port.KeyValue], problems: list[str]) -> None:
     for item in items:
         for prefix, decode in _VALUES:
             if item.key.startswith(prefix):
-                _tried(item.key, values, lambda item=item, decode=decode: decode(item.value))  # type: ignore[misc]
+                _call_or_report(item.key, problems, lambda item=item, decode=decode: decode(item.value))  # type: ignore[misc]
                 break
 
 
-def _tried(key: bytes, items: list[str], act: Callable[[], Any]) -> Any:  # noqa: ANN401 whatever the act gives
+def _call_or_report(key: bytes, problems: list[str], act: Callable[[], Any]) -> Any:  # noqa: ANN401 whatever the act gives
     """Return the result of calling `act`. If the call fails, append a description of the problem with `key` to
-    `items`, and return None.
+    `problems`, and return None.
     """
     try:
         return act()
@@ -189,5 +194,5 @@ def _tried(key: bytes, items: list[str], act: Callable[[], Any]) -> Any:  # noqa
         reason = problem.message
     except (msgspec.MsgspecError, ValueError) as problem:
         reason = f"the value cannot be read: {redaction.reason(problem)}"
-    items.append(f"{key.decode(errors='replace')}: {reason}")
+    problems.append(f"{key.decode(errors='replace')}: {reason}")
     return None

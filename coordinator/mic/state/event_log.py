@@ -106,11 +106,11 @@ def _differences(before: Look, now: Look, reasons: Mapping[names.ServerId, str])
         )
     yield from _servers(before, now, reasons)
     if (now.rollout, now.state, now.numbers) != (before.rollout, before.state, before.numbers):
-        ready, reachable, request = now.numbers
-        was = before.state if before.rollout == now.rollout else ""
+        ready, reachable, targeted = now.numbers
+        previous_state = before.state if before.rollout == now.rollout else ""
         yield views.Event(
-            "", "rollout", now.wall, now.version, before=was, now=now.state, rollout=now.rollout,
-            ready=ready, reachable=reachable, asked=request,
+            "", "rollout", now.wall, now.version, before=previous_state, now=now.state, rollout=now.rollout,
+            ready=ready, reachable=reachable, asked=targeted,
         )  # fmt: skip
 
 
@@ -124,12 +124,12 @@ def _servers(before: Look, now: Look, reasons: Mapping[names.ServerId, str]) -> 
         yield from _sites(before, now, moved)
         return
     for server in sorted(moved):
-        was, new = before.servers.get(server), now.servers.get(server)
-        item = new or was
+        old, new = before.servers.get(server), now.servers.get(server)
+        item = new or old
         assert item is not None
         yield views.Event(
             "", "server", now.wall, now.version, site=item.site, server=item.name,
-            before="" if was is None else was.sync,
+            before="" if old is None else old.sync,
             now=str(convergence.Sync.PARKED) if new is None else new.sync,
             reason=reasons.get(server, ""),
         )  # fmt: skip
@@ -140,7 +140,7 @@ def _sites(before: Look, now: Look, moved: list[names.ServerId]) -> Iterator[vie
     the per-server events if too many servers have changed.
     """
     concerned = {
-        item.site for look in (before, now) for server in moved if (item := look.servers.get(server))
+        item.site for snapshot in (before, now) for server in moved if (item := snapshot.servers.get(server))
     }
     counts: dict[names.SiteName, Counter[str]] = {site: Counter() for site in concerned}
     for item in now.servers.values():

@@ -72,15 +72,15 @@ class HighWater:
     def raise_to(self, mark: Mark) -> None:
         """Raise the high-water mark durably, blocking for an fsync. A value below the current one is ignored."""
         with self._writing:
-            mark = self._raised(mark)
+            mark = self._merge_with_current(mark)
             if mark == self.mark and not self.damaged:
                 return
             staged, self._staged = self._staged, None
-            if staged != mark or not self._swapped():
+            if staged != mark or not self._try_swap():
                 self._disk.write(NAME, msgspec.json.encode(mark))
             self.mark, self.damaged = mark, False
 
-    def _swapped(self) -> bool:
+    def _try_swap(self) -> bool:
         """Replace the high-water mark file with the staging file. Return False if the staging file is missing, for
         example because a cleanup job for temporary files has removed it.
         """
@@ -98,7 +98,7 @@ class HighWater:
         The staging file must still exist and be writable, because the disk may have become read-only since the
         file was written.
         """
-        mark = self._raised(mark)
+        mark = self._merge_with_current(mark)
         if mark == self.mark or not isinstance(self._disk, Staging):
             return True
         return mark == self._staged and self._disk.is_staged(NAME)
@@ -112,7 +112,7 @@ class HighWater:
         with self._writing:
             if self.is_prepared(mark):
                 return
-            mark, self._staged = self._raised(mark), None
+            mark, self._staged = self._merge_with_current(mark), None
             assert isinstance(self._disk, Staging)
             try:
                 self._disk.stage(NAME, msgspec.json.encode(mark))
@@ -123,7 +123,7 @@ class HighWater:
                 ) from problem
             self._staged = mark
 
-    def _raised(self, mark: Mark) -> Mark:
+    def _merge_with_current(self, mark: Mark) -> Mark:
         if self.mark is None:
             return mark
         return Mark(max(mark.version, self.mark.version), max(mark.target, self.mark.target), mark.reason)
@@ -136,8 +136,8 @@ def mark_of(content: mirror.Content) -> Mark:
 
 def outdated(content: mirror.Content, version: names.Version, reason: str) -> Mark:
     """Return a high-water mark that makes a store with this content count as outdated."""
-    have = content.numbers.target
-    return Mark(version, names.Serial(have.generation, have.seq + 1), reason)
+    serial = content.numbers.target
+    return Mark(version, names.Serial(serial.generation, serial.seq + 1), reason)
 
 
 class TakeSeed(msgspec.Struct, frozen=True):
@@ -170,16 +170,16 @@ def judge(
     `stored` is the configuration in the store, or None if the store is empty. `ledger` is the configuration that
     this server has accepted, and `seed` is the initial configuration from `server init`.
     """
-    known = names.NO_SERIAL if ledger is None else ledger.numbers.target
+    accepted_serial = names.NO_SERIAL if ledger is None else ledger.numbers.target
     if stored is None:
-        return _empty(mark, known, seed)
-    have = stored.numbers.target
-    if mark.mark is not None and (mark.mark.target > have or mark.mark.version > stored.version):
+        return _judge_empty_store(mark, accepted_serial, seed)
+    stored_serial = stored.numbers.target
+    if mark.mark is not None and (mark.mark.target > stored_serial or mark.mark.version > stored.version):
         return Recover(
             mark.mark.reason
             or f"the store is outdated: it has {stored.version}, but {mark.mark.version} was already issued"
         )
-    if known > have:
+    if accepted_serial > stored_serial:
         assert ledger is not None
         return Recover(
             f"the store is outdated: it has {stored.version}, but this server already has {ledger.version}"
@@ -187,7 +187,9 @@ def judge(
     return Sound()
 
 
-def _empty(mark: HighWater, known: names.Serial, seed: mirror.Content | None) -> TakeSeed | Recover:
+def _judge_empty_store(
+    mark: HighWater, known: names.Serial, seed: mirror.Content | None
+) -> TakeSeed | Recover:
     if mark.mark is not None or mark.damaged:
         issued = "a revision" if mark.mark is None else str(mark.mark.version)
         return Recover(f"the store is empty, although {issued} was issued from it")

@@ -41,5 +41,5 @@ def over(held: Iterable[records.Hold], item: convergence.Asked, wall: float) -> 
 
 def told(one: records.Hold) -> str:
     """Describe a maintenance period or freeze, for example `until 2026-12-18 18:00:00Z by ann: reason`."""
-    why = f": {one.message}" if one.message else ""
-    return f"until {dt.datetime.fromtimestamp(one.until, dt.UTC):%Y-%m-%d %H:%M:%SZ} by {one.author}{why}"
+    suffix = f": {one.message}" if one.message else ""
+    return f"until {dt.datetime.fromtimestamp(one.until, dt.UTC):%Y-%m-%d %H:%M:%SZ} by {one.author}{suffix}"

@@ -97,7 +97,7 @@ class Table:
         """Record a server's job report, queue the events that it causes, and schedule the server's next poll."""
         before = self.reports.get(server, {})
         for role, status in report.jobs.items():
-            self.news += ((server, role, run) for run in _notable(before.get(role), status))
+            self.news += ((server, role, run) for run in _runs_needing_event(before.get(role), status))
         jobs = {role: _brief(status) for role, status in report.jobs.items()}
         if jobs != before:
             self.reports[server] = jobs
@@ -108,8 +108,8 @@ class Table:
 
 def _brief(status: job_messages.Status) -> job_messages.Status:
     """Return a job's status, reduced to only the last finished run and the current run."""
-    kept = (status.last_finished, *status.runs[-1:])
-    return msgspec.structs.replace(status, runs=tuple(run for run in status.runs[-2:] if run in kept))
+    latest_runs = (status.last_finished, *status.runs[-1:])
+    return msgspec.structs.replace(status, runs=tuple(run for run in status.runs[-2:] if run in latest_runs))
 
 
 def _pause_s(status: job_messages.Status, server_now: float) -> float:
@@ -120,7 +120,9 @@ def _pause_s(status: job_messages.Status, server_now: float) -> float:
     return max(status.next_run - server_now, 0.0) + shortest_s if status.next_run else IDLE_POLL_S
 
 
-def _notable(before: job_messages.Status | None, after: job_messages.Status) -> Iterator[job_messages.Run]:
+def _runs_needing_event(
+    before: job_messages.Status | None, after: job_messages.Status
+) -> Iterator[job_messages.Run]:
     """Yield the new runs that deserve an event: failures, and the first success after a failure."""
     previous = None if before is None else before.last_finished
     finished = [run for run in after.runs if run.result != job_messages.RUNNING]

@@ -66,13 +66,13 @@ def pruned(every: list[Join], wall: float) -> tuple[commands.Operation, ...]:
     limit is reached and all tokens are still usable.
     """
     over = [join for join in every if join.state(wall) != "open"]
-    gone = [join for join in over if wall - max(join.expires, join.used) > KEPT_S]
-    missing = len(every) - len(gone) - KEPT + 1
+    obsolete = [join for join in over if wall - max(join.expires, join.used) > KEPT_S]
+    missing = len(every) - len(obsolete) - KEPT + 1
     if missing > 0:
-        gone += [join for join in reversed(over) if join not in gone][:missing]
-    if len(every) - len(gone) >= KEPT:
+        obsolete += [join for join in reversed(over) if join not in obsolete][:missing]
+    if len(every) - len(obsolete) >= KEPT:
         raise errors.NoSpaceError(
             f"too many join tokens are still usable (limit {KEPT})",
             hint="list them with `tiercast token list`, and revoke some with `tiercast token revoke ID`",
         )
-    return tuple(commands.delete(join.key) for join in gone)
+    return tuple(commands.delete(join.key) for join in obsolete)

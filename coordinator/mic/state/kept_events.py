@@ -81,13 +81,13 @@ class Log:
         """Return the event batches that must be deleted to make space for `coming` new events. Each batch is
         identified by the number of its first event.
         """
-        total, gone = coming + sum(len(events) for _, events in self.batches), list[int]()
+        total, expired_batches = coming + sum(len(events) for _, events in self.batches), list[int]()
         for first, events in self.batches:
             if total - len(events) < limits.EVENTS_KEPT:
                 break
             total -= len(events)
-            gone.append(first)
-        return tuple(gone)
+            expired_batches.append(first)
+        return tuple(expired_batches)
 
     def _note(self, server: str, state: str) -> None:
         self._servers[server] = state
@@ -113,21 +113,21 @@ class Log:
         """Compare an observation of the system with the log, and return the events that the log lacks. `changed`
         describes what the active revision changed.
         """
-        found: list[records.Event] = []
+        new_events: list[records.Event] = []
         if now.version != self._revision:
-            found.append(
+            new_events.append(
                 records.Event(
                     now.wall, "revision", now.version, author=now.author, message=now.message, changed=changed
                 )
             )
-        found += self._of_servers(now, reasons)
+        new_events += self._of_servers(now, reasons)
         if now.state and now.state != _RUNNING and not self._ended(now):
-            told = wording.servers_ready(*now.numbers)
+            summary = wording.servers_ready(*now.numbers)
             before = self._rollout[1] if self._rollout[0] == now.version else ""
-            found.append(
-                records.Event(now.wall, "rollout", now.version, before=before, now=now.state, reason=told)
+            new_events.append(
+                records.Event(now.wall, "rollout", now.version, before=before, now=now.state, reason=summary)
             )
-        return tuple(found)
+        return tuple(new_events)
 
     def _ended(self, now: event_log.Look) -> bool:
         """Return whether the event log already records the end of the rollout. Once a rollout has converged,
@@ -162,8 +162,8 @@ class Log:
             counts.setdefault(one.site, Counter())[one.sync] += 1
             self._note(one.name, one.sync)
         for site, some in sorted(counts.items()):
-            told = ", ".join(f"{number} {sync}" for sync, number in sorted(some.items()))
-            yield records.Event(now.wall, "site", now.version, site, reason=told)
+            summary = ", ".join(f"{number} {sync}" for sync, number in sorted(some.items()))
+            yield records.Event(now.wall, "site", now.version, site, reason=summary)
 
 
 def writes(log: Log, happened: tuple[records.Event, ...]) -> tuple[commands.Operation, ...]:

@@ -57,8 +57,8 @@ async def holder(store: port.Store, server: names.ServerId) -> names.ServerId | 
     item = await store.get(keys.LEASE)
     if item is None:
         return None
-    held = records.TERM.decode(item.value).server
-    return None if held == server else held
+    lease_holder = records.TERM.decode(item.value).server
+    return None if lease_holder == server else lease_holder
 
 
 async def name_of(store: port.Store, server: names.ServerId) -> str:
@@ -119,12 +119,12 @@ class Office:
             entry = records.Term(term, means.server, means.random.token(NONCE_BYTES))
             value, begun = records.encode(entry), means.clock.monotonic()
             lease = await store.grant(limits.LEASE_TTL_S)
-            guards = (_unmoved(keys.TERM, item), _unmoved(keys.LEASE, leased))
+            guards = (_compare_unchanged(keys.TERM, item), _compare_unchanged(keys.LEASE, leased))
             puts = (commands.put(keys.TERM, value), commands.put(keys.LEASE, value, lease=lease))
-            if await _taken(store, commands.Txn(guards, puts), value):
-                made = cls(store, means.clock, entry, await store.open_session())
-                await made._hold(lease, begun)
-                return made
+            if await _try_acquire(store, commands.Txn(guards, puts), value):
+                leader = cls(store, means.clock, entry, await store.open_session())
+                await leader._hold(lease, begun)
+                return leader
         raise errors.ConflictError(
             "this coordinator could not become the leader, because other coordinators keep competing for the leadership"
         )
@@ -166,10 +166,10 @@ class Office:
         try:
             await self._store.keep_alive(self._lease)
         except errors.NotFoundError:
-            await self._lease_anew()
+            await self._reacquire_lease()
         self._until = begun + ACTS_S
 
-    async def _lease_anew(self) -> None:
+    async def _reacquire_lease(self) -> None:
         """Reacquire a leadership lease that expired while this process was suspended. This is safe only if the
         store has a single member, because no other coordinator can then have become the leader. Raises
         `DeposedError` if the store has other members.
@@ -218,12 +218,12 @@ class Office:
             self._number += 1
             request = commands.RequestId(self._session, self._number, self._number)
             txn = commands.Txn((self.guard, *compare), tuple(operations), (), request)
-            result = await self._outcome(txn)
+            result = await self._commit_with_retries(txn)
             if not result.succeeded:
-                await self._why()
+                await self._raise_failed_condition()
             return result.revision
 
-    async def _outcome(self, txn: commands.Txn) -> port.TxnResult:
+    async def _commit_with_retries(self, txn: commands.Txn) -> port.TxnResult:
         """Retry the transaction under the same request id until its result is known. The store applies it only
         once.
 
@@ -231,7 +231,7 @@ class Office:
         was written, because the earlier attempt may have succeeded.
         """
         doubtful = False
-        for tried in range(TRIES):
+        for attempt in range(TRIES):
             with anyio.CancelScope() as self._waiting:
                 try:
                     return await self._store.commit(txn)
@@ -243,7 +243,7 @@ class Office:
             if not self.left_s:
                 break
             await anyio.sleep(
-                RETRY_S * min(tried, 1)
+                RETRY_S * min(attempt, 1)
             )  # immediately the first time: usually only an answer was lost
         self.over = True
         raise errors.UnknownOutcomeError(
@@ -251,7 +251,7 @@ class Office:
             hint="check `tiercast history` before you try again",
         )
 
-    async def _why(self) -> None:
+    async def _raise_failed_condition(self) -> None:
         """Raise the error for a failed transaction condition: either the term has changed, or the caller's own
         condition failed.
         """
@@ -273,11 +273,11 @@ def replaced() -> DeposedError:
     )
 
 
-def _unmoved(key: bytes, item: port.KeyValue | None) -> commands.Compare:
+def _compare_unchanged(key: bytes, item: port.KeyValue | None) -> commands.Compare:
     return commands.compare_mod(key, 0 if item is None else item.mod_revision)
 
 
-async def _taken(store: port.Store, txn: commands.Txn, value: bytes) -> bool:
+async def _try_acquire(store: port.Store, txn: commands.Txn, value: bytes) -> bool:
     try:
         return (await store.commit(txn)).succeeded
     except errors.UnknownOutcomeError:

@@ -91,23 +91,23 @@ def seated(content: mirror.Content, expanded: expansion.Expanded) -> tuple[objec
     places = topology.places(expanded.document)
     parents = bootstrap.coordinator_addresses(expanded)
     changed = []
-    for held in by_name(content).values():
-        wanted = held
-        if held.name in places:
+    for admission in by_name(content).values():
+        wanted = admission
+        if admission.name in places:
             placed = objects.AdmissionState.PLACED
-            wanted = msgspec.structs.replace(held, state=placed, site=places[held.name])
-        if wanted.state is not held.state or held.state is objects.AdmissionState.PARKED:
+            wanted = msgspec.structs.replace(admission, state=placed, site=places[admission.name])
+        if wanted.state is not admission.state or admission.state is objects.AdmissionState.PARKED:
             wanted = msgspec.structs.replace(wanted, parents=parents)
-        if wanted != held:
+        if wanted != admission:
             changed.append(wanted)
     return numbered(content, tuple(changed))
 
 
 def parked(content: mirror.Content, server: names.ServerId) -> tuple[objects.Admission, ...]:
     """Return the membership record that makes a server unassigned once nothing runs on it."""
-    held = content.admissions[server].content
+    admission = content.admissions[server].content
     state, nowhere = objects.AdmissionState.PARKED, names.SiteName("")
-    return numbered(content, (msgspec.structs.replace(held, state=state, site=nowhere),))
+    return numbered(content, (msgspec.structs.replace(admission, state=state, site=nowhere),))
 
 
 def readmitted(

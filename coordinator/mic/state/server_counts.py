@@ -35,14 +35,14 @@ class Totals:
 
     def due(self, facts: Mapping[names.ServerId, convergence.Facts], now: float) -> list[names.ServerId]:
         """Return the connected servers to poll now, starting with the one that has waited longest."""
-        found = []
+        candidates = []
         for server, one in facts.items():
             if one.links and one.ack is not None:
                 known = self._known.get(server)
                 moved = known is None or known.epoch != one.ack.epoch
                 if known is None or now - known.tried >= (RETRY_S if moved else AGAIN_S):
-                    found.append((0.0 if known is None else known.tried, server))
-        return [server for _, server in sorted(found)]
+                    candidates.append((0.0 if known is None else known.tried, server))
+        return [server for _, server in sorted(candidates)]
 
     def missed(self, server: names.ServerId, now: float) -> None:
         """Record that a server did not respond."""

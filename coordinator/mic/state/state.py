@@ -190,8 +190,8 @@ def prune(past: State, held: frozenset[int]) -> tuple[tuple[commands.Operation, 
     `REVISIONS_KEPT` revisions are kept, and so are the revisions in `held`, which some server still has.
     """
     newest = sorted(past.records)[-limits.REVISIONS_KEPT :]
-    kept = held.union(newest)
-    return _without(past, [revision for revision in past.records if revision not in kept])
+    retained = held.union(newest)
+    return _without(past, [revision for revision in past.records if revision not in retained])
 
 
 def forget_unused(after: State, active: int, new: int) -> tuple[tuple[commands.Operation, ...], State]:
@@ -200,32 +200,32 @@ def forget_unused(after: State, active: int, new: int) -> tuple[tuple[commands.O
 
     An aborted revision is kept, because servers may have run it.
     """
-    kept = {new, *(rollout.version.revision for rollout in after.rollouts.values())}
+    retained = {new, *(rollout.version.revision for rollout in after.rollouts.values())}
     return _without(
-        after, [revision for revision in after.records if revision > active and revision not in kept]
+        after, [revision for revision in after.records if revision > active and revision not in retained]
     )
 
 
-def _without(past: State, gone: Sequence[int]) -> tuple[tuple[commands.Operation, ...], State]:
-    if not gone:
-        return (), past
-    kept = past.records.keys() - set(gone)
-    records = {revision: record for revision, record in past.records.items() if revision in kept}
+def _without(current: State, removed: Sequence[int]) -> tuple[tuple[commands.Operation, ...], State]:
+    if not removed:
+        return (), current
+    retained = current.records.keys() - set(removed)
+    records = {revision: record for revision, record in current.records.items() if revision in retained}
     digests = {record.digest for record in records.values()}
     operations: list[commands.Operation] = []
-    for revision in gone:
+    for revision in removed:
         operations += [
             commands.delete(keys.record(revision)),
             commands.delete_prefix(keys.document(revision)),
             commands.delete_prefix(keys.changes(revision)),
             commands.delete(keys.trace(revision)),
         ]
-        if past.records[revision].digest not in digests:
-            operations.append(commands.delete_prefix(keys.body(past.records[revision].digest)))
-    ended = [rollout.id for rollout in past.rollouts.values() if rollout.version.revision in gone]
+        if current.records[revision].digest not in digests:
+            operations.append(commands.delete_prefix(keys.body(current.records[revision].digest)))
+    ended = [rollout.id for rollout in current.rollouts.values() if rollout.version.revision in removed]
     operations += [commands.delete(keys.rollout(rollout)) for rollout in ended]
-    rollouts = {key: rollout for key, rollout in past.rollouts.items() if key not in ended}
-    return tuple(operations), msgspec.structs.replace(past, records=records, rollouts=rollouts)
+    rollouts = {key: rollout for key, rollout in current.rollouts.items() if key not in ended}
+    return tuple(operations), msgspec.structs.replace(current, records=records, rollouts=rollouts)
 
 
 Past = State  # its name in 0.2.0

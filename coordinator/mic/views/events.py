@@ -23,7 +23,7 @@ from coordinator.propagation import convergence
 LOOK_S = 0.25  # observing 10,000 servers takes a few ms
 
 
-async def _looked(ctx: context.RequestContext) -> event_log.Journal:
+async def _refresh_journal(ctx: context.RequestContext) -> event_log.Journal:
     """Return the up-to-date event journal. If the state was inspected recently, first wait until `LOOK_S` has
     passed.
     """
@@ -47,52 +47,55 @@ def observe(
 
     If `unwell` is given, a converged server is included only if its name is in `unwell`.
     """
-    picture, past = ctx.master.convergence, ctx.state
-    held, record = past.rollouts.get(past.rollout), past.records.get(past.version.revision)
-    now = None if held is None else rollout.now(ctx, held)
-    facts, good, asked = picture.facts, picture.is_good, picture.asked
+    observed, current = ctx.master.convergence, ctx.state
+    rollout_entry, record = (
+        current.rollouts.get(current.rollout),
+        current.records.get(current.version.revision),
+    )
+    now = None if rollout_entry is None else rollout.now(ctx, rollout_entry)
+    facts, good, targets = observed.facts, observed.is_good, observed.asked
     if unwell is not None:
         well = convergence.Sync.CONVERGED
-        asked = {
+        targets = {
             server: item
             for server, known in facts.items()
             if known.sync is not well and (item := known.asked)
         }
         if unwell:  # as hardly ever once all have converged
-            asked |= {server: item for server, item in picture.asked.items() if item.name in unwell}
+            targets |= {server: item for server, item in observed.asked.items() if item.name in unwell}
     servers = {
         server: event_log.Server(item.name, item.site, facts[server].sync.value)
-        for server, item in asked.items()
+        for server, item in targets.items()
     }
-    waited = [server for server in asked if not good(server)]
+    waited = [server for server in targets if not good(server)]
     reasons = {server: status.reason(ctx, server) for server in waited[: event_log.SERVERS_AT_ONCE * 10]}
-    look = event_log.Look(
+    snapshot = event_log.Look(
         ctx.clock.wall(),
-        past.version,
+        current.version,
         "" if record is None else record.author,
         "" if record is None else record.message,
-        past.rollout,
+        current.rollout,
         "" if now is None else str(now.state),
         (0, 0, 0) if now is None else (now.ready, now.reachable, now.asked),
         servers,
     )
-    return look, reasons
+    return snapshot, reasons
 
 
 async def events(
     ctx: context.RequestContext, caller: context.Caller, request: views.Events
 ) -> views.EventsView:
     """Return the events after a given event, waiting up to `wait_s` for the first one."""
-    written = await _looked(ctx)
-    result = written.after(request.after) if request.after else None
+    journal = await _refresh_journal(ctx)
+    result = journal.after(request.after) if request.after else None
     if result is None:
         state = await status.status(ctx, caller, base.Status())
-        return views.EventsView(written.last, bool(request.after), (), state)
+        return views.EventsView(journal.last, bool(request.after), (), state)
     with anyio.move_on_after(min(max(request.wait_s, 0.0), long_poll.WAIT_S)):
         while not result and ctx.step_down_reason is None:
             await long_poll.until_above(ctx, ctx.component(event_log.Book).seen, long_poll.WAIT_S)
-            result = (await _looked(ctx)).after(request.after) or ()
-    return views.EventsView(written.last, False, tuple(result))
+            result = (await _refresh_journal(ctx)).after(request.after) or ()
+    return views.EventsView(journal.last, False, tuple(result))
 
 
 # --- documents --------------------------------------------------------------------------------------------------------

@@ -12,9 +12,9 @@ from coordinator.propagation.protocol import messages
 
 async def of(ctx: context.RequestContext, name: names.ServerName) -> tuple[base.RoleView, ...]:
     """Return the roles of the revision that the server last reported, or nothing if that revision is unknown."""
-    picture = ctx.master.convergence
+    observed = ctx.master.convergence
     ack = next(
-        (picture.facts[server].ack for server, asked in picture.asked.items() if asked.name == name), None
+        (observed.facts[server].ack for server, target in observed.asked.items() if target.name == name), None
     )
     if ack is None or not ack.version.revision:
         return ()

@@ -93,7 +93,10 @@ def picture(ctx: context.RequestContext, places: Places | None = None) -> dict[s
             ):
                 rows[server] = seen_of(ack, wall, nothing_owed, facts.oldest, True)
                 continue
-            ack, last = _kept(ack, protocol), wall if facts.links else wall - max(0.0, now - facts.since)
+            ack, last = (
+                _shorten_ack(ack, protocol),
+                wall if facts.links else wall - max(0.0, now - facts.since),
+            )
             seen = remember(server, ack, last)
             if ack is not None or seen != convergence.Seen(None, last):
                 rows[server] = seen
@@ -102,24 +105,24 @@ def picture(ctx: context.RequestContext, places: Places | None = None) -> dict[s
     return result
 
 
-def _fitting(whole: records.SiteSeen) -> tuple[records.SiteSeen, bytes]:
+def _fit_into_value(whole: records.SiteSeen) -> tuple[records.SiteSeen, bytes]:
     """Return as many servers of a site as fit into one store value, and the encoded value. The remaining servers
     are only counted.
     """
     encoded, rows = records.encode(whole), whole.servers
     if len(encoded) <= SITE_BYTES:
         return whole, encoded
-    room, kept = SITE_BYTES - _FRAME_BYTES, dict[names.ServerId, convergence.Seen]()
+    free_bytes, included = SITE_BYTES - _FRAME_BYTES, dict[names.ServerId, convergence.Seen]()
     for server, seen in rows.items():
         size = len(server.encode()) + _KEY_BYTES + len(msgspec.msgpack.encode(seen))
-        if size <= room:
-            kept[server] = seen
-            room -= size
-    part = records.SiteSeen(kept, len(rows) - len(kept))
+        if size <= free_bytes:
+            included[server] = seen
+            free_bytes -= size
+    part = records.SiteSeen(included, len(rows) - len(included))
     return part, records.encode(part)
 
 
-def _kept(ack: messages.AckState | None, protocol: int) -> messages.AckState | None:
+def _shorten_ack(ack: messages.AckState | None, protocol: int) -> messages.AckState | None:
     if ack is None:
         return None
     ack = versions.stated(ack, protocol)
@@ -131,15 +134,16 @@ def _kept(ack: messages.AckState | None, protocol: int) -> messages.AckState | N
     return msgspec.structs.replace(ack, roles=(), code=code, detail=detail)
 
 
-def _says_the_same(seen: records.SiteSeen, before: records.SiteSeen | None) -> bool:
+def _is_unchanged(seen: records.SiteSeen, before: records.SiteSeen | None) -> bool:
     """Return whether a site's current and stored server states are equal apart from their timestamps. A change of
     timestamps alone does not justify a commit.
     """
     if before is None or seen.servers.keys() != before.servers.keys():
         return False
-    held = before.servers
+    stored = before.servers
     return all(
-        item == msgspec.structs.replace(held[server], last=item.last) for server, item in seen.servers.items()
+        item == msgspec.structs.replace(stored[server], last=item.last)
+        for server, item in seen.servers.items()
     )
 
 
@@ -194,8 +198,8 @@ class Watcher:
             trace = await revision_traces.cause(ctx, ctx.state.version.revision)
         async with ctx.write_lock:
             links = frozenset(s for s, facts in ctx.master.convergence.facts.items() if facts.links)
-            happened = self._happened(log, "" if changes is None else changes.line)
-            happened = tuple(_traced(event, trace) for event in happened)
+            happened = self._new_events(log, "" if changes is None else changes.line)
+            happened = tuple(_with_trace(event, trace) for event in happened)
             change = self._change(links ^ self._links, kept_events.writes(log, happened))
             if change is not None:
                 await ctx.commit(change)
@@ -204,7 +208,7 @@ class Watcher:
         self._index, self._settled, self._links = index, settled, links
         return change is not None
 
-    def _happened(self, log: kept_events.Log, changed: str) -> tuple[records.Event, ...]:
+    def _new_events(self, log: kept_events.Log, changed: str) -> tuple[records.Event, ...]:
         """Return the events to record. There are none until servers have had time to reconnect after a change of
         leader.
         """
@@ -225,27 +229,29 @@ class Watcher:
         operations, changed = list[commands.Operation](), dict[str, records.SiteSeen]()
         for site, item in picture(ctx, self._places).items():
             before = ctx.state.seen.get(site)
-            part, encoded = _fitting(item) if before is not None and before.left_out else (item, b"")
-            if _says_the_same(part, before) and moved.isdisjoint(part.servers):
+            part, encoded = _fit_into_value(item) if before is not None and before.left_out else (item, b"")
+            if _is_unchanged(part, before) and moved.isdisjoint(part.servers):
                 continue
-            changed[site], encoded = (part, encoded) if encoded else _fitting(part)
+            changed[site], encoded = (part, encoded) if encoded else _fit_into_value(part)
             operations.append(commands.put(keys.seen(site), encoded))
         operations += happened
-        past = msgspec.structs.replace(ctx.state, seen={**ctx.state.seen, **changed})
-        rollout = past.rollouts.get(past.rollout)
+        new_state = msgspec.structs.replace(ctx.state, seen={**ctx.state.seen, **changed})
+        rollout = new_state.rollouts.get(new_state.rollout)
         current = None if rollout is None else request_rollout.now(ctx, rollout)
         if current is not None and rollout is not None and _differs(rollout, current):
             operations.append(commands.put(keys.rollout(current.id), records.encode(current)))
-            past = msgspec.structs.replace(past, rollouts={**past.rollouts, current.id: current})
-        return context.Change(tuple(operations), past) if operations else None
+            new_state = msgspec.structs.replace(
+                new_state, rollouts={**new_state.rollouts, current.id: current}
+            )
+        return context.Change(tuple(operations), new_state) if operations else None
 
 
-def _traced(event: records.Event, trace: str) -> records.Event:
+def _with_trace(event: records.Event, trace: str) -> records.Event:
     return msgspec.structs.replace(event, trace=trace) if trace and event.kind == "revision" else event
 
 
-def _differs(held: records.Rollout, current: records.Rollout) -> bool:
+def _differs(stored: records.Rollout, current: records.Rollout) -> bool:
     """Return whether the rollout must be stored again. A change of the rollout's state requires that, but the
     progress of a single server does not.
     """
-    return (held.state, held.converged_ms) != (current.state, current.converged_ms)
+    return (stored.state, stored.converged_ms) != (current.state, current.converged_ms)

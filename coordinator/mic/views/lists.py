@@ -66,37 +66,37 @@ async def servers(
     """List the servers of the document, followed by the unassigned servers. Accounts of other domains see only
     the servers of their sites.
     """
-    picture, seen = ctx.master.convergence, visibility.sites(ctx, caller.person)
+    observed, visible_sites = ctx.master.convergence, visibility.sites(ctx, caller.person)
     selector = _selector(request)
     unfiltered = selector == selection.Selector()
     selected = (
-        selection.select(ctx.state.expanded, selector, seen).servers
+        selection.select(ctx.state.expanded, selector, visible_sites).servers
         if request.label or request.like
         else None
     )
     result: list[tuple[str, names.ServerId | base.ServerView]] = [
         (f"{item.site}/{item.name}", server)
-        for server, item in picture.asked.items()
+        for server, item in observed.asked.items()
         if selection.matches(item.site, request.site) and selection.matches(item.name, request.server)
         if (selected is None or item.name in selected)
         and not (request.not_converged and status.good(ctx, server))
-        if seen is None or item.site in seen
+        if visible_sites is None or item.site in visible_sites
     ]
-    if unfiltered and not request.not_converged and seen is None:
+    if unfiltered and not request.not_converged and visible_sites is None:
         result += [(f"{LAST}/{server.server}", server) for server in unplaced.views(ctx)]
     result.sort(key=_first)
     page, following = _page(result, _first, request.after, request.limit)
-    shown = tuple(
+    server_views = tuple(
         server if isinstance(server, base.ServerView) else status.server_view(ctx, server)
         for _, server in page
     )
     sites = ctx.state.document.sites
     labels = {
         view.site: site.labels
-        for view in shown
+        for view in server_views
         if (site := sites.get(names.SiteName(view.site))) and site.labels
     }
-    return views.ServersView(ctx.state.version, shown, following, labels)
+    return views.ServersView(ctx.state.version, server_views, following, labels)
 
 
 def _selector(request: views.Servers | views.Nodes | views.Roles) -> selection.Selector:
@@ -116,35 +116,35 @@ def _places(
     """Return the servers of the active document that match the request and that the caller may see, sorted by
     site and name.
     """
-    picture, seen = ctx.master.convergence, visibility.sites(ctx, caller.person)
-    selected = selection.select(ctx.state.expanded, _selector(request), seen)
-    ids = {item.name: server_id for server_id, item in picture.asked.items()}
+    observed, visible_sites = ctx.master.convergence, visibility.sites(ctx, caller.person)
+    selected = selection.select(ctx.state.expanded, _selector(request), visible_sites)
+    ids = {item.name: server_id for server_id, item in observed.asked.items()}
     result = []
     for laid in placement_index.of(ctx):
         if laid.server in selected.servers:
-            facts = picture.facts.get(ids[laid.server]) if laid.server in ids else None
+            facts = observed.facts.get(ids[laid.server]) if laid.server in ids else None
             ack = None if facts is None or not facts.links else facts.ack
             staged = (
-                picture.expected.of(ids[laid.server], laid.site, ack) if ack and picture.expected else None
+                observed.expected.of(ids[laid.server], laid.site, ack) if ack and observed.expected else None
             )
-            speaks = ack is not None and ack.version == (picture.version if staged is None else staged[0])
+            speaks = ack is not None and ack.version == (observed.version if staged is None else staged[0])
             result.append(_Place(laid.site, laid.server, facts, speaks, selected.roles))
     return result
 
 
-def _troubles(place: _Place) -> Mapping[names.RoleName, messages.RoleAck]:
+def _reported_problems(place: _Place) -> Mapping[names.RoleName, messages.RoleAck]:
     """Return the roles that a server's last ack reports as unhealthy or not ready yet, keyed by name."""
     if place.facts is None or place.facts.ack is None:
         return {}
     return {role.role: role for role in place.facts.ack.roles}
 
 
-def _names_all(place: _Place) -> bool:
+def _lists_all_problems(place: _Place) -> bool:
     """Return whether the server's ack lists every role that is not ready. If it does, all unlisted roles are
     ready.
     """
-    named = 0 if place.facts is None or place.facts.ack is None else len(place.facts.ack.roles)
-    return place.speaks and 0 < named < limits.ACK_ROLES
+    listed_count = 0 if place.facts is None or place.facts.ack is None else len(place.facts.ack.roles)
+    return place.speaks and 0 < listed_count < limits.ACK_ROLES
 
 
 def _state(place: _Place, trouble: messages.RoleAck | None) -> tuple[str, str]:
@@ -153,7 +153,7 @@ def _state(place: _Place, trouble: messages.RoleAck | None) -> tuple[str, str]:
         return role_states.of(
             trouble
         ).value, f"{trouble.code}: {trouble.detail}" if trouble.detail else trouble.code
-    if place.sync is convergence.Sync.CONVERGED or _names_all(place):
+    if place.sync is convergence.Sync.CONVERGED or _lists_all_problems(place):
         return READY, ""
     return str(place.sync), ""
 
@@ -169,7 +169,7 @@ async def roles(ctx: context.RequestContext, caller: context.Caller, request: vi
         else:
             for row in _roles(ctx, place, request.type):
                 counts.setdefault(row.type, collections.Counter())[row.state] += 1
-    rows = (row for place in _from(places, request.after) for row in _roles(ctx, place, request.type))
+    rows = (row for place in _from_cursor(places, request.after) for row in _roles(ctx, place, request.type))
     page, following = _paged(rows, _role_key, request.after, request.limit)
     counted = {kind: dict(some) for kind, some in sorted(counts.items())}
     total = sum(number for some in counted.values() for number in some.values())
@@ -191,7 +191,7 @@ def _count_roles(
     """Add a server's roles to `counts`, by type and state. Only the roles that the server's ack lists are
     examined individually.
     """
-    state, troubles = _state(place, None)[0], _troubles(place)
+    state, troubles = _state(place, None)[0], _reported_problems(place)
     for kind, number in laid.types.items():
         if wanted in {"", kind}:
             counts.setdefault(kind, collections.Counter())[state] += number
@@ -208,7 +208,7 @@ def _role_key(row: views.RoleRow) -> _Key:
 
 
 def _roles(ctx: context.RequestContext, place: _Place, wanted: str) -> Iterator[views.RoleRow]:
-    troubles, documented = _troubles(place), ctx.state.expanded.document.roles
+    troubles, documented = _reported_problems(place), ctx.state.expanded.document.roles
     revision = "" if place.facts is None or place.facts.ack is None else str(place.facts.ack.version)
     for role, kind, node in placement_index.on(ctx, place.server).roles:
         if wanted in {"", kind} and (place.only is None or role in place.only):
@@ -233,11 +233,11 @@ async def nodes(ctx: context.RequestContext, caller: context.Caller, request: vi
     places = _places(ctx, caller, request)
     counts: collections.Counter[str] = collections.Counter()
     for place in places:
-        if _troubles(place) or place.only is not None:
+        if _reported_problems(place) or place.only is not None:
             counts.update(row.state for row in _nodes(ctx, place))
         else:
             counts[_state(place, None)[0]] += len(placement_index.on(ctx, place.server).nodes)
-    rows = (row for place in _from(places, request.after) for row in _nodes(ctx, place))
+    rows = (row for place in _from_cursor(places, request.after) for row in _nodes(ctx, place))
     page, following = _paged(rows, _node_key, request.after, request.limit)
     counted = {state: number for state, number in counts.items() if number}
     return views.NodesView(ctx.state.version, sum(counted.values()), counted, page, following)
@@ -248,7 +248,7 @@ def _node_key(row: views.NodeRow) -> _Key:
 
 
 def _nodes(ctx: context.RequestContext, place: _Place) -> Iterator[views.NodeRow]:
-    troubles = _troubles(place)
+    troubles = _reported_problems(place)
     for node in placement_index.on(ctx, place.server).nodes:
         states = [_state(place, troubles.get(role.name))[0] for role in node.roles]
         worst = next((state for state in states if state != READY), READY)
@@ -257,7 +257,7 @@ def _nodes(ctx: context.RequestContext, place: _Place) -> Iterator[views.NodeRow
             yield views.NodeRow(node.name, place.server, place.site, worst, placed)
 
 
-def _from(places: Sequence[_Place], after: str) -> Iterable[_Place]:
+def _from_cursor(places: Sequence[_Place], after: str) -> Iterable[_Place]:
     """Return the servers in order, starting with the server that the cursor refers to."""
     if not after:
         return places
@@ -291,18 +291,18 @@ async def state(
     ctx: context.RequestContext, _caller: context.Caller, request: views.State
 ) -> views.StateView:
     """List the deviations from the document, by site and server. An empty list means that the system is healthy."""
-    picture = ctx.master.convergence
-    wrong = sorted(
+    observed = ctx.master.convergence
+    deviating = sorted(
         (f"{item.site}/{item.name}", server)
-        for server, item in picture.asked.items()
-        if not status.good(ctx, server) or _complaining(picture.facts[server])
+        for server, item in observed.asked.items()
+        if not status.good(ctx, server) or _reports_problems(observed.facts[server])
     )
-    page, following = _page(wrong, _first, request.after, request.limit)
+    page, following = _page(deviating, _first, request.after, request.limit)
     result = tuple(row for _, server in page for row in _deviations(ctx, server))
-    return views.StateView(ctx.state.version, status.coordinator(ctx), len(wrong), result, following)
+    return views.StateView(ctx.state.version, status.coordinator(ctx), len(deviating), result, following)
 
 
-def _complaining(facts: convergence.Facts) -> bool:
+def _reports_problems(facts: convergence.Facts) -> bool:
     return facts.ack is not None and bool(facts.ack.roles)
 
 
@@ -313,5 +313,5 @@ def _deviations(ctx: context.RequestContext, server: names.ServerId) -> Iterator
         reason = status.reason(ctx, server)
         yield views.Deviation(item.site, item.name, "", str(facts.sync), reason, ago)
     place = _Place(item.site, item.name, facts)
-    for name, trouble in sorted(_troubles(place).items()):
+    for name, trouble in sorted(_reported_problems(place).items()):
         yield views.Deviation(item.site, item.name, name, *_state(place, trouble), ago)

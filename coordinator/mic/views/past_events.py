@@ -27,26 +27,26 @@ async def past(
     ctx: context.RequestContext, _caller: context.Caller, request: views.PastEvents
 ) -> views.PastEventsView:
     """Return the newest events that match the request, ordered from oldest to newest."""
-    held = await log(ctx)
+    stored_log = await log(ctx)
     limit = min(max(request.limit, 1), PAGE)
-    found: list[views.Event] = []
+    matches: list[views.Event] = []
     following = 0
-    for number, event in list(held.events()):
+    for number, event in list(stored_log.events()):
         if event.wall < request.since:
             break
         if request.before and number >= request.before:
             continue
-        shown = await _matching(ctx, request, event)
-        if shown is None:
+        match = await _matching(ctx, request, event)
+        if match is None:
             continue
-        if len(found) == limit:
-            following = int(found[-1].id)
+        if len(matches) == limit:
+            following = int(matches[-1].id)
             break
-        found.append(_view(number, shown))
-    if request.server and not any(one.kind != "hold" or one.server for one in found):
+        matches.append(_view(number, match))
+    if request.server and not any(one.kind != "hold" or one.server for one in matches):
         revision_changes.check_server(ctx, request.server)
-    first = held.batches[0][1][0].wall if held.batches else 0.0
-    return views.PastEventsView(tuple(reversed(found)), following, first)
+    first = stored_log.batches[0][1][0].wall if stored_log.batches else 0.0
+    return views.PastEventsView(tuple(reversed(matches)), following, first)
 
 
 async def _matching(
@@ -64,7 +64,7 @@ async def _matching(
     changed = "" if changes is None else changes.of(request.server)
     if not changed:
         return None
-    return event if event.kind != "revision" else _with(event, changed)
+    return event if event.kind != "revision" else _with_summary(event, changed)
 
 
 def _concerns(ctx: context.RequestContext, request: views.PastEvents, event: records.Event) -> bool:
@@ -79,7 +79,7 @@ def _concerns(ctx: context.RequestContext, request: views.PastEvents, event: rec
     return event.site in {"", place}
 
 
-def _with(event: records.Event, changed: str) -> records.Event:
+def _with_summary(event: records.Event, changed: str) -> records.Event:
     return records.Event(
         event.wall,
         event.kind,

@@ -30,11 +30,11 @@ _NOTHING = Laid(names.SiteName(""), names.ServerName(""), (), (), {})
 
 def of(ctx: context.RequestContext) -> Sequence[Laid]:
     """Return every server of the active document, sorted by site and name."""
-    return _known(ctx)[0]
+    return _cached_index(ctx)[0]
 
 
 def on(ctx: context.RequestContext, server: names.ServerName) -> Laid:
-    return _known(ctx)[1].get(server, _NOTHING)
+    return _cached_index(ctx)[1].get(server, _NOTHING)
 
 
 class _Cache:
@@ -44,17 +44,17 @@ class _Cache:
     index: tuple[Sequence[Laid], Mapping[names.ServerName, Laid]] = ((), {})
 
 
-def _known(ctx: context.RequestContext) -> tuple[Sequence[Laid], Mapping[names.ServerName, Laid]]:
+def _cached_index(ctx: context.RequestContext) -> tuple[Sequence[Laid], Mapping[names.ServerName, Laid]]:
     expanded = ctx.state.expanded
     cache = ctx.component(_Cache)
     if cache.expanded is not expanded:
         places = sorted((site, server) for server, site in topology.places(expanded.document).items())
-        every = [_laid(expanded, site, server) for site, server in places]
+        every = [_index_server(expanded, site, server) for site, server in places]
         cache.expanded, cache.index = expanded, (every, {laid.server: laid for laid in every})
     return cache.index
 
 
-def _laid(expanded: expansion.Expanded, site: names.SiteName, server: names.ServerName) -> Laid:
+def _index_server(expanded: expansion.Expanded, site: names.SiteName, server: names.ServerName) -> Laid:
     nodes = topology.nodes(expanded, server)
     roles = sorted((role.name, role.type, node.name) for node in nodes for role in node.roles)
     return Laid(site, server, nodes, tuple(roles), collections.Counter(kind for _, kind, _ in roles))

@@ -16,12 +16,12 @@ async def status(
     """Return the status of the system, limited to the sites that the caller may see. Raises `NotFoundError` if the
     requested site does not exist or is hidden from the caller.
     """
-    seen = visibility.sites(ctx, caller.person)
-    if seen is None:
+    visible_sites = visibility.sites(ctx, caller.person)
+    if visible_sites is None:
         return await views_status.status(ctx, caller, request)
-    if request.site and request.site not in seen:
+    if request.site and request.site not in visible_sites:
         raise errors.NotFoundError(f"site {request.site[:64]} does not exist")
-    whole = await views_status.status(ctx, caller, request, only=seen)
+    whole = await views_status.status(ctx, caller, request, only=visible_sites)
     return msgspec.structs.replace(
         whole,
         rollout=None,
@@ -40,9 +40,9 @@ async def describe(
     """Describe one server. Raises `NotFoundError` if the server does not exist or belongs to a site that is hidden
     from the caller.
     """
-    seen = visibility.sites(ctx, caller.person)
+    visible_sites = visibility.sites(ctx, caller.person)
     name = names.ServerName(request.server)
-    if seen is not None and topology.places(ctx.state.document).get(name) not in seen:
+    if visible_sites is not None and topology.places(ctx.state.document).get(name) not in visible_sites:
         raise errors.NotFoundError(f"server {name[:64]} does not exist")
     described = await views_status.describe(ctx, caller, request)
     if not described.reason:

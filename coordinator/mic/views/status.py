@@ -56,20 +56,20 @@ async def rollout(
         ctx, request_rollout.find(ctx, request.rollout)
     ):  # other rollouts do not change any more
         await long_poll.until_above(ctx, request.index, request.wait_s)
-    held = request_rollout.find(ctx, request.rollout)
-    shown = view(ctx, held)
-    if convergence.RolloutState.REACHED in {shown.state, shown.outcome}:
-        reached_ms = await revision_traces.reached_ms(ctx, held)
-        shown = msgspec.structs.replace(shown, reached_after_ms=reached_ms)
-    if not request.by_site or not request_rollout.is_active(ctx, held):
-        return shown
-    return msgspec.structs.replace(shown, by_site=tuple(_progress(ctx)))
+    entry = request_rollout.find(ctx, request.rollout)
+    response = view(ctx, entry)
+    if convergence.RolloutState.REACHED in {response.state, response.outcome}:
+        reached_ms = await revision_traces.reached_ms(ctx, entry)
+        response = msgspec.structs.replace(response, reached_after_ms=reached_ms)
+    if not request.by_site or not request_rollout.is_active(ctx, entry):
+        return response
+    return msgspec.structs.replace(response, by_site=tuple(_progress(ctx)))
 
 
 def _progress(ctx: context.RequestContext) -> Iterator[base.SiteProgress]:
-    picture = ctx.master.convergence
+    observed = ctx.master.convergence
     for site, servers in sorted(by_site(ctx).items()):
-        facts = [picture.facts[server] for server in servers if not picture.expected.is_ahead(server)]
+        facts = [observed.facts[server] for server in servers if not observed.expected.is_ahead(server)]
         worst = min((item.sync for item in facts), key=RANK.__getitem__, default=convergence.Sync.CONVERGED)
         ready = sum(item.sync is convergence.Sync.CONVERGED for item in facts)
         yield base.SiteProgress(
@@ -129,28 +129,28 @@ def _missing(
     If `ahead` is set, only the servers that should already run the next revision are considered. Otherwise, only
     the remaining servers are considered.
     """
-    picture = ctx.master.convergence
-    here: dict[convergence.Sync, list[names.ServerId]] = {}
-    away: dict[convergence.Sync, list[names.ServerId]] = {}
-    for server in picture.asked:
-        facts = picture.facts[server]
-        if facts.sync is not convergence.Sync.CONVERGED and picture.expected.is_ahead(server) is ahead:
-            (here if facts.reachable else away).setdefault(facts.sync, []).append(server)
-    return _named(ctx, here), _named(ctx, away)
+    observed = ctx.master.convergence
+    reachable: dict[convergence.Sync, list[names.ServerId]] = {}
+    offline: dict[convergence.Sync, list[names.ServerId]] = {}
+    for server in observed.asked:
+        facts = observed.facts[server]
+        if facts.sync is not convergence.Sync.CONVERGED and observed.expected.is_ahead(server) is ahead:
+            (reachable if facts.reachable else offline).setdefault(facts.sync, []).append(server)
+    return _worst_servers(ctx, reachable), _worst_servers(ctx, offline)
 
 
-def _named(
-    ctx: context.RequestContext, waited: dict[convergence.Sync, list[names.ServerId]]
+def _worst_servers(
+    ctx: context.RequestContext, by_state: dict[convergence.Sync, list[names.ServerId]]
 ) -> tuple[base.Blocking, ...]:
     """Return up to `NAMED` of the servers that a rollout is waiting for, ordered by severity and name. The function
     avoids sorting all servers, because that would dominate the request's cost.
     """
-    request = ctx.master.convergence.asked
+    targets = ctx.master.convergence.asked
     result: list[names.ServerId] = []
     for sync in convergence.WORST_FIRST:
-        room = NAMED - len(result)
-        if room and sync in waited:
-            result += heapq.nsmallest(room, waited[sync], key=lambda server: request[server].name)
+        remaining = NAMED - len(result)
+        if remaining and sync in by_state:
+            result += heapq.nsmallest(remaining, by_state[sync], key=lambda server: targets[server].name)
     return tuple(blocking(ctx, server) for server in result)
 
 
@@ -158,28 +158,26 @@ def since_s(ctx: context.RequestContext, server: names.ServerId) -> float:
     """Return the seconds for which a server has been in its current state. For a connected server, the time is
     counted from the activation of the current revision at the earliest.
     """
-    picture = ctx.master.convergence
-    facts = picture.facts[server]
-    since = max(facts.since, picture.activated) if facts.links else facts.since
+    observed = ctx.master.convergence
+    facts = observed.facts[server]
+    since = max(facts.since, observed.activated) if facts.links else facts.since
     return max(0.0, ctx.clock.monotonic() - since)
 
 
 def blocking(ctx: context.RequestContext, server: names.ServerId) -> base.Blocking:
-    picture = ctx.master.convergence
-    facts, request = picture.facts[server], picture.asked[server]
-    return base.Blocking(
-        request.name, request.site, str(facts.sync), reason(ctx, server), since_s(ctx, server)
-    )
+    observed = ctx.master.convergence
+    facts, target = observed.facts[server], observed.asked[server]
+    return base.Blocking(target.name, target.site, str(facts.sync), reason(ctx, server), since_s(ctx, server))
 
 
 def reason(ctx: context.RequestContext, server: names.ServerId) -> str:
     if not membership.enrolled(server):
         return membership.NOT_ENROLLED
-    picture = ctx.master.convergence
-    if picture.facts[server].sync is convergence.Sync.MAINTENANCE:
-        held = holds.over(ctx.state.holds, picture.asked[server], ctx.clock.wall())
-        return "" if held is None else holds.told(held)
-    return picture.reason(server)
+    observed = ctx.master.convergence
+    if observed.facts[server].sync is convergence.Sync.MAINTENANCE:
+        maintenance = holds.over(ctx.state.holds, observed.asked[server], ctx.clock.wall())
+        return "" if maintenance is None else holds.told(maintenance)
+    return observed.reason(server)
 
 
 def rollout_reason(ctx: context.RequestContext, record: rollout_record.Record) -> str:
@@ -235,30 +233,30 @@ async def status(
     Raises `NotFoundError` for an unknown site.
     """
     await long_poll.until_above(ctx, request.index, request.wait_s)
-    past, sites = ctx.state, by_site(ctx)
+    current, sites = ctx.state, by_site(ctx)
     if only is not None:
         sites = {site: servers for site, servers in sites.items() if site in only}
     if request.site and request.site not in sites:
         hint = findings.near(request.site[:64], list(sites), "run `tiercast sites` to see the existing sites")
         raise errors.NotFoundError(f"there is no site {request.site[:64]}", hint=hint)
     wanted = [request.site] if request.site else sorted(sites)
-    held = past.rollouts.get(past.rollout)
-    room = _Room(DETAILED if request.details or request.not_converged else 0)
-    shown = tuple(_site(ctx, names.SiteName(site), sites, (request, room)) for site in wanted)
+    entry = current.rollouts.get(current.rollout)
+    budget = _ListingBudget(DETAILED if request.details or request.not_converged else 0)
+    site_views = tuple(_site(ctx, names.SiteName(site), sites, (request, budget)) for site in wanted)
     parked = () if request.site or only is not None else unplaced.views(ctx)
     expelled = () if request.site or only is not None else _expelled(ctx)
-    remarked, following = _remarked(ctx, frozenset(wanted)), _next_revision(ctx)
+    remarked, following = _servers_with_warnings(ctx, frozenset(wanted)), _next_revision(ctx)
     record = ctx.state.latest_rollout.in_progress
-    failed_jobs = ctx.component(job_table.Table).failed(past.expanded, frozenset(wanted))
+    failed_jobs = ctx.component(job_table.Table).failed(current.expanded, frozenset(wanted))
     return base.StatusView(
-        version=past.version,
-        digest=past.content.digest,
-        rollout=None if held is None else view(ctx, held),
-        sites=shown,
+        version=current.version,
+        digest=current.content.digest,
+        rollout=None if entry is None else view(ctx, entry),
+        sites=site_views,
         parked=parked[:DETAILED],
         coordinator=coordinator(ctx),
         index=long_poll.index(ctx),
-        left_out=room.left_out + len(parked[DETAILED:]),
+        left_out=budget.left_out + len(parked[DETAILED:]),
         expelled=tuple(_expelled_view(admission) for admission in expelled[:EXPELLED_SHOWN]),
         expelled_count=len(expelled),
         remarked=tuple(server_view(ctx, server) for server in remarked[:NAMED]),
@@ -291,24 +289,24 @@ def _programs(
     )
 
 
-def _remarked(ctx: context.RequestContext, sites: frozenset[str]) -> list[names.ServerId]:
+def _servers_with_warnings(ctx: context.RequestContext, sites: frozenset[str]) -> list[names.ServerId]:
     """Return the converged servers of these sites that have a warning, sorted by name. No other part of the
     response lists these servers.
     """
-    picture = ctx.master.convergence
+    observed = ctx.master.convergence
     result = [
         server
-        for server in picture.remarked()
-        if picture.facts[server].sync is convergence.Sync.CONVERGED and picture.asked[server].site in sites
+        for server in observed.remarked()
+        if observed.facts[server].sync is convergence.Sync.CONVERGED and observed.asked[server].site in sites
     ]
-    return sorted(result, key=lambda server: picture.asked[server].name)
+    return sorted(result, key=lambda server: observed.asked[server].name)
 
 
 def coordinator(ctx: context.RequestContext) -> str:
     return "needs recovery" if ctx.recovery else "active"
 
 
-class _Room:
+class _ListingBudget:
     """Limits how many servers a status response lists by name."""
 
     def __init__(self, count: int) -> None:
@@ -316,30 +314,30 @@ class _Room:
         self.left_out = 0
 
     def of(self, servers: list[names.ServerId]) -> list[names.ServerId]:
-        taken = servers[: self._count]
-        self._count -= len(taken)
-        self.left_out += len(servers) - len(taken)
-        return taken
+        listed = servers[: self._count]
+        self._count -= len(listed)
+        self.left_out += len(servers) - len(listed)
+        return listed
 
 
 def _site(
     ctx: context.RequestContext,
     site: names.SiteName,
     sites: dict[names.SiteName, list[names.ServerId]],
-    wanted: tuple[base.Status, _Room],
+    wanted: tuple[base.Status, _ListingBudget],
 ) -> base.SiteView:
-    request, room = wanted
-    picture, servers = ctx.master.convergence, sites[site]
-    counted = collections.Counter(picture.facts[server].sync for server in servers)
+    request, budget = wanted
+    observed, servers = ctx.master.convergence, sites[site]
+    counted = collections.Counter(observed.facts[server].sync for server in servers)
     worst = min(counted, key=RANK.__getitem__, default=convergence.Sync.CONVERGED)
     counts = {str(sync): number for sync, number in counted.items()}
-    shown: list[names.ServerId] = []
+    listed: list[names.ServerId] = []
     if request.details or request.not_converged:
         waited = [s for s in servers if not (request.not_converged and good(ctx, s))]
-        waited.sort(key=lambda s: (RANK[picture.facts[s].sync], picture.asked[s].name))
-        shown = room.of(waited)
+        waited.sort(key=lambda s: (RANK[observed.facts[s].sync], observed.asked[s].name))
+        listed = budget.of(waited)
     download = "" if worst is convergence.Sync.CONVERGED else usage.downloads(ctx, servers).get(site, "")
-    return base.SiteView(site, str(worst), counts, tuple(server_view(ctx, s) for s in shown), download)
+    return base.SiteView(site, str(worst), counts, tuple(server_view(ctx, s) for s in listed), download)
 
 
 def good(ctx: context.RequestContext, server: names.ServerId) -> bool:
@@ -370,13 +368,13 @@ def _expelled_view(admission: objects.Admission) -> base.ServerView:
 
 def server_view(ctx: context.RequestContext, server: names.ServerId) -> base.ServerView:
     """Describe the state of one server that must acknowledge the active revision."""
-    picture = ctx.master.convergence
-    facts, request = picture.facts[server], picture.asked[server]
+    observed = ctx.master.convergence
+    facts, target = observed.facts[server], observed.asked[server]
     ack, linked = facts.ack, bool(facts.links)
-    roles = ctx.state.expanded.by_server.get(request.name, ())
+    roles = ctx.state.expanded.by_server.get(target.name, ())
     return base.ServerView(
-        server=request.name,
-        site=request.site,
+        server=target.name,
+        site=target.site,
         sync=str(facts.sync),
         level="none" if ack is None else ack.level.word,
         revision="" if ack is None else str(ack.version),
@@ -394,8 +392,8 @@ def _parent(ctx: context.RequestContext, links: Iterable[names.LinkId]) -> str:
     directly.
     """
     children = ctx.master.publisher.children
-    found = [children[link].hello for link in links if link in children]
-    return found[-1].name if found and found[-1].kind is messages.ChildKind.IC else ""
+    hellos = [children[link].hello for link in links if link in children]
+    return hellos[-1].name if hellos and hellos[-1].kind is messages.ChildKind.IC else ""
 
 
 # --- one server -----------------------------------------------------------------------------------------------------
@@ -406,7 +404,7 @@ async def describe(
 ) -> base.Described:
     """Request the server's own status over its connection. Raises `NotFoundError` if there is no such server."""
     name = names.ServerName(request.server)
-    shown, server = _find(ctx, name)
+    summary, server = _find(ctx, name)
     code, data = (
         await ctx.servers.ask(server, "status") if membership.enrolled(server) else ("unreachable", b"")
     )
@@ -418,7 +416,7 @@ async def describe(
             reason = "the server's response cannot be read"
     nodes = shell_status.nodes and await _with_programs(ctx, server, shell_status.nodes)
     return base.Described(
-        server=shown,
+        server=summary,
         address=_address(ctx, name),
         boot=shell_status.boot,
         accepted=shell_status.accepted,
@@ -443,7 +441,7 @@ async def _with_programs(
     )
 
 
-def _near(ctx: context.RequestContext, name: str) -> str:
+def _unknown_server_hint(ctx: context.RequestContext, name: str) -> str:
     """Return a hint for an unknown server name. If the name belongs to something other than a server, the hint says
     so. Otherwise, the hint suggests a similar server name.
     """
@@ -454,13 +452,15 @@ def _near(ctx: context.RequestContext, name: str) -> str:
 
 
 def _find(ctx: context.RequestContext, name: names.ServerName) -> tuple[base.ServerView, names.ServerId]:
-    picture = ctx.master.convergence
-    for server, request in picture.asked.items():
-        if request.name == name:
+    observed = ctx.master.convergence
+    for server, target in observed.asked.items():
+        if target.name == name:
             return server_view(ctx, server), server
     admission = membership.by_name(ctx.state.content).get(name)
     if admission is None:
-        raise errors.NotFoundError(f"there is no server {name[:64]}", hint=_near(ctx, name[:64]))
+        raise errors.NotFoundError(
+            f"there is no server {name[:64]}", hint=_unknown_server_hint(ctx, name[:64])
+        )
     return unplaced.view(ctx, admission), admission.server_id
 
 
