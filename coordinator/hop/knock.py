@@ -65,4 +65,6 @@ async def knock(
     finally:
         writer.transport.abort()
     if peer.server_id != wanted:
-        raise errors.IdentityError(f"the server at {place[0]}:{place[1]} is not the expected one")
+        raise errors.IdentityError(
+            f"a different server responded at {place[0]}:{place[1]}: its id is {peer.server_id} (expected {wanted})"
+        )

@@ -475,7 +475,9 @@ class Link(asyncio.Protocol):
             return None
         size = int.from_bytes(self._buffer[start : start + wire.HEADER_BYTES], "big")
         if size > self._limit_bytes:
-            raise errors.ProtocolError(f"the frame is too large: {size} bytes (limit {self._limit_bytes})")
+            raise errors.ProtocolError(
+                f"the peer sent a frame that is too large: {size} bytes (limit {self._limit_bytes})"
+            )
         return size if here >= size else None
 
 

@@ -69,7 +69,7 @@ class Stream:
             size = int.from_bytes(await self._read(HEADER_BYTES), "big")
             if size > self._service.message_bytes:
                 raise errors.ProtocolError(
-                    f"a message in the transfer is too large: {size} bytes (limit {self._service.message_bytes})"
+                    f"the peer sent a message that is too large: {size} bytes (limit {self._service.message_bytes})"
                 )
             return await self._read(size)
         except (OSError, TimeoutError, EOFError) as wrong:

@@ -139,7 +139,7 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
         if self._made:
             self._receive(data)
         elif data == BUSY_ALERT:
-            self._fail(BusyError("the server is overloaded"))
+            self._fail(BusyError("the server rejected the TLS handshake because it is overloaded"))
         else:
             self._queue(data)
 
@@ -178,7 +178,9 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
         if self._made:
             above.connection_lost(problem)
         elif not self.handshake.done():
-            self.handshake.set_result(problem or ConnectionResetError("closed during the TLS handshake"))
+            self.handshake.set_result(
+                problem or ConnectionResetError("the connection was closed during the TLS handshake")
+            )
 
     def pause_writing(self) -> None:
         if self._made:

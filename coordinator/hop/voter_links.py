@@ -54,7 +54,9 @@ class Connection:
     async def receive(self) -> bytes:
         size = int.from_bytes(await self._reader.readexactly(_HEADER_BYTES), "big")
         if size > MESSAGE_BYTES:
-            raise errors.ProtocolError(f"the message is too large: {size} bytes (limit {MESSAGE_BYTES})")
+            raise errors.ProtocolError(
+                f"a failover message from another server is too large: {size} bytes (limit {MESSAGE_BYTES})"
+            )
         if not self._own.counts(self.peer):
             raise errors.IdentityError("the peer's certificate was issued by a retired CA")
         return await self._reader.readexactly(size)

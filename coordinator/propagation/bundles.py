@@ -69,20 +69,22 @@ def verify(data: bytes, keyring: signing.Keyring) -> Bundle:
     try:
         signed = msgspec.msgpack.decode(data, type=Signed)
         if signing.opened(signed.bundle).cluster != keyring.cluster:
-            raise errors.SignatureError("it was created by another Tiercast system")
+            raise errors.SignatureError("the bundle was created by another Tiercast system")
         return msgspec.msgpack.decode(keyring.renewed(signed.trust).verify(signed.bundle, KIND), type=Bundle)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise errors.SignatureError("its content cannot be read") from error
+        raise errors.SignatureError("the content of the bundle cannot be read") from error
 
 
 def check(bundle: Bundle, receiver: intake.Intake, server_id: names.ServerId) -> None:
     """Raise `RefusedError` if a bundle is for another site, or is older than what the receiver has accepted."""
     if server_id not in bundle.servers:
-        raise errors.RefusedError(f"it is for the site {bundle.site}, to which this server does not belong")
+        raise errors.RefusedError(
+            f"the bundle is for site {bundle.site}, but this server does not belong to that site"
+        )
     if bundle.serial < receiver.content.numbers.target:
         raise errors.RefusedError(
-            f"it is older than this server's configuration: revision {bundle.version.revision}"
-            f" (this server has revision {receiver.content.version.revision})"
+            f"the bundle is older than this server's configuration: the bundle has revision "
+            f"{bundle.version.revision}, and the server has revision {receiver.content.version.revision}"
         )
 
 

@@ -32,7 +32,10 @@ NEXT_KEY_FILE = "identity/next.key"
 """A private key for which a certificate has been requested but not issued yet."""
 ROTATED_FILE = "identity/authority/current"
 """The file that holds the authority after its first rotation."""
-_BACK = "restore identity/ from a backup, or move this file aside: the previous identity may still be valid"
+_RESTORE_HINT = (
+    "restore identity/ from a backup, or move identity/current aside so that the server uses its original "
+    "identity, which may still be valid"
+)
 CHAIN = 32  # former CAs that a handshake can be chained to, at 700 bytes each; a context that pins an older one must be made anew
 BUNDLE_VERSION = 1
 
@@ -121,7 +124,8 @@ class Authority(msgspec.Struct, frozen=True):
                 "another coordinator"
             )
             raise errors.DamagedError(
-                f"the authority's keys cannot be read: {redaction.reason(wrong)}", hint=hint
+                f"the private keys of the cluster's certificate authority cannot be read: {redaction.reason(wrong)}",
+                hint=hint,
             ) from wrong
 
     @property
@@ -194,7 +198,7 @@ class Identity(msgspec.Struct, frozen=True):
                 return _checked(*msgspec.msgpack.decode(current, type=tuple[bytes, bytes, bytes]))
             except msgspec.DecodeError as wrong:
                 raise errors.DamagedError(
-                    f"{CURRENT_FILE} cannot be read: {redaction.reason(wrong)}", hint=_BACK
+                    f"{CURRENT_FILE} cannot be read: {redaction.reason(wrong)}", hint=_RESTORE_HINT
                 ) from wrong
         cert_pem = _read(disk, DIRECTORY + "server.pem")
         return _checked(_read(disk, DIRECTORY + "server.key"), cert_pem, _read(disk, DIRECTORY + "ca.pem"))
@@ -290,7 +294,7 @@ def unbundle(data: bytes) -> Bundle:
     """Decode an enrolment bundle. Raises `DamagedError` if it is invalid or if its key, certificate and CA do not
     match.
     """
-    hint = "enroll the server again"
+    hint = "run `tiercast server enroll` again to create a new identity file"
     format_number.check("the identity file", format_number.of(data, msgspec.json, "tiercast"), BUNDLE_VERSION)
     try:
         file = msgspec.json.decode(decoding.document(data), type=_BundleFile)
@@ -317,6 +321,8 @@ def _checked(key_pem: bytes, cert_pem: bytes, ca_pem: bytes) -> Identity:
 def _read(disk: effects.Disk, name: str) -> bytes:
     data = disk.read(name)
     if data is None:
-        hint = "run `tiercast server init`, or enroll this server"
+        hint = (
+            "run `tiercast server init` to create a new system, or enroll this server in an existing system"
+        )
         raise errors.NotFoundError(f"{name} is missing from the server's directory", hint=hint)
     return data

@@ -76,7 +76,7 @@ def key_digest(key: object) -> str:
     `IdentityError` if the key is not ECDSA P-256.
     """
     if not isinstance(key, ec.EllipticCurvePublicKey):
-        raise errors.IdentityError("the key is not ECDSA P-256")
+        raise errors.IdentityError("the public key has an unsupported type; it must be an ECDSA P-256 key")
     form = serialization.PublicFormat.SubjectPublicKeyInfo
     return hashlib.sha256(key.public_bytes(serialization.Encoding.DER, form)).hexdigest()
 
@@ -272,7 +272,9 @@ def belonging(key_pem: bytes, cert_pem: bytes, ca_pem: bytes) -> tuple[names.Clu
             "the server's certificate was not issued by the CA that is stored with it"
         ) from wrong
     except (*UNREADABLE, errors.IdentityError) as wrong:
-        raise errors.DamagedError(f"the identity cannot be read: {redaction.reason(wrong)}") from wrong
+        raise errors.DamagedError(
+            f"the server's certificate, private key or CA certificate cannot be read: {redaction.reason(wrong)}"
+        ) from wrong
     if not same:
         raise errors.DamagedError("the server's private key does not match its certificate")
     return recipient
@@ -358,7 +360,7 @@ def private_key(pem: bytes) -> ec.EllipticCurvePrivateKey:
     """
     key = serialization.load_pem_private_key(pem, password=None)
     if not isinstance(key, ec.EllipticCurvePrivateKey):
-        raise errors.IdentityError("the private key is not ECDSA P-256")
+        raise errors.IdentityError("the private key has an unsupported type; it must be an ECDSA P-256 key")
     return key
 
 
@@ -367,7 +369,7 @@ def public_key(pem: bytes) -> ec.EllipticCurvePublicKey:
     try:
         key = serialization.load_pem_public_key(pem)
     except UNREADABLE as wrong:
-        raise errors.IdentityError("the public key cannot be read") from wrong
+        raise errors.IdentityError("the public key is not a valid key in PEM format") from wrong
     if not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP256R1):
-        raise errors.IdentityError("the public key is not ECDSA P-256")
+        raise errors.IdentityError("the public key has an unsupported type; it must be an ECDSA P-256 key")
     return key

@@ -61,7 +61,7 @@ def pin(ca_pem: bytes) -> str:
     try:
         return x509.load_pem_x509_certificate(ca_pem).fingerprint(hashes.SHA256()).hex()
     except ValueError as wrong:
-        raise errors.IdentityError("the root certificate cannot be read") from wrong
+        raise errors.IdentityError("the CA certificate is not a valid certificate in PEM format") from wrong
 
 
 def vouched(wanted: str, roots: tuple[bytes, ...], der: bytes) -> tuple[names.ClusterId, bytes]:
@@ -75,7 +75,8 @@ def vouched(wanted: str, roots: tuple[bytes, ...], der: bytes) -> tuple[names.Cl
     if pinned is None:
         got = pin(roots[0]) if roots else "none"
         raise errors.IdentityError(
-            f"the server belongs to another cluster: its CA is {got}, but the join token expects {wanted}"
+            f"the server belongs to another cluster: its CA has the fingerprint {got}, "
+            f"but the join token expects {wanted}"
         )
     try:
         certificate = x509.load_der_x509_certificate(der)

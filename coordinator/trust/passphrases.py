@@ -80,7 +80,7 @@ def unsealed(file: bytes, passphrase: str) -> bytes:
         key = _key(header, passphrase)
         return aead.AESGCM(key).decrypt(header.nonce, parts.body, MAGIC + parts.header)
     except exceptions.InvalidTag as wrong:
-        raise errors.NotAllowedError("the passphrase is wrong, or the file was altered") from wrong
+        raise errors.NotAllowedError("the passphrase is wrong, or the key backup was altered") from wrong
     except (msgspec.DecodeError, UnicodeDecodeError, ValueError) as wrong:
         raise errors.DamagedError(
             f"the encrypted key backup cannot be read: {redaction.reason(wrong)}"

@@ -39,12 +39,15 @@ def checked(password: str, name: str) -> bytes:
     plain = unicodedata.normalize("NFKC", password)
     if not limits.PASSWORD_CHARACTERS_MIN <= len(plain) <= limits.PASSWORD_CHARACTERS:
         raise errors.UsageError(
-            f"a password must have {limits.PASSWORD_CHARACTERS_MIN} to {limits.PASSWORD_CHARACTERS} "
-            "characters",
-            hint="a few words are easy to remember and hard to guess",
+            f"the password is too {'short' if len(plain) < limits.PASSWORD_CHARACTERS_MIN else 'long'}: "
+            f"it must have {limits.PASSWORD_CHARACTERS_MIN} to {limits.PASSWORD_CHARACTERS} characters",
+            hint="use a phrase of a few words, which is easy to remember and hard to guess",
         )
     if any(unicodedata.category(item) in {"Cc", "Cs"} for item in plain):
-        raise errors.UsageError("a password must be one line of text", hint="remove the control characters")
+        raise errors.UsageError(
+            "the password contains a control character or is not valid text",
+            hint="use a single line of printable text",
+        )
     if plain.casefold().strip() == name.casefold() or len(set(plain)) < 4:
         raise errors.UsageError(
             "this password is too easy to guess",

@@ -94,7 +94,9 @@ class Download:
         try:
             piece = msgspec.json.decode(response, type=Piece)
         except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
-            raise errors.DamagedError("the coordinator's response cannot be read") from wrong
+            raise errors.DamagedError(
+                "the coordinator's response to the request for a secret cannot be read"
+            ) from wrong
         if not piece.box:
             raise errors.NotFoundError(piece.problem[: limits.DETAIL_CHARACTERS])
         data = sealing.opened(identity.key_pem, piece.box, _recipient(self._wanted(identity)))
@@ -102,7 +104,9 @@ class Download:
         if secret_values.pin_of(int(self._pin.partition("-")[0]), payload) == self._pin:
             return payload
         if len(data) != PIECE_BYTES or len(payload) > limits.SECRET_BYTES + secret_values.OVERHEAD_BYTES:
-            raise errors.DamagedError("the received value does not match the signed document")
+            raise errors.DamagedError(
+                "the received secret does not match the version and digest in the signed configuration"
+            )
         self._received = payload
         return None
 

@@ -63,5 +63,5 @@ def decrypt(key: bytes, data: bytes, pin: str) -> bytes:
         return aead.AESGCM(key).decrypt(data[:_NONCE_BYTES], data[_NONCE_BYTES:], pin.encode())
     except (ValueError, exceptions.InvalidTag) as wrong:
         raise errors.DamagedError(
-            "cannot decrypt the secret: it was altered or encrypted with a different key"
+            "cannot decrypt the secret: the stored value was altered, or was encrypted with a different key"
         ) from wrong

@@ -92,7 +92,10 @@ def test_a_line_is_no_good_to_another_key_or_another_system_and_says_why(system:
     _, pin, line_id, secret = line.split(".")
     other = system.world.run(*system.join_words("n4", f"tc1.{'0' * 64}.{line_id}.{secret}"))
     assert other.code == 9, other
-    assert f"another cluster: its CA is {pin}, but the join token expects {'0' * 64}" in other.talk
+    assert (
+        f"another cluster: its CA has the fingerprint {pin}, but the join token expects {'0' * 64}"
+        in other.talk
+    )
     guess = system.world.run(*system.join_words("n4", f"tc1.{pin}.{line_id}.{'0' * 64}"))
     assert guess.code == 9, guess
     assert "secret in this join token is wrong" in guess.talk

@@ -82,7 +82,9 @@ class Depot:
             job.error = worker.translated(error) if isinstance(error, OSError) else error
             _LOG.warning("cannot process an artifact", reason=job.error.message)
         except Exception:  # noqa: BLE001 a fault in one transfer must not stop the server agent or the coordinator
-            job.error = errors.TiercastError("an internal error occurred; the server's log has the details")
+            job.error = errors.TiercastError(
+                "an internal error occurred while processing an artifact; the server's log has the details"
+            )
             _LOG.crashed("a job for an artifact failed")
         finally:
             del self._jobs[key]

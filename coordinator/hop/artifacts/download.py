@@ -72,7 +72,7 @@ async def receive(stream: store_stream.Stream) -> messages.Response:
     try:
         response: messages.Response = messages.RESPONSE.decode(await stream.receive())
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise errors.ProtocolError("the source sent a response that cannot be read") from error
+        raise errors.ProtocolError("the response to an artifact request cannot be read") from error
     return response
 
 
@@ -146,7 +146,7 @@ class Download:
         route = self._uplink.route()
         addresses = [*route.preferred, *(route.fallback if dial.bypass or not route.preferred else ())]
         if not addresses:
-            raise errors.UnreachableError("no other server has the artifact")
+            raise errors.UnreachableError("there is no other server from which to download the artifact")
         self._stream = await connect(self._uplink, addresses[dial.source % len(addresses)])
 
     def _open(self, offer: messages.Offer) -> int:

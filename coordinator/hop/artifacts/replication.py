@@ -41,7 +41,7 @@ async def _persuade(uplink: download.Uplink, address: download.Address, keep: me
     """Ask one peer to fetch an artifact. Return an empty string when the peer has the artifact, or the reason for
     the failure.
     """
-    problem = "it does not respond"
+    problem = "the server does not respond"
     with anyio.move_on_after(STALLED_S) as patience:
         while True:
             try:

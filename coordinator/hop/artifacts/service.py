@@ -108,7 +108,12 @@ class Service:
                         await self._await(stream, self._depot.fetch(digest, name, DEMAND_S))
                     await download.send(stream, messages.Kept())
                 case _:
-                    await download.send(stream, messages.Refused("this server may not send that request"))
+                    await download.send(
+                        stream,
+                        messages.Refused(
+                            "the requesting server is not permitted to make this artifact request"
+                        ),
+                    )
         except (errors.NotAllowedError, errors.NotFoundError) as error:
             await download.send(stream, messages.Refused(error.message))
         await stream.receive()  # the client closes first, so that it gets the whole response
@@ -154,7 +159,7 @@ class Service:
             path = artifacts.pack(want.digest, base)
             if not artifacts.has(want.digest):
                 if not self._policy.fetches_on_demand:
-                    raise errors.NotFoundError(f"the coordinator has no intact copy of {want.name}")
+                    raise errors.NotFoundError(f"the coordinator has no intact copy of artifact {want.name}")
                 await self._await(stream, self._depot.fetch(want.digest, want.name, DEMAND_S))
             elif is_suspect or not path.exists() or path.stat().st_size <= pack.ID_BYTES:
                 job, is_suspect = self._depot.pack(want.digest, base), False

@@ -159,7 +159,9 @@ class Follower:
                 line.transport.abort()
 
         line = connection.Connection(take)
-        line.on_lost = lambda: questions.put_nowait(errors.UnreachableError("the connection was lost"))
+        line.on_lost = lambda: questions.put_nowait(
+            errors.UnreachableError("the connection for published keys was lost")
+        )
         await line.dial(address, self._ground.own, self._ground.local_address)
         try:
             hello = self._receiver.hello(self._route.admission.raw, is_relay=self._servers is not None)
@@ -180,7 +182,9 @@ class Follower:
         """Verify an update, and pass the snapshot that it completes to the replica."""
         update = messages.UPDATE.decode(message)
         if update.refusal:
-            raise errors.UnreachableError(f"the parent denied the connection: {update.refusal[:200]}")
+            raise errors.UnreachableError(
+                f"the parent denied the connection for published keys: {update.refusal[:200]}"
+            )
         trust, now = route.trust(), self._ground.clock.monotonic()
         if self._keyring is None or self._keyring.body is not trust:
             self._keyring = signing.Keyring(self._cluster, trust)
@@ -231,7 +235,9 @@ async def _next_question(
         if isinstance(question, Exception):
             raise question
         return question
-    raise errors.UnreachableError("the connection was lost: the parent is silent")
+    raise errors.UnreachableError(
+        "the connection for published keys was lost: the parent has stopped responding"
+    )
 
 
 def _places(route: Route | None) -> object:

@@ -186,7 +186,7 @@ class Service:
     def _admitted(self, peer: peers.PeerIdentity, admission: bytes, *, is_relay: bool) -> objects.Admission:
         member = side_streams.admitted(self._source.content(), peer, admission)
         if self._is_closed or not self._own.counts(peer) or not self._source.accepts(member, is_relay):
-            raise errors.NotAllowedError(f"this parent does not serve keys to server {member.name}")
+            raise errors.NotAllowedError(f"this parent does not serve published keys to server {member.name}")
         return member
 
     def _start(self, child: _Child) -> None:

@@ -27,8 +27,8 @@ from coordinator.propagation.protocol import events, messages, objects, versions
 from coordinator.support import redaction
 
 UNGREETED = (
-    "the parent closed the connection before the handshake was complete. It may not accept "
-    "this server's certificate, for example because the server was revoked and missed a CA "
+    "the parent closed the connection before the handshake was complete. The parent may have "
+    "rejected this server's certificate, for example because this server was revoked and missed a CA "
     "rotation"
 )
 """The reason to report when a parent closes the connection without giving one.

@@ -188,17 +188,17 @@ def loss_warning(record: records.Record, to: standby.Instance, view: View) -> st
     holder = record.holder
     others = [one for one in record.instances if one != to and one not in view.seen]
     if holder is None or holder == to:
-        text = (
-            f"If another instance has been active since {to} was last synced or active, its writes are lost."
-        )
+        text = f"If another instance has been active since {to} was last synced or active, that instance's writes are lost."
     elif to in record.synced:
         text = f"{to} was synced recently, but the last writes that {holder} acknowledged may be lost."
     else:
         text = f"{to} is not known to be synced. Any or all of the data of {holder} may be lost."
-    text += f" The other instances become standbys of {to}, which replaces their data."
+    text += f" The other instances become standbys of {to}, and their data is overwritten."
     if others:
         servers = wording.listing(dict.fromkeys(one.server for one in others))
-        text += f" If {servers} is only cut off and not switched off, two instances can be active."
+        text += (
+            f" If {servers} is unreachable but still running, two instances can be active at the same time."
+        )
     return text
 
 

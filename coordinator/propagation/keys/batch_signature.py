@@ -48,11 +48,11 @@ def verify(raw: bytes, keyring: signing.Keyring) -> messages.Head:
             node = _parent(node, sibling)
         if keyring.verify(signed.root, messages.KIND) != node:
             raise errors.SignatureError(
-                "the coordinator's signature does not cover this description of the keys"
+                "the coordinator's signature does not match the received digests of the published keys"
             )
         return messages.HEAD.decode(signed.head)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise errors.ProtocolError("the signed description of the keys cannot be read") from error
+        raise errors.ProtocolError("the signed digests of the published keys cannot be read") from error
 
 
 def unverified(raw: bytes) -> messages.Head:

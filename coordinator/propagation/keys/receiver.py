@@ -39,18 +39,24 @@ class Receiver:
         self._draft = snapshot.patched(self._draft, update.patches)
         if len(self._draft) > DRAFT_PREFIXES or snapshot.size_bytes(self._draft) > DRAFT_BYTES:
             self._draft = {}
-            raise errors.ProtocolError("the parent sent more keys than the store can hold")
+            raise errors.ProtocolError(
+                "the parent sent more published keys than the coordinator's store can hold"
+            )
         if not update.head:
             return None
         head = batch_signature.verify(update.head, keyring)
         if head.site != site:
-            raise errors.ProtocolError(f"the parent sent the keys of site {head.site} (expected {site})")
+            raise errors.ProtocolError(
+                f"the parent sent the published keys of site {head.site} (expected {site})"
+            )
         if head.position <= self.position:
-            raise errors.ProtocolError("the parent sent keys that are not newer than the stored ones")
+            raise errors.ProtocolError(
+                "the parent sent published keys that are not newer than the local copy"
+            )
         trees = snapshot.matching(self._draft, head)
         self._draft = trees or {}
         if trees is None:
             raise errors.SignatureError(
-                "the keys that the parent sent are not those that the coordinator signed"
+                "the published keys from the parent do not match the digests that the coordinator signed"
             )
         return snapshot.Snapshot(head, update.head, trees, now - update.age_s)

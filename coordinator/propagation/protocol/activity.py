@@ -120,10 +120,12 @@ class Sequence:
             decisions = msgspec.msgpack.decode(payload, type=Decisions)
         except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
             raise errors.SignatureError(
-                f"the failover decisions cannot be read: {redaction.reason(wrong)}"
+                f"the coordinator's failover message cannot be read: {redaction.reason(wrong)}"
             ) from wrong
         mine = (decisions.server_id, decisions.boot) == (server_id, boot)
         if not mine or decisions.number <= self._last:
-            raise errors.ConflictError("the failover decisions are out of date or meant for another server")
+            raise errors.ConflictError(
+                "the coordinator's failover message is out of date or was meant for another server"
+            )
         self._last = decisions.number
         return decisions

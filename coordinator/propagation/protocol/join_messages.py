@@ -160,4 +160,4 @@ def _decoded(decoder: "msgspec.msgpack.Decoder[_Word]", payload: bytes) -> _Word
     try:
         return decoder.decode(payload)
     except _UNREADABLE as wrong:
-        raise errors.ProtocolError(f"malformed join message ({redaction.reason(wrong)})") from None
+        raise errors.ProtocolError(f"received a malformed join message ({redaction.reason(wrong)})") from None

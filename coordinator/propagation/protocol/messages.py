@@ -184,7 +184,10 @@ class Group(msgspec.Struct, frozen=True, array_like=True):
 
     def __post_init__(self) -> None:
         if len(self.own) != len(self.servers) * OWN_BYTES:
-            raise ValueError("a group of acks must have exactly one part for each server")
+            raise ValueError(
+                f"a group of acks has {len(self.own)} bytes of per-server data for {len(self.servers)} servers, "
+                f"but must have {OWN_BYTES} bytes for each server"
+            )
 
 
 class Frame(msgspec.Struct, frozen=True, array_like=True):

@@ -41,9 +41,15 @@ class Unpacker:
         try:
             original = self._stream.decompress(payload[1:], limit_bytes + 1)
         except zlib.error:
-            raise errors.ProtocolError("a compressed frame is damaged") from None
+            raise errors.ProtocolError(
+                "a compressed frame from the peer is damaged and cannot be decompressed"
+            ) from None
         if len(original) > limit_bytes:
-            raise errors.ProtocolError(f"a compressed frame is too large (limit {limit_bytes} bytes)")
+            raise errors.ProtocolError(
+                f"a frame from the peer is too large after decompression (limit {limit_bytes} bytes)"
+            )
         if self._stream.eof:
-            raise errors.ProtocolError("a compressed frame ends its stream")
+            raise errors.ProtocolError(
+                "the peer ended its compression stream, which must last as long as the connection"
+            )
         return original

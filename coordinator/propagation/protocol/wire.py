@@ -127,7 +127,7 @@ def decode(payload: bytes | memoryview) -> messages.AnyFrame:
     try:
         return _DECODER.decode(payload)
     except (msgspec.DecodeError, ValueError, RecursionError) as problem:
-        wrong = errors.ProtocolError(f"malformed frame ({redaction.reason(problem)})")
+        wrong = errors.ProtocolError(f"received a malformed frame ({redaction.reason(problem)})")
     try:
         return _newer(bytes(payload), wrong)
     except (msgspec.DecodeError, ValueError, RecursionError):
@@ -139,7 +139,7 @@ def _newer(payload: bytes, wrong: errors.ProtocolError) -> messages.AnyFrame:
     parts = _PARTS.decode(payload)
     tag = msgspec.msgpack.decode(parts[0], type=int) if parts else 0
     if tag > _NEWEST_TAG:
-        raise UnknownFrameError(f"unknown frame type {tag} (highest known type: {_NEWEST_TAG})")
+        raise UnknownFrameError(f"received a frame of unknown type {tag} (highest known type: {_NEWEST_TAG})")
     if tag != messages.Rollup.__struct_config__.tag or len(parts) < _ROLLUP_PARTS:
         raise wrong
     seq = msgspec.msgpack.decode(parts[1], type=int)

@@ -71,7 +71,8 @@ def decode(data: bytes, base: bytes | None, size_bytes: int) -> bytes:
     options: dict[int, int] = {zstd.DecompressionParameter.window_log_max: window_log}
     if base is not None and len(base) < _BASE_BYTES_MIN:
         raise errors.ProtocolError(
-            f"the base of the delta is too short: {len(base)} bytes (minimum {_BASE_BYTES_MIN})"
+            f"cannot apply a delta because its base document is too short: {len(base)} bytes "
+            f"(minimum {_BASE_BYTES_MIN})"
         )
     prefix = None if base is None else zstd.ZstdDict(base, is_raw=True).as_prefix
     try:
@@ -83,7 +84,7 @@ def decode(data: bytes, base: bytes | None, size_bytes: int) -> bytes:
         ) from None
     if len(body) != size_bytes:
         raise errors.ProtocolError(
-            f"the document has {len(body)} bytes, but its signed record specifies {size_bytes}"
+            f"the document has {len(body)} bytes, but its signed revision record specifies {size_bytes}"
         )
     return body
 
@@ -252,14 +253,16 @@ class Assembly:
         if chunk.digest != self.digest or chunk.offset != self.offset:
             return None  # repeated or out of order: the missing chunk is requested again
         if not chunk.data:
-            raise errors.ProtocolError("received an empty chunk")
+            raise errors.ProtocolError("received an empty chunk of a document")
         if chunk.size != self._size or chunk.total > self._size + limits.CHUNK_BYTES:
             raise errors.ProtocolError(
-                f"the announced document size does not match the signed record: {chunk.size} bytes "
+                f"the announced document size does not match the signed revision record: {chunk.size} bytes "
                 f"(expected {self._size})"
             )
         if self._pieces and chunk.base != self.base:
-            raise errors.ProtocolError("the base of the delta changed during the transfer")
+            raise errors.ProtocolError(
+                "the chunks of one document are deltas against different base documents"
+            )
         if chunk.base and base is None:
             raise errors.ProtocolError("received a delta against a document that this server does not have")
         self.base = chunk.base
@@ -275,7 +278,9 @@ class Assembly:
             digest, self.trail = prefix_digest.walk(body, base, trail)
         if digest != self.digest:
             self.trail = ()
-            raise errors.ProtocolError("the document's digest does not match its signed record")
+            raise errors.ProtocolError(
+                "the digest of the received document does not match the signed revision record"
+            )
         return body
 
 
