@@ -1,17 +1,20 @@
-"""Batches the acks and heartbeats of many children, so that the state machine handles them in one call.
+"""Batches the acks and heartbeats of many children, so that the parent's state machine handles them in one call.
 
 After every revision, a site relay receives an ack from each of its servers. One pass over a batch costs much less
-than one call per ack, so the acks are collected until all expected ones have arrived, for at most `WAIT_S`.
-Heartbeats are collected for at most `BEATS_WAIT_S`.
+than one call per ack. The relay therefore collects acks until all expected acks have arrived, but for at most
+`WAIT_S`. It collects heartbeats for at most `BEATS_WAIT_S`.
 
-Waking up for each ack costs more than handling it. While acks arrive in quick succession, the process therefore
-sleeps for `PAUSE_S` between two iterations of its event loop, and then reads many acks at a time. A timer would
-not work, because socket activity would end the wait.
+Waking the process for an ack costs more than handling the ack. While acks arrive in quick succession, the process
+therefore sleeps for `PAUSE_S` between two iterations of its event loop, and then reads many acks at a time. A timer
+would not work, because socket activity would end the wait.
 
-Invariants: the frames of one connection are handled in order, and any other input is handled after the acks and
-heartbeats that arrived before it. Within a batch, the epochs of the acks decide which ack is newer. Acks with
-problems are handled first and those of ready servers last, so that the relay never reports a rollout as complete
-while a known failure is still waiting in the batch.
+Invariants:
+
+- The frames of one connection are handled in order.
+- Any other input is handled after the acks and heartbeats that arrived before that input.
+- Within a batch, the epochs (boot counter and sequence number) of two acks decide which ack is newer.
+- Acks with problems are handled first, and the acks of ready servers last. The relay therefore never reports a
+  rollout as complete while a known failure is still waiting in the batch.
 """
 
 import asyncio
@@ -78,7 +81,9 @@ class AckBatch:
         self.counters = link.Counters()
 
     def add(self, link_id: names.LinkId, data: bytes) -> bool:
-        """Implement the method of the same name in the `link.Acks` protocol, which documents it."""
+        """Add `data` to the batch if it is exactly one ack or one plain heartbeat, and return whether it was added.
+        See `link.Acks.add` for the details.
+        """
         if link_id in self._beats:
             self.end()
         now, parts = self._now(), self._split.get(data[_SHARED])
@@ -112,8 +117,8 @@ class AckBatch:
         self._beats[link_id] = (data, now)
 
     def _pause(self) -> None:
-        """Sleep briefly if acks are arriving in quick succession. This runs after a loop iteration that has read
-        acks.
+        """Sleep briefly if acks are arriving in quick succession, so that the next read picks up many acks. This
+        method runs after each iteration of the event loop that has read acks.
         """
         self._pausing, arrivals = False, self._arrivals
         if DENSE <= len(arrivals) < self._enough - FEW and self._now() - arrivals[-DENSE] < PAUSE_S:
@@ -121,7 +126,9 @@ class AckBatch:
 
     @property
     def pending(self) -> bool:
-        """Return whether any acks or heartbeats are waiting, which must be handled before the next input."""
+        """Return whether the batch contains any acks or heartbeats. If so, the caller must flush the batch before
+        it handles another input.
+        """
         return bool(self._arrivals or self._beats)
 
     def _wait(self, wait_s: float) -> None:
@@ -130,24 +137,24 @@ class AckBatch:
             if self._due <= due:
                 return
             self._timer.cancel()
-        self._timer, self._due = self._loop.call_later(wait_s, self._late), due
+        self._timer, self._due = self._loop.call_later(wait_s, self._on_timer), due
 
-    def _late(self) -> None:
+    def _on_timer(self) -> None:
         """Flush the batch when the timer fires. The timer may belong to an earlier batch, which is harmless."""
         self._timer = None
         self.end()
 
     def end(self) -> None:
-        """Implement the method of the same name in the `link.Acks` protocol, which documents it."""
+        """Pass all waiting acks and heartbeats to the state machine now, which empties the batch."""
         if self._arrivals:
             split, whole = self._split, self._whole
             self._split, self._whole, self._arrivals = {}, [], []
-            self._end_acks(split, whole)
+            self._flush_acks(split, whole)
         if self._beats:
             beats, self._beats = self._beats, {}
-            self._end_beats(beats)
+            self._flush_heartbeats(beats)
 
-    def _end_acks(self, split: dict[bytes, Parts], whole: _Frames) -> None:
+    def _flush_acks(self, split: dict[bytes, Parts], whole: _Frames) -> None:
         groups = []
         for start, parts in split.items():
             shared = wire.shared_of(start)
@@ -158,16 +165,16 @@ class AckBatch:
                 self.counters.frames_in += len(parts)
                 self.counters.bytes_in += len(parts) * (len(start) + messages.OWN_BYTES)
         if whole:
-            self._end_whole(whole)
+            self._flush_whole_acks(whole)
         for shared, parts in sorted(groups, key=lambda group: group[0].level):
             self._take_group(shared, parts)
 
-    def _end_whole(self, waiting: _Frames) -> None:
+    def _flush_whole_acks(self, waiting: _Frames) -> None:
         self._count([data for _, data, _ in waiting])
         try:
             acks = [(link_id, wire.ack_of(data), now) for link_id, data, now in waiting]
         except (msgspec.DecodeError, ValueError, RecursionError):
-            self._one_by_one(waiting)
+            self._decode_individually(waiting)
         else:
             self._take(acks)
 
@@ -175,7 +182,7 @@ class AckBatch:
         self.counters.frames_in += len(received)
         self.counters.bytes_in += sum(map(len, received))
 
-    def _one_by_one(self, waiting: _Frames) -> None:
+    def _decode_individually(self, waiting: _Frames) -> None:
         for link_id, data, now in waiting:
             try:
                 state = wire.ack_of(data)
@@ -184,7 +191,7 @@ class AckBatch:
             else:
                 self._take([(link_id, state, now)])
 
-    def _end_beats(self, waiting: dict[names.LinkId, tuple[bytes, float]]) -> None:
+    def _flush_heartbeats(self, waiting: dict[names.LinkId, tuple[bytes, float]]) -> None:
         self._count([data for data, _ in waiting.values()])
         beats: Beats = []
         for link_id, (data, now) in waiting.items():

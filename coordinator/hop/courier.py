@@ -1,11 +1,14 @@
-"""Stands in for the coordinator at a site that is served by bundles. The server agent and the site relay each
-have one such courier, which uses these files:
+"""Delivers an imported bundle to a server agent or a site relay, at a site that gets its configuration from bundle
+files instead of from the coordinator.
 
-    bundle/incoming    a bundle that `tiercast server import` has asked the server agent to verify
-    bundle/current     the last bundle that the server agent has accepted
-    bundle/acks-NAME   the acks that the server agent or the relay has, from which the receipt is made
+The server agent and the site relay each have one `Courier`. The couriers use these files:
 
-A courier verifies the current bundle itself, and does nothing while there is none.
+- `bundle/incoming` is a bundle that `tiercast server import` has asked the server agent to verify.
+- `bundle/current` is the last bundle that the server agent has accepted.
+- `bundle/acks-NAME` contains the acks that the server agent or the relay has collected. The receipt for the import
+  is built from these files.
+
+Each courier verifies the current bundle itself. If there is no current bundle, the courier does nothing.
 """
 
 import pathlib
@@ -42,7 +45,9 @@ class Receiver(msgspec.Struct, frozen=True):
 
 
 class Courier:
-    """Feeds the current bundle in a server's directory to a receiver, and saves the receiver's acks to disk."""
+    """Passes the most recently imported bundle to a server agent or site relay (the receiver), and saves the
+    receiver's acks to disk.
+    """
 
     def __init__(self, server_directory: pathlib.Path, receiver: Receiver) -> None:
         self.bundle: bundles.Bundle | None = None
@@ -56,10 +61,10 @@ class Courier:
         self._wake = anyio.Event()
 
     async def adopt(self) -> tuple[str, bytes]:
-        """Verify the incoming bundle and make it the current one.
+        """Verify the bundle that `tiercast server import` has supplied, and make it the server's current bundle.
 
-        On failure, return an error code and its message. On success, return an empty code and the encoded bundle
-        without its content.
+        On failure, return an error code and an error message. On success, return an empty code and the encoded
+        bundle without its signed objects, documents, secrets and published keys.
         """
         try:
             bundle = await self._read(INCOMING)
@@ -74,7 +79,9 @@ class Courier:
         )
 
     def answer(self, verb: str, request: bytes) -> bytes | None:
-        """Return the bundle's response to a request for the coordinator, or None if the bundle has none."""
+        """Answer a server's request for a secret from the imported bundle, in place of the coordinator. Return None
+        for any other kind of request, or if the bundle does not contain the response.
+        """
         if self.bundle is None or verb != requests.SECRET:
             return None
         try:
@@ -85,7 +92,9 @@ class Courier:
         return self.bundle.secrets.get(wanted.key)
 
     async def run(self) -> None:
-        """Keep feeding the current bundle to the receiver and saving its acks, until the task is cancelled."""
+        """Keep passing the imported bundle to the server agent or site relay and saving the resulting acks, until
+        the task is cancelled.
+        """
         while True:
             self._wake = anyio.Event()
             try:
@@ -134,7 +143,9 @@ class Courier:
 
 
 def newest_acks(server_directory: pathlib.Path) -> dict[names.ServerId, messages.AckState]:
-    """Return each server's newest ack among those that this server's couriers have saved."""
+    """Return the newest ack of each server, from the ack files that the local server agent and site relay have
+    saved after a bundle import.
+    """
     files, acks = disk.DirectoryDisk(server_directory), dict[names.ServerId, messages.AckState]()
     for name in files.names(ACKS):
         for row in msgspec.msgpack.decode(files.read(name) or b"\x90", type=tuple[messages.Row, ...]):

@@ -2,8 +2,8 @@
 
 The contexts are rebuilt when the server's identity is renewed or the trusted CAs change.
 
-Invariant: after a CA is retired, its certificates cannot open a connection. The owners of open connections are
-notified, and close any connection that was opened with such a certificate.
+Invariant: after a CA is retired, the certificates that it issued cannot open a connection. The owners of open
+connections are notified, and they close every connection that was opened with such a certificate.
 """
 
 import asyncio
@@ -38,12 +38,14 @@ class Credentials:
         """
 
     def renew(self, identity: authority.Identity) -> None:
-        """Use a new identity for future handshakes. Open connections keep the old one."""
+        """Use a renewed identity for future TLS handshakes. Open connections keep the previous identity."""
         self.identity = identity
-        self._forget()
+        self._discard_contexts()
 
     def trust(self, roots: Iterable[bytes], revoked: Iterable[names.ServerId] = ()) -> None:
-        """Trust only these CAs from now on, and notify the watchers if a CA was removed."""
+        """Replace the trusted CA certificates and the list of revoked servers. If a CA was removed, call the
+        callbacks that were registered with `watch`.
+        """
         self.revoked = frozenset(revoked)
         wanted = tuple(roots)
         if self._roots == wanted:
@@ -51,7 +53,7 @@ class Credentials:
         before = _ids(self.roots)
         self._roots = wanted
         now = _ids(self.roots)
-        self._forget()
+        self._discard_contexts()
         self._dropped = (self._dropped | before) - now
         if before - now:
             for on_change in tuple(self._watching):
@@ -67,7 +69,7 @@ class Credentials:
         return peer.issuer not in self._dropped
 
     def watch(self, on_change: Callable[[], None]) -> None:
-        """Call `on_change` when a CA is retired, until `unwatch`."""
+        """Register `on_change` to be called whenever a CA is retired. `unwatch` removes the callback."""
         self._watching.append(on_change)
 
     def unwatch(self, on_change: Callable[[], None]) -> None:
@@ -79,9 +81,9 @@ class Credentials:
         """Return whether this server's certificate has expired according to this machine's clock."""
         return certificates.validity(self.identity.cert_pem)[1] < self._clock.wall()
 
-    def _forget(self) -> None:
-        for made in ("server", "client"):
-            self.__dict__.pop(made, None)
+    def _discard_contexts(self) -> None:
+        for attribute in ("server", "client"):
+            self.__dict__.pop(attribute, None)
 
     @functools.cached_property
     def server(self) -> ssl.SSLContext:

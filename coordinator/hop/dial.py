@@ -1,8 +1,10 @@
-"""Makes one attempt to connect to a parent. The TCP connection must be open within `DIAL_TIMEOUT_S`. The parent
-then has the same time to respond to the TLS handshake, and more on a slow network.
+"""Makes one attempt to connect to a parent.
 
-The subscriber decides when to try and which parent to dial. Like an incoming connection, the new one accepts only
-small frames until its owner calls `authenticated`.
+The TCP connection must be open within `DIAL_TIMEOUT_S`. The parent then has another `DIAL_TIMEOUT_S` to respond to
+the TLS handshake, or longer on a slow network.
+
+The subscriber decides when to connect and to which parent. Like an incoming connection, a new outgoing connection
+accepts only small frames until its owner calls `authenticated`.
 """
 
 import asyncio
@@ -17,7 +19,7 @@ ROUND_TRIPS = 4  # added to the time for a response, which allows for two lost p
 
 
 class BusyError(errors.UnreachableError):
-    """The parent is running, but it has too many handshakes to compute."""
+    """The parent is running, but rejected the connection because it is overloaded with TLS handshakes."""
 
 
 async def dial(
@@ -28,12 +30,12 @@ async def dial(
     *,
     local_address: str | None = None,
 ) -> link.Link:
-    """Connect over TLS, and return after `events.opened` has been called.
+    """Connect to a parent over TLS, and return the connection after `events.opened` has been called.
 
-    `local_address` is the source address, for servers that share one machine. Raises `UnreachableError`, or
-    `IdentityError` if the peer does not belong to this cluster.
+    `local_address` is the source address, which is needed if several servers share one machine. Raises
+    `UnreachableError` if the connection fails, and `IdentityError` if the peer does not belong to this cluster.
     """
-    made = link.Link(events, own.peer)
+    connection = link.Link(events, own.peer)
     client, timeout_s = own.client, limits.DIAL_TIMEOUT_S
     try:
         async with asyncio.timeout(timeout_s):
@@ -41,25 +43,25 @@ async def dial(
         longest_s = max(timeout_s, limits.HANDSHAKE_S)
         timeout_s = min(longest_s, timeout_s + ROUND_TRIPS * tcp.round_trip_s(connected))
         async with asyncio.timeout(longest_s):
-            await tls_transport.start(connected, client, made, server_side=False, response_s=timeout_s)
-    except tls_transport.BusyError as wrong:
-        raise BusyError(f"{address}:{port} is busy with other connections") from wrong
-    except ssl.SSLCertVerificationError as wrong:
+            await tls_transport.start(connected, client, connection, server_side=False, response_s=timeout_s)
+    except tls_transport.BusyError as error:
+        raise BusyError(f"{address}:{port} is busy with other connections") from error
+    except ssl.SSLCertVerificationError as error:
         raise errors.IdentityError(
-            f"{address}:{port} does not belong to this cluster: {wrong.verify_message}"
-        ) from wrong
-    except TimeoutError as wrong:
-        raise errors.UnreachableError(f"{address}:{port} did not respond within {timeout_s:.1f} s") from wrong
-    except OSError as wrong:
+            f"{address}:{port} does not belong to this cluster: {error.verify_message}"
+        ) from error
+    except TimeoutError as error:
+        raise errors.UnreachableError(f"{address}:{port} did not respond within {timeout_s:.1f} s") from error
+    except OSError as error:
         raise errors.UnreachableError(
-            f"{address}:{port} cannot be reached: {redaction.reason(wrong)}"
-        ) from wrong
-    return _accepted(made)
+            f"{address}:{port} cannot be reached: {redaction.reason(error)}"
+        ) from error
+    return _raise_if_denied(connection)
 
 
 async def dial_unix(path: str, events: link.LinkEvents) -> link.Link:
-    """Connect to the server agent's Unix socket. Raises `UnreachableError`, or `IdentityError` if another user
-    owns it.
+    """Connect to the server agent's Unix socket. Raises `UnreachableError` if the connection fails, and
+    `IdentityError` if the listening process belongs to another user.
     """
     loop = asyncio.get_running_loop()
     connected = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -68,17 +70,17 @@ async def dial_unix(path: str, events: link.LinkEvents) -> link.Link:
         async with asyncio.timeout(limits.DIAL_TIMEOUT_S):
             await loop.sock_connect(connected, path)
         peer = link.unix_peer(connected)
-        made = link.Link(events, lambda _: peer)
-        await loop.create_unix_connection(lambda: made, sock=connected)
-    except (OSError, errors.IdentityError) as wrong:
+        connection = link.Link(events, lambda _: peer)
+        await loop.create_unix_connection(lambda: connection, sock=connected)
+    except (OSError, errors.IdentityError) as error:
         connected.close()
-        if isinstance(wrong, errors.IdentityError):
+        if isinstance(error, errors.IdentityError):
             raise
-        raise errors.UnreachableError(f"{path} cannot be reached: {redaction.reason(wrong)}") from wrong
-    return _accepted(made)
+        raise errors.UnreachableError(f"{path} cannot be reached: {redaction.reason(error)}") from error
+    return _raise_if_denied(connection)
 
 
-def _accepted(made: link.Link) -> link.Link:
-    if made.refused is not None:
-        raise made.refused
-    return made
+def _raise_if_denied(connection: link.Link) -> link.Link:
+    if connection.refused is not None:
+        raise connection.refused
+    return connection

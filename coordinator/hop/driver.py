@@ -1,10 +1,11 @@
-"""Runs a state machine from `propagation`: passes it connection events and ticks, and carries out the actions
-(outputs) that it returns.
+"""Performs the I/O for a state machine from `propagation`. The driver passes connection events and timer ticks to
+the state machine, and carries out the actions (outputs) that the state machine returns.
 
 The driver makes no decisions. It passes outputs that do not concern connections, such as requests and accepted
 revisions, to the owner's `perform` callback.
 
-Invariant: outputs are carried out in order. An input that arrives in the meantime is handled afterwards.
+Invariant: outputs are carried out in order. If an input arrives while outputs are being carried out, the input is
+handled after those outputs.
 """
 
 import asyncio
@@ -29,7 +30,7 @@ _LOG = logs.Log("hop")
 
 
 class Machine(Protocol):
-    """The interface of every state machine."""
+    """The interface that a state machine must implement so that a `Driver` can run it."""
 
     @property
     def deadline(self) -> float:
@@ -53,26 +54,31 @@ class AckTable(Protocol):
         ...
 
     def take_acks(self, acks: ack_batch.Acks, now: float) -> tuple[object, ...] | None:
-        """Handle each ack as `handle` would. Return None if there are no outputs and `deadline` is unchanged."""
+        """Handle a batch of acks, with the same effect as passing each ack to `handle`. Return None if there are no
+        outputs and `deadline` is unchanged.
+        """
         ...
 
     def take_group(
         self, shared: messages.AckState, parts: ack_batch.Parts, now: float
     ) -> tuple[object, ...] | None:
-        """Handle split acks that have the same shared part, as `take_acks` does. `handle` only ever receives
-        whole acks.
+        """Handle a batch of acks that differ only in their per-server bytes. `shared` is the content that they have
+        in common, and `parts` has the bytes of each server. Return None if there are no outputs and `deadline` is
+        unchanged.
+
+        Only this method receives acks in split form. `handle` always receives whole acks.
         """
         ...
 
     def take_beats(self, beats: ack_batch.Beats) -> tuple[object, ...] | None:
-        """Handle a batch of heartbeats that carry no freshness object. The result has the same meaning as that of
-        `take_acks`.
+        """Handle a batch of plain heartbeats, which do not carry a signed coordinator heartbeat. Return None if
+        there are no outputs and `deadline` is unchanged.
         """
         ...
 
 
 class DriverEnv(msgspec.Struct, frozen=True):
-    """The dependencies of a driver."""
+    """The clock, random source and network settings that a `Driver` uses."""
 
     clock: effects.Clock
     random: effects.Random
@@ -102,7 +108,7 @@ class Side:
 
 
 class Driver:
-    """Runs one state machine, inside one running event loop."""
+    """Runs one state machine in the current event loop, and performs its network and disk I/O."""
 
     def __init__(
         self,
@@ -135,7 +141,7 @@ class Driver:
         self._progress_at = 0.0
         self._closed = False
         if ground.own is not None:
-            ground.own.watch(self._weed)
+            ground.own.watch(self._close_untrusted)
         self.failed: asyncio.Future[Exception] = self._loop.create_future()
         """Resolves to the exception if the state machine or the disk fails. The owner must then exit, so that its
         supervisor restarts it.
@@ -148,7 +154,7 @@ class Driver:
     # --- input ----------------------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Start the timer."""
+        """Send the state machine its first tick, which also starts the timer for later ticks."""
         self.feed(events.Tick())
 
     async def listen(self, address: str, port: int, strangers: serve.Strangers | None = None) -> serve.Server:
@@ -162,16 +168,16 @@ class Driver:
         return server
 
     async def listen_unix(self, path: str) -> serve.Server:
-        """Accept children over a Unix socket. Raises `InUseError` if another process listens on it, and
-        `UsageError` if its path is too long.
+        """Listen for children on a Unix socket. Raises `InUseError` if another process is listening on the socket,
+        and `UsageError` if the path is too long.
         """
         server = await serve.serve_unix(path, Side(self, None))
         self._servers.append(server)
         return server
 
     def feed(self, event: object) -> None:
-        """Pass one input to the state machine; its outputs are carried out before this returns, unless another input
-        is being handled.
+        """Pass one input to the state machine, and carry out the resulting outputs. If another input is being
+        handled, queue the new input and return immediately.
         """
         if self._busy:
             self._inbox.append(event)
@@ -185,7 +191,7 @@ class Driver:
             for output in self._machine.handle(event, self._now()):
                 self._do(output)
             if self._inbox:
-                self._work_off()
+                self._process_inbox()
         except Exception as problem:  # noqa: BLE001 a bug or a failing disk: never to be survived half-done
             self._fail(problem)
             return
@@ -196,9 +202,9 @@ class Driver:
             self._wake_at(due)
 
     def _refuse(self, link_id: names.LinkId, data: bytes) -> None:
-        made = self._links.get(link_id)
-        if made is not None:
-            made.take(data)  # says what is wrong with it, and ends the link
+        connection = self._links.get(link_id)
+        if connection is not None:
+            connection.take(data)  # says what is wrong with it, and ends the link
 
     def _awaited(self) -> int:
         return 0 if self._table is None else self._table.awaited
@@ -228,25 +234,27 @@ class Driver:
             self.act(outputs)
 
     def act(self, outputs: Iterable[object]) -> None:
-        """Carry out outputs that another method of the state machine returned."""
+        """Carry out outputs that the caller obtained by calling a method of the state machine directly instead of
+        through `feed`.
+        """
         if self._closed:
             return
-        was, self._busy = self._busy, True
+        was_busy, self._busy = self._busy, True
         try:
             for output in outputs:
                 self._do(output)
-            if not was:
-                self._work_off()
+            if not was_busy:
+                self._process_inbox()
         except Exception as problem:
-            if was:
+            if was_busy:
                 raise  # the outer call must not carry out the outputs after the failed one
             self._fail(problem)
         finally:
-            self._busy = was
-        if not was and (self._timer is None or self._machine.deadline < self._due):
+            self._busy = was_busy
+        if not was_busy and (self._timer is None or self._machine.deadline < self._due):
             self._wake_at(self._machine.deadline)
 
-    def _work_off(self) -> None:
+    def _process_inbox(self) -> None:
         """Handle the inputs that were queued while outputs were being performed."""
         while self._inbox:
             for output in self._machine.handle(self._inbox.popleft(), self._now()):
@@ -275,14 +283,18 @@ class Driver:
             self.feed(events.Tick())
 
     def _report_slow_frames(self) -> None:
-        """Report the connections on which a frame is still arriving, before the state machine checks for silence."""
+        """Tell the state machine on which connections a frame is still arriving, so that it does not close those
+        connections as silent.
+        """
         now = self._now()
         if now >= self._progress_at:
             self._progress_at = now + PROGRESS_S
-            for link_id in [made.id for made in self._links.values() if made.is_receiving()]:
+            for link_id in [
+                connection.id for connection in self._links.values() if connection.is_receiving()
+            ]:
                 self.feed(events.Receiving(link_id))
 
-    def _weed(self) -> None:
+    def _close_untrusted(self) -> None:
         """Close the connections whose peer has a certificate from a retired CA, so that the peers reconnect with
         new certificates.
 
@@ -290,19 +302,21 @@ class Driver:
         simultaneously.
         """
         own = self._ground.own
-        for made in tuple(self._links.values()):
-            peer = made.peer
+        for connection in tuple(self._links.values()):
+            peer = connection.peer
             if own is None or not isinstance(peer, peers.PeerIdentity) or own.counts(peer):
                 continue
-            wait_s = self._ground.random.uniform(0.0, WEED_S) if made.id in self._dialled else 0.0
-            self._loop.call_later(wait_s, made.close, "the peer's certificate was issued by a retired CA")
+            wait_s = self._ground.random.uniform(0.0, WEED_S) if connection.id in self._dialled else 0.0
+            self._loop.call_later(
+                wait_s, connection.close, "the peer's certificate was issued by a retired CA"
+            )
 
     def opened(self, made: link.Link, dial_number: int | None) -> None:
         """Register a new connection and report it to the state machine."""
         self._links[made.id] = made
         if dial_number is not None:
             self._dialled.add(made.id)
-        peer, proof = _shown(made)
+        peer, proof = _peer_identity(made)
         if dial_number is None:
             self.feed(events.Arrived(made.id, peer, proof))
         else:
@@ -329,13 +343,13 @@ class Driver:
     def _do_other(self, output: object) -> None:
         match output:
             case events.Judge():
-                self._spawn(self._judge(output))
+                self._spawn(self._validate_in_thread(output))
             case events.Close(link_id, reason):
-                made = self._links.get(link_id)
-                if made is not None:
-                    made.close(reason)
+                connection = self._links.get(link_id)
+                if connection is not None:
+                    connection.close(reason)
             case events.Authenticated(link_id, documents, protocol):
-                self._known(link_id, protocol, documents=documents)
+                self._mark_authenticated(link_id, protocol, documents=documents)
             case events.Dial():
                 self._spawn(self._dial(output))
             case events.Note(severity, phrase, facts):
@@ -344,12 +358,12 @@ class Driver:
             case _:
                 self._perform(output)
 
-    def _known(self, link_id: names.LinkId, protocol: int, *, documents: bool) -> None:
-        made = self._links.get(link_id)
-        if made is not None:
-            made.authenticated(documents=documents)
+    def _mark_authenticated(self, link_id: names.LinkId, protocol: int, *, documents: bool) -> None:
+        connection = self._links.get(link_id)
+        if connection is not None:
+            connection.authenticated(documents=documents)
             if self._table is not None and link_id not in self._dialled:
-                made.acks = self._acks
+                connection.acks = self._acks
             if protocol < messages.PROTOCOL:
                 self._older[link_id] = protocol
 
@@ -360,8 +374,8 @@ class Driver:
         if type(output.frame) is messages.Ack and not self._older:
             encoded = wire.encode(split_acks.split(output.frame.state))
             for link_id in output.links:
-                if (made := self._links.get(link_id)) is not None:
-                    made.send_encoded(encoded)
+                if (connection := self._links.get(link_id)) is not None:
+                    connection.send_encoded(encoded)
             return
         for links, frame in versions.addressed(output.links, output.frame, self._older):
             self._write(links, frame, wire.encode(frame))
@@ -380,21 +394,21 @@ class Driver:
             self.counters.bytes_out += sent * len(encoded)
             return
         for link_id in links:
-            made = known.get(link_id)
-            if made is None:
+            connection = known.get(link_id)
+            if connection is None:
                 continue
-            made.send_encoded(encoded, bulk=bulk)
+            connection.send_encoded(encoded, bulk=bulk)
             if piece and link_id not in self._watched:
                 self._watched.add(link_id)
-                self._spawn(self._watch(made))
+                self._spawn(self._watch(connection))
 
-    async def _watch(self, made: link.Link) -> None:
-        """Notify the state machine when the connection's write buffer has drained. One such task runs per
-        connection.
+    async def _watch(self, connection: link.Link) -> None:
+        """Notify the state machine when the connection's write buffer has drained. At most one task per connection
+        runs this method.
         """
-        await made.drained()
-        self._watched.discard(made.id)
-        self.act(self._machine.drained(made.id, self._now()))
+        await connection.drained()
+        self._watched.discard(connection.id)
+        self.act(self._machine.drained(connection.id, self._now()))
 
     def _store(self, output: events.Store) -> None:
         """Store a batch of signed objects and documents durably. The call blocks the event loop for two fsyncs,
@@ -411,7 +425,7 @@ class Driver:
             stored = events.Stored(output.ticket, redaction.reason(error), lacks)
         self._inbox.append(stored)
 
-    async def _judge(self, output: events.Judge) -> None:
+    async def _validate_in_thread(self, output: events.Judge) -> None:
         """Validate a document in a thread, so that the event loop keeps running."""
         try:
             refusal = await asyncio.to_thread(output.check, output.body)
@@ -455,15 +469,15 @@ class Driver:
         total = link.Counters()
         _add(total, self.counters)
         _add(total, self._acks.counters)
-        for made in self._links.values():
-            _add(total, made.counters)
+        for connection in self._links.values():
+            _add(total, connection.counters)
         return total
 
     async def close(self, reason: str) -> None:
         """Close all listeners and connections, and cancel pending connection attempts and timers."""
         self._closed = True
         if self._ground.own is not None:
-            self._ground.own.unwatch(self._weed)
+            self._ground.own.unwatch(self._close_untrusted)
         if self._timer is not None:
             self._timer.cancel()
         for task in list(self._tasks):
@@ -471,16 +485,16 @@ class Driver:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         for server in self._servers:
             await server.close(reason)
-        for made in list(self._links.values()):
-            made.close(reason)
-            await made.lost()
+        for connection in list(self._links.values()):
+            connection.close(reason)
+            await connection.lost()
 
 
-def _shown(made: link.Link) -> tuple[names.ServerId, events.Proof]:
-    peer = made.peer
+def _peer_identity(connection: link.Link) -> tuple[names.ServerId, events.Proof]:
+    peer = connection.peer
     if isinstance(peer, peers.PeerIdentity):
-        return peer.server_id, events.Proof(peer.key, peer.expired, made.local)
-    return names.ServerId(str(peer)), events.Proof(local=made.local)
+        return peer.server_id, events.Proof(peer.key, peer.expired, connection.local)
+    return names.ServerId(str(peer)), events.Proof(local=connection.local)
 
 
 def _add(total: link.Counters, more: link.Counters) -> None:

@@ -1,17 +1,18 @@
-"""The join endpoint: accepts join requests from machines that have no identity yet, on the same port as the
-mutual-TLS listener.
+"""Implements the join endpoint, which accepts join requests from machines that have no identity yet. The endpoint
+shares its port with the mutual-TLS listener.
 
-A connection that starts with `join_messages.PREFACE` instead of a TLS handshake is handled here. It consists of
-TLS with only this server's certificate, one greeting, one request of at most 4 KiB, and one response. The request
-is relayed to the coordinator, and nothing else is possible.
+This module handles every connection that starts with `join_messages.PREFACE` instead of a TLS handshake. The
+preface is followed by TLS, in which only this server presents a certificate. The two ends then exchange one
+greeting, one request of at most 4 KiB, and one response. The endpoint relays the request to the coordinator, and
+the client can do nothing else.
 
 Invariants:
 
-- Such a connection never becomes a child's connection, and no input can stop the listener.
+- A join connection never becomes a child's connection, and no input can stop the listener.
 - At most `ROOM` requests are pending, and each source address is rate-limited.
-- At most `ROOM` connections are still waiting to send their request. A new one evicts the oldest connection of the
-  source that has the most.
-- A connection stays open for at most `limits.HELLO_S` before its request, and as long after its response.
+- At most `ROOM` connections are still waiting to send their request. At that limit, a new connection evicts the
+  oldest connection of the source address that has the most connections.
+- A connection stays open for at most `limits.HELLO_S` before its request, and for the same time after its response.
 """
 
 import asyncio
@@ -50,11 +51,11 @@ class Shown(msgspec.Struct, frozen=True):
 
 
 class Door:
-    """The join endpoint of one listener."""
+    """Handles the join requests of new machines on one listening port."""
 
     def __init__(self, shown: Callable[[], Shown], ask: Ask, clock: effects.Clock) -> None:
-        """Create the endpoint. `shown` is called for every connection, so that a renewed certificate takes
-        effect.
+        """Create the join endpoint. `shown` returns the certificates to present. It is called for every connection,
+        so that a renewed certificate takes effect. `ask` relays a request to the coordinator.
         """
         self._shown = shown
         self._ask = ask
@@ -72,19 +73,19 @@ class Door:
         """
         source = str(connected.getpeername()[0]) if connected.family != socket.AF_UNIX else ""
         if not self._sources.admits(connection_limit.of_one(source), PACE, self._clock.monotonic()):
-            self._turned_away(source)
+            self._log_rejection(source)
             return
         ticket = self._quiet.enter(
             connection_limit.of_one(source), lambda: connection_limit.hang_up(connected)
         )
         try:
-            await self._talk(connected, source, (ticket, until))
-        except (OSError, EOFError, errors.ProtocolError) as wrong:
-            _LOG.info("closed an unauthenticated connection", source=source, reason=redaction.reason(wrong))
+            await self._run_exchange(connected, source, (ticket, until))
+        except (OSError, EOFError, errors.ProtocolError) as error:
+            _LOG.info("closed an unauthenticated connection", source=source, reason=redaction.reason(error))
         finally:
             self._quiet.leave(ticket)
 
-    def _turned_away(self, source: str) -> None:
+    def _log_rejection(self, source: str) -> None:
         """Log that a join request was rejected. Further rejections are not logged until a request is accepted
         again.
         """
@@ -92,18 +93,20 @@ class Door:
             _LOG.warning("too many join requests", source=source, asking=self._asking)
         self._full = True
 
-    async def _talk(self, connected: socket.socket, source: str, inside: tuple[int, float]) -> None:
-        """Run the join exchange. `inside` is the connection's ticket and the deadline for its request."""
-        shown, (ticket, until) = self._shown(), inside
+    async def _run_exchange(self, connected: socket.socket, source: str, inside: tuple[int, float]) -> None:
+        """Perform the TLS handshake with a joining machine, read its request and send the response. `inside`
+        contains the connection's ticket in the connection limiter, and the deadline for the request.
+        """
+        presented, (ticket, until) = self._shown(), inside
         async with asyncio.timeout_at(until):
-            await _preface(connected)
-            reader, writer = await _encrypted(connected, tls.door_context(shown.identity))
+            await _read_preface(connected)
+            reader, writer = await _start_tls(connected, tls.door_context(presented.identity))
         try:
             async with asyncio.timeout_at(until):
-                roots = tuple(dict.fromkeys((shown.identity.ca_pem, *shown.roots)))
+                roots = tuple(dict.fromkeys((presented.identity.ca_pem, *presented.roots)))
                 greeting = join_messages.Greeting(join_messages.PROTOCOL, roots, self._clock.wall())
                 writer.write(join_messages.framed(greeting))
-                body = await _request(reader)
+                body = await _read_request(reader)
             self._quiet.leave(ticket)
             async with asyncio.timeout(ANSWER_S):
                 code, data = await self._answer(source, body)
@@ -117,11 +120,11 @@ class Door:
             raise
 
     async def _answer(self, source: str, body: bytes) -> tuple[str, bytes]:
-        """Return the coordinator's response, or `busy` if too many requests are pending. `busy` reveals nothing
-        about the join token.
+        """Relay a join request to the coordinator, and return the response. If too many requests are pending,
+        return the code `busy`, which reveals nothing about the validity of the join token.
         """
         if self._asking >= ROOM:
-            self._turned_away(source)
+            self._log_rejection(source)
             return requests.BUSY, b""
         self._full = False
         self._asking += 1
@@ -132,9 +135,9 @@ class Door:
             self._asking -= 1
 
 
-async def _preface(connected: socket.socket) -> None:
-    """Read exactly the preface and no further, because TLS starts right after it. Raises `ProtocolError` if the
-    client sent something else.
+async def _read_preface(connected: socket.socket) -> None:
+    """Read the fixed bytes that start a join connection, and nothing more, because the TLS handshake follows
+    immediately. Raises `ProtocolError` if the client sent other bytes.
     """
     loop, data = asyncio.get_running_loop(), b""
     while len(data) < len(join_messages.PREFACE):
@@ -144,7 +147,7 @@ async def _preface(connected: socket.socket) -> None:
             raise errors.ProtocolError("the client sent neither a TLS handshake nor a join request")
 
 
-async def _encrypted(
+async def _start_tls(
     connected: socket.socket, context: ssl.SSLContext
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     loop = asyncio.get_running_loop()
@@ -156,9 +159,9 @@ async def _encrypted(
     return reader, asyncio.StreamWriter(transport, protocol, reader, loop)
 
 
-async def _request(reader: asyncio.StreamReader) -> bytes:
-    """Read the request. Raises `EOFError`, or `ProtocolError` if it is invalid. An oversized request is rejected
-    before it is read.
+async def _read_request(reader: asyncio.StreamReader) -> bytes:
+    """Read a join request. Raises `EOFError` if the connection closes early, and `ProtocolError` if the request is
+    invalid. An oversized request is rejected before its body is read.
     """
     size = int.from_bytes(await reader.readexactly(join_messages.HEADER_BYTES), "big")
     if size > join_messages.REQUEST_BYTES:

@@ -1,8 +1,8 @@
-"""Keeps a server listening on its previous addresses as well as on its current one.
+"""Keeps a server listening on its previous addresses as well as on its current address.
 
-The document lists the previous addresses during an address change, so that servers and users who know only an old
-address can still connect. If the machine no longer has an old address, that is not an error, and the address is
-tried again with the next document.
+During an address change, the document lists the previous addresses, so that servers and users who know only an old
+address can still connect. It is not an error if the machine no longer has an old address. The server tries to
+listen on that address again when the next document arrives.
 """
 
 from collections.abc import Awaitable, Callable, Collection
@@ -24,11 +24,11 @@ class Listener(Protocol):
 
 
 class FormerAddresses:
-    """The listeners of one service."""
+    """The listeners that keep one service reachable at the server's previous addresses."""
 
     def __init__(self, listen: Callable[[str], Awaitable[Listener]]) -> None:
-        """Start without listeners. `listen` opens one on an address, and raises `TiercastError` or `OSError` if
-        it cannot.
+        """Start without any listeners. `listen` opens a listener on an address, and raises `TiercastError` or
+        `OSError` on failure.
         """
         self._listen = listen
         self._open: dict[str, Listener] = {}
@@ -39,7 +39,7 @@ class FormerAddresses:
         return self._open.keys()
 
     async def follow(self, wanted: Collection[str]) -> None:
-        """Listen on these previous addresses, and close the listeners on any other previous address."""
+        """Listen on each previous address in `wanted`, and close the listeners on all other previous addresses."""
         for address in [address for address in self._open if address not in wanted]:
             await self._open.pop(address).close("this address is no longer in use")
         for address in wanted:

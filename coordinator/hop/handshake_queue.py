@@ -1,13 +1,17 @@
 """Decides which TLS handshake a process computes next. This module does no I/O.
 
-If a process computes all its handshakes at the same time, each of them takes as long as all of them together.
-Under overload they then all time out, and the repeated attempts keep the process busy without connecting anyone.
-The queue therefore orders the *steps* of the handshakes. A step is the computation that follows the arrival of
-data. A connection is in the queue only while it has a step to compute, so silent peers and slow networks delay
-nobody.
+If a process interleaves all its handshakes, each handshake takes as long as all of them together. Under overload,
+all handshakes then time out, and the clients' retries keep the process busy although no client gets connected.
 
-Invariants: no handshake is started while a started one can be continued. The sources of new handshakes take
-turns. Only a handshake on which no time has been spent is rejected, and only under overload.
+The queue therefore orders the *steps* of the handshakes. A step is the computation that follows the arrival of
+data. A connection is in the queue only while it has a step to compute, so silent peers and slow networks do not
+delay other clients.
+
+Invariants:
+
+- No new handshake is started while a handshake in progress can be continued.
+- New handshakes are started round-robin by source address.
+- A handshake is rejected only under overload, and only if no CPU time has been spent on it yet.
 """
 
 import enum
@@ -33,7 +37,7 @@ class Verdict(enum.Enum):
 
 
 class HandshakeQueue(Generic[Handshake]):
-    """The handshakes that have a step to compute."""
+    """The TLS handshakes that are waiting for CPU time, in the order in which the process continues them."""
 
     def __init__(self) -> None:
         self._started: OrderedDict[Handshake, None] = OrderedDict()
@@ -52,14 +56,16 @@ class HandshakeQueue(Generic[Handshake]):
         return len(self._started) + len(self._sources)
 
     def add_new(self, handshake: Handshake, source: str, since: float = math.inf) -> None:
-        """Queue the first step of a handshake. `since` is when the client's request arrived. An outgoing handshake
-        has no such time and is never rejected.
+        """Queue the first step of a TLS handshake. For an incoming handshake, `since` is the time at which the
+        client's first message arrived. For an outgoing handshake, omit `since`; such a handshake is never rejected.
         """
         self._sources[handshake] = source
         self._new.setdefault(source, OrderedDict())[handshake] = since
 
     def add_started(self, handshake: Handshake) -> None:
-        """Queue a further step of a handshake in which this process has already sent data."""
+        """Queue the next step of a TLS handshake that is already in progress, which means that this process has
+        already sent data for it.
+        """
         self._started[handshake] = None
 
     def remove(self, handshake: Handshake) -> None:
@@ -72,7 +78,9 @@ class HandshakeQueue(Generic[Handshake]):
                 del self._new[source]
 
     def take(self, now: float) -> tuple[Handshake, Verdict]:
-        """Remove the next handshake, and return it with its verdict. The queue must not be empty."""
+        """Remove the next handshake from the queue, and return it with the decision to compute or reject it. The
+        queue must not be empty.
+        """
         if self._started:
             return self._started.popitem(last=False)[0], Verdict.COMPUTE
         longest_wait_s = limits.DIAL_TIMEOUT_S / 2

@@ -1,7 +1,8 @@
-"""Checks that one server can reach a port on another before anything depends on that port.
+"""Checks that one server can reach a port on another server, before anything depends on that port.
 
-The server that is going to use the port accepts TLS handshakes on it and closes each connection. The other server
-completes a handshake and verifies who responded. Only certificates are exchanged.
+The server that is going to use the port accepts TLS handshakes on the port and then closes each connection. The
+checking server completes a handshake and verifies the identity of the server that responded. Only certificates are
+exchanged.
 """
 
 import asyncio
@@ -13,7 +14,7 @@ from coordinator.support import redaction
 
 
 class Listener:
-    """Accepts TLS handshakes on one address and port until it is closed."""
+    """Responds to connectivity checks by accepting TLS handshakes on one address and port, until `close` is called."""
 
     def __init__(self, server: asyncio.Server) -> None:
         self._server = server
@@ -38,17 +39,17 @@ async def listen(address: str, port: int, own: link.Own) -> Listener:
                 attend, address, port, ssl=own.server, ssl_handshake_timeout=limits.HELLO_S
             )
         )
-    except OSError as wrong:
+    except OSError as error:
         raise errors.UnreachableError(
-            f"cannot listen on {address}:{port}: {redaction.reason(wrong)}"
-        ) from wrong
+            f"cannot listen on {address}:{port}: {redaction.reason(error)}"
+        ) from error
 
 
 async def knock(
     place: tuple[str, int], own: link.Own, wanted: names.ServerId, local_address: str | None = None
 ) -> None:
-    """Check that the server `wanted` responds at `place`. Raises `UnreachableError`, or `IdentityError` if a
-    different server responds.
+    """Check that the server with the id `wanted` responds at `place`, an address and port. Raises
+    `UnreachableError` if nothing responds, and `IdentityError` if a different server responds.
     """
     source = None if local_address is None else (local_address, 0)
     try:
@@ -56,10 +57,10 @@ async def knock(
             _reader, writer = await asyncio.open_connection(
                 *place, ssl=own.client, server_hostname="", local_addr=source
             )
-    except (OSError, TimeoutError) as wrong:
+    except (OSError, TimeoutError) as error:
         raise errors.UnreachableError(
-            f"{place[0]}:{place[1]} does not respond: {redaction.reason(wrong)}"
-        ) from wrong
+            f"{place[0]}:{place[1]} does not respond: {redaction.reason(error)}"
+        ) from error
     try:
         peer = own.peer(writer.transport)
     finally:

@@ -1,11 +1,14 @@
-"""One connection between a parent and a child, over TLS or a Unix socket. It sends and receives frames with
-bounded buffers.
+"""Implements one connection between a parent and a child, over TLS or a Unix socket. The connection sends and
+receives frames, and its buffers have size limits.
 
 A `Link` does not interpret frames and does not know which end is the parent. It calls its `LinkEvents` from the
 event loop, so those callbacks must not block.
 
-Invariants: whatever the peer sends, the connection ends with exactly one `closed` call and one reason, and it
-uses at most one frame and one write buffer of memory. Nothing is received after `close`.
+Invariants, which hold whatever the peer sends:
+
+- The connection ends with exactly one `closed` call and one reason.
+- The connection holds at most one frame and one write buffer in memory.
+- Nothing is received after `close`.
 """
 
 import asyncio
@@ -65,7 +68,7 @@ Peer = peers.PeerIdentity | UnixPeer
 
 
 class Own(Protocol):
-    """The TLS credentials of one end; `credentials.Credentials` implements it."""
+    """The TLS credentials of the local end of a connection. `credentials.Credentials` implements this protocol."""
 
     @property
     def server(self) -> ssl.SSLContext: ...
@@ -84,7 +87,7 @@ class Own(Protocol):
         ...
 
     def watch(self, on_change: Callable[[], None]) -> None:
-        """Call `on_change` when a CA is retired, until `unwatch`."""
+        """Register `on_change` to be called whenever a CA is retired. `unwatch` removes the callback."""
 
     def unwatch(self, on_change: Callable[[], None]) -> None: ...
 
@@ -104,27 +107,33 @@ class LinkEvents(Protocol):
     """The callbacks of a connection, in the order in which they are called."""
 
     def opened(self, link: "Link") -> None:
-        """Called when the peer is authenticated, before it has sent any frame."""
+        """Handle a new connection. This is called after the peer has been authenticated and before any frame is
+        delivered.
+        """
 
     def received(self, link: "Link", frame: messages.AnyFrame) -> None: ...
 
     def closed(self, link: "Link", reason: str) -> None:
-        """Called exactly once for every opened connection, whichever side closed it."""
+        """Handle the end of a connection. This is called exactly once for every opened connection, whichever side
+        closed it.
+        """
 
 
 class Acks(Protocol):
     """A batch that collects the acks and heartbeats of many connections."""
 
     def add(self, link_id: names.LinkId, data: bytes) -> bool:
-        """Add `data` to the batch if it is exactly one ack, or one heartbeat without a freshness object. Return
-        whether it was added.
+        """Add `data` to the batch if it is exactly one ack, or one plain heartbeat that carries no signed
+        coordinator heartbeat. Return whether the data was added.
 
         `data` must be shorter than `wire.SMALL_BYTES`.
         """
         ...
 
     def end(self) -> None:
-        """Handle the whole batch now, because another input has to be handled after it."""
+        """Handle all batched acks and heartbeats now. Call this before handling any other input, so that the order
+        of arrival is preserved.
+        """
 
 
 class Counters:
@@ -139,7 +148,9 @@ class Counters:
 
 
 class Link(asyncio.Protocol):
-    """One connection, from the end of the handshake on."""
+    """A connection between a parent and a child that carries frames. It starts to operate when the handshake is
+    complete.
+    """
 
     __slots__ = (
         "_abort_timer",
@@ -232,7 +243,9 @@ class Link(asyncio.Protocol):
         return self._transport.get_write_buffer_size() if self.open else 0
 
     def is_receiving(self) -> bool:
-        """Return whether bytes have arrived since the last call without completing a frame."""
+        """Return whether a frame is arriving slowly, which means that bytes have arrived since the last call but no
+        frame was completed.
+        """
         frames, size_bytes = self._progress
         self._progress = (self.counters.frames_in, self.counters.bytes_in)
         return (
@@ -240,11 +253,11 @@ class Link(asyncio.Protocol):
         )
 
     def authenticated(self, *, documents: bool = False) -> None:
-        """Mark the peer as authorized, which allows it to send large frames. If `documents` is set, it may also
-        send whole documents.
+        """Mark the peer as authorized, which allows the peer to send large frames. If `documents` is set, the peer
+        may also send whole documents.
 
-        A connection with `documents` forwards the requests of many users, which are rate-limited per account.
-        Every other connection has its own rate limit.
+        `documents` also turns off the connection's rate limit. Such a connection forwards the requests of many
+        users, and those requests are rate-limited per account instead.
         """
         self._limit_bytes = limits.FRAME_BYTES
         if documents:
@@ -254,17 +267,18 @@ class Link(asyncio.Protocol):
             self._known.set_result(None)
 
     def send(self, frame: messages.AnyFrame) -> None:
-        """Send one frame. On a closed connection this does nothing; the owner learns of the close through
-        `closed`.
+        """Send one frame. If the connection is closed, the frame is silently dropped, because the `closed` callback
+        already notifies the owner.
         """
         if self.open:
             self.send_encoded(wire.encode(frame), bulk=isinstance(frame, BULK))
 
     def send_encoded(self, data: bytes, *, bulk: bool = False) -> None:
-        """Send the result of `wire.encode`. The same bytes may be sent on many connections.
+        """Send a frame that `wire.encode` has encoded. The same bytes may be sent on many connections.
 
-        `bulk` frames keep their order and wait while other data is queued, so that a whole document can be sent
-        without delaying heartbeats. Waiting frames are lost if the connection closes.
+        If `bulk` is set, the frame waits in a separate queue while the write buffer is full, so that sending a
+        whole document does not delay heartbeats. Bulk frames keep their order. Those that are still waiting when
+        the connection closes are lost.
         """
         if not self.open:
             return
@@ -283,7 +297,9 @@ class Link(asyncio.Protocol):
             self.drop("slow")
 
     def send_packed(self, data: bytes) -> None:
-        """Compress the result of `wire.encode` and send it. The peer must use the newest protocol."""
+        """Compress an encoded frame and send it. This method may be used only if the peer supports the newest
+        protocol version.
+        """
         self._packer = self._packer or packing.Packer()
         self.send_encoded(self._packer.pack(data))
 
@@ -292,8 +308,8 @@ class Link(asyncio.Protocol):
         await self._drained.wait()
 
     def close(self, reason: str) -> None:
-        """Close the connection after the buffered data has been sent, or after `CLOSE_S`. Only the first reason
-        is kept.
+        """Close the connection once the buffered data has been sent, but wait at most `CLOSE_S`. If the connection
+        is closed more than once, only the first `reason` is reported.
         """
         if self.open:
             self.open, self._reason = False, reason
@@ -311,7 +327,7 @@ class Link(asyncio.Protocol):
         await asyncio.shield(self._known)
 
     async def lost(self) -> None:
-        """Wait until the connection has closed and `closed` has been called."""
+        """Wait until the connection has closed and the owner's `closed` callback has run."""
         await asyncio.shield(self._lost)
 
     # Called by asyncio.
@@ -322,9 +338,9 @@ class Link(asyncio.Protocol):
         self.write = self._transport.write
         try:
             self.peer = self._recognise(transport)
-        except errors.IdentityError as wrong:
-            self.refused = wrong
-            self.drop(wrong.message)
+        except errors.IdentityError as error:
+            self.refused = error
+            self.drop(error.message)
             return
         self.local = _is_local(transport)
         self._events.opened(self)
@@ -346,7 +362,7 @@ class Link(asyncio.Protocol):
         self.take(data)
 
     def take(self, data: bytes) -> None:
-        """Handle received bytes."""
+        """Process bytes from the peer, and pass each complete frame to the `received` callback."""
         if not self.open:
             return
         self.counters.bytes_in += len(data)
@@ -356,17 +372,17 @@ class Link(asyncio.Protocol):
             else:
                 self._buffer += data
                 self._take_frames()
-        except errors.ProtocolError as wrong:
-            self._broke(wrong)
+        except errors.ProtocolError as error:
+            self._close_on_protocol_error(error)
 
-    def _broke(self, wrong: errors.ProtocolError) -> None:
+    def _close_on_protocol_error(self, error: errors.ProtocolError) -> None:
         _LOG.warning(
             "closing a connection after a protocol error",
             link=self.id,
-            peer=_shown(self.peer),
-            reason=wrong.message,
+            peer=_peer_name(self.peer),
+            reason=error.message,
         )
-        self.drop(f"protocol error: {wrong.message}")
+        self.drop(f"protocol error: {error.message}")
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self.acks is not None:
@@ -402,13 +418,13 @@ class Link(asyncio.Protocol):
             self.send_encoded(data)
 
     def _take_frames(self) -> None:
-        taken = 0
-        while self.open and not self._resting and (size := self._next_size(taken)) is not None:
-            start = taken + wire.HEADER_BYTES
-            taken = start + size
-            with memoryview(self._buffer)[start:taken] as payload:
+        offset = 0
+        while self.open and not self._resting and (size := self._next_size(offset)) is not None:
+            start = offset + wire.HEADER_BYTES
+            offset = start + size
+            with memoryview(self._buffer)[start:offset] as payload:
                 self._take_frame(payload)
-        del self._buffer[:taken]
+        del self._buffer[:offset]
 
     def _take_frame(self, payload: bytes | memoryview) -> None:
         self.counters.frames_in += 1
@@ -425,7 +441,9 @@ class Link(asyncio.Protocol):
             self._pace()
 
     def _unpack(self, payload: bytes) -> bytes:
-        """Decompress a payload. A peer that starts to pack its frames is sent packed frames in return."""
+        """Decompress the payload of a frame. Once a peer has sent a compressed frame, this end also compresses the
+        frames that it sends to that peer.
+        """
         if self._unpacker is None:
             self._unpacker = packing.Unpacker()
             if self._packer is None:
@@ -442,12 +460,12 @@ class Link(asyncio.Protocol):
         self.counters.frames_skipped += 1
         if self.counters.frames_skipped == 1:
             _LOG.info(
-                "skipped an unknown frame", link=self.id, peer=_shown(self.peer), reason=unknown.message
+                "skipped an unknown frame", link=self.id, peer=_peer_name(self.peer), reason=unknown.message
             )
 
     def _pace(self) -> None:
-        """Pause reading from a peer that exceeds its rate limit. Its own buffers fill up, and other connections
-        are unaffected.
+        """Pause reading from a peer that exceeds its rate limit. The peer's send buffers then fill up, and other
+        connections are unaffected.
         """
         self._frames.spent += self._taken
         self._frames.regain(self._loop.time())
@@ -455,9 +473,9 @@ class Link(asyncio.Protocol):
         if self._frames.wait_s > 0 and self._paced and self.open:
             self._resting = True
             self._transport.pause_reading()
-            self._loop.call_later(REST_S, self._go_on)
+            self._loop.call_later(REST_S, self._resume_after_pause)
 
-    def _go_on(self) -> None:
+    def _resume_after_pause(self) -> None:
         self._resting = False
         if self.open:
             self._pace()
@@ -467,42 +485,46 @@ class Link(asyncio.Protocol):
             self._transport.resume_reading()
 
     def _next_size(self, start: int) -> int | None:
-        """Return the size of the frame at `start`, or None if the frame is incomplete. Raises `ProtocolError`
-        before an oversized frame is buffered.
+        """Return the size of the frame at offset `start` of the receive buffer, or None if the frame is incomplete.
+        If the header announces an oversized frame, raise `ProtocolError` without waiting for the rest.
         """
-        here = len(self._buffer) - start - wire.HEADER_BYTES
-        if here < 0:
+        available_bytes = len(self._buffer) - start - wire.HEADER_BYTES
+        if available_bytes < 0:
             return None
         size = int.from_bytes(self._buffer[start : start + wire.HEADER_BYTES], "big")
         if size > self._limit_bytes:
             raise errors.ProtocolError(
                 f"the peer sent a frame that is too large: {size} bytes (limit {self._limit_bytes})"
             )
-        return size if here >= size else None
+        return size if available_bytes >= size else None
 
 
 def _is_local(transport: asyncio.BaseTransport) -> bool:
-    """Return whether both ends are on this machine: a Unix socket, the same address, or two loopback addresses."""
-    here, there = transport.get_extra_info("sockname"), transport.get_extra_info("peername")
-    if not isinstance(here, tuple) or not isinstance(there, tuple):
+    """Return whether both ends of a connection are on this machine. That is the case for a Unix socket, for two
+    equal addresses, and for two loopback addresses.
+    """
+    local_end, remote_end = transport.get_extra_info("sockname"), transport.get_extra_info("peername")
+    if not isinstance(local_end, tuple) or not isinstance(remote_end, tuple):
         return True
-    return bool(here[0] == there[0]) or all(str(end[0]).startswith("127.") for end in (here, there))
+    return bool(local_end[0] == remote_end[0]) or all(
+        str(end[0]).startswith("127.") for end in (local_end, remote_end)
+    )
 
 
 def send_to_all(links: Iterable[Link | None], data: bytes) -> int:
-    """Send an encoded frame on every open connection in `links`, and return how many there were.
+    """Send an encoded frame on every open connection in `links`, and return the number of those connections.
 
-    Unlike `Link.send_encoded`, this does not update the connections' counters.
+    Unlike `Link.send_encoded`, this function does not update the connections' traffic counters.
     """
     sent = 0
-    for made in links:
-        if made is not None and made.open:
+    for connection in links:
+        if connection is not None and connection.open:
             sent += 1
-            made.write(data)
-            if made.piling and made.unsent_bytes > limits.WRITE_BUFFER_BYTES:
-                made.drop("slow")
+            connection.write(data)
+            if connection.piling and connection.unsent_bytes > limits.WRITE_BUFFER_BYTES:
+                connection.drop("slow")
     return sent
 
 
-def _shown(peer: Peer) -> str:
+def _peer_name(peer: Peer) -> str:
     return peer.server_id if isinstance(peer, peers.PeerIdentity) else str(peer)

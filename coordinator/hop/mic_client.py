@@ -1,8 +1,8 @@
-"""The connection from a web role or a domain centre to the coordinator. The role sends requests over the
-connection, but does not answer any.
+"""Connects a web role or a domain centre to the coordinator. The role sends requests over the connection, but does
+not answer any requests.
 
-The state machine is the usual subscriber plus request handling. It stores nothing. It also receives no
-configuration, because the role uses its server's copy.
+The connection's state machine is a `Subscriber` with added request handling. The state machine stores nothing on
+disk. It also receives no configuration, because the role uses the configuration of its own server.
 
 Invariant: every request completes. If there is no connection, the request fails immediately as `unreachable`.
 """
@@ -37,16 +37,19 @@ _INNER = events.Dial | events.Send | events.Authenticated | events.Close | event
 
 
 class Asker:
-    """A subscriber that sends requests."""
+    """The state machine with which a web role or a domain centre connects to the coordinator and sends it requests."""
 
     def __init__(self, me: subscriber.Me, content: mirror.Content) -> None:
-        """Create the subscriber. It uses only the trust bundle and the server's own membership record from
-        `content`.
+        """Create the state machine. Of the signed objects in `content`, it uses only the trust bundle and this
+        server's own membership record.
         """
         own = content.admissions.get(me.server_id)
         seats = {} if own is None else {me.server_id: own}
         taking = intake.Intake(
-            mirror.Content(content.trust, admissions=seats), encoding.BodyCache(), me.cluster, _any_body
+            mirror.Content(content.trust, admissions=seats),
+            encoding.BodyCache(),
+            me.cluster,
+            _accept_any_document,
         )
         self.subscriber = subscriber.Subscriber(me, taking, boot=0)
         self.asks = requests.Asks()
@@ -61,64 +64,72 @@ class Asker:
         """Handle a tick or an event on the connection."""
         match event:
             case events.Heard(link, messages.Answer() as answer):
-                return self._passed(self.asks.answered(link, answer))
+                return self._filter_outputs(self.asks.answered(link, answer))
             case events.Heard(link, messages.Ask() as ask):
-                return self._passed(self.asks.received(link, ask))
+                return self._filter_outputs(self.asks.received(link, ask))
             case events.Tick():
-                return self._passed((*self.asks.tick(now), *self.subscriber.handle(event, now)))
+                return self._filter_outputs((*self.asks.tick(now), *self.subscriber.handle(event, now)))
             case events.Gone(link):
-                return self._passed((*self.asks.gone(link), *self.subscriber.handle(event, now)))
+                return self._filter_outputs((*self.asks.gone(link), *self.subscriber.handle(event, now)))
             case _:
-                return self._passed(self.subscriber.handle(event, now))
+                return self._filter_outputs(self.subscriber.handle(event, now))
 
     def ask(self, number: int, verb: str, data: bytes, now: float) -> tuple[Output, ...]:
         """Send a request to the coordinator. The result arrives as `Answered(number, ...)`."""
         owner = requests.Owner(None, number)
-        return self._passed(self.asks.ask(owner, self.subscriber.link, verb, "", data, now))
+        return self._filter_outputs(self.asks.ask(owner, self.subscriber.link, verb, "", data, now))
 
     def follow(self, parents: tuple[events.Parent, ...], now: float) -> tuple[Output, ...]:
         """Set the coordinator's addresses."""
-        return self._passed(self.subscriber.follow(parents, now))
+        return self._filter_outputs(self.subscriber.follow(parents, now))
 
     def redial(self, now: float) -> tuple[Output, ...]:
         """Reconnect after a certificate renewal; see `Subscriber.redial`."""
-        return self._passed(self.subscriber.redial(now))
+        return self._filter_outputs(self.subscriber.redial(now))
 
     def learn(self, objects: tuple[bytes, ...], now: float) -> tuple[Output, ...]:
-        """Accept newer signed objects. They are kept only in memory, so they take effect immediately."""
-        subscriber_, taken = (
+        """Accept newer signed objects, such as a trust bundle, from the local server. The objects are not written
+        to disk, so they take effect immediately.
+        """
+        subscriber_, intake_outputs = (
             self.subscriber,
             self.subscriber.intake.offered(_NO_LINK, messages.Offer(objects, None)),
         )
-        stored = [store.ticket for store in taken if isinstance(store, events.Store)]
-        outputs = [changed for changed in taken if not isinstance(changed, events.Store)]
+        stored = [store.ticket for store in intake_outputs if isinstance(store, events.Store)]
+        outputs = [changed for changed in intake_outputs if not isinstance(changed, events.Store)]
         for ticket in stored:
             outputs += subscriber_.handle(events.Stored(ticket), now)  # type: ignore[arg-type]
-        return self._passed(tuple(outputs))
+        return self._filter_outputs(tuple(outputs))
 
     def drained(self, _link: names.LinkId, _now: float) -> tuple[Output, ...]:
-        """Do nothing, because this state machine sends no chunks."""
+        """Ignore the notification that a write buffer has drained, because this state machine never sends chunks of
+        documents.
+        """
         return ()
 
-    def _passed(self, inner: tuple[subscriber.Output | requests.Output, ...]) -> tuple[Output, ...]:
+    def _filter_outputs(self, inner: tuple[subscriber.Output | requests.Output, ...]) -> tuple[Output, ...]:
         outputs: list[Output] = []
         for down in inner:
             if isinstance(down, events.Authenticated):
                 self.asks.accepted = versions.requests_accepted(down.protocol)
             if isinstance(down, requests.Asked):
-                outputs += self._passed(self.asks.answer(down.link, down.id, "not_allowed", b""))
+                outputs += self._filter_outputs(self.asks.answer(down.link, down.id, "not_allowed", b""))
             elif isinstance(down, _INNER | requests.Answered | subscriber.Up | subscriber.Down):
                 outputs.append(down)
         return tuple(outputs)
 
 
-def _any_body(_body: bytes) -> intake.Refusal | None:
-    """Accept any document. This is never called, because the coordinator offers no documents on this connection."""
+def _accept_any_document(_body: bytes) -> intake.Refusal | None:
+    """Accept any document without validation. This placeholder is never called, because the coordinator sends no
+    documents to a web role or a domain centre over this connection.
+    """
     return None
 
 
 class Upstream:
-    """A client connection to the coordinator: an `Asker` and its driver. Create it inside the running event loop."""
+    """A client connection to the coordinator, which combines the `Asker` state machine with its driver. An instance
+    must be created inside a running event loop.
+    """
 
     def __init__(self, me: subscriber.Me, content: mirror.Content, ground: driver.DriverEnv) -> None:
         self._clock = ground.clock
@@ -135,7 +146,7 @@ class Upstream:
         self.driver.start()
 
     def follow(self, parents: tuple[events.Parent, ...]) -> None:
-        """Set the coordinator's addresses. An empty list keeps the previous ones."""
+        """Set the coordinator's addresses. If `parents` is empty, the previous addresses are kept."""
         if parents:
             self.driver.act(self._machine.follow(parents, self._clock.monotonic()))
 
@@ -152,7 +163,9 @@ class Upstream:
         return self.away_since is None
 
     def redial(self) -> None:
-        """Reconnect, because the connection was opened with a certificate that had expired."""
+        """Reconnect to the coordinator after a certificate renewal. A connection that was opened with an expired
+        certificate would otherwise stay restricted.
+        """
         now = self._clock.monotonic()
         self.driver.act(self._machine.redial(now))
 

@@ -1,8 +1,9 @@
-"""Lets a process send requests to the coordinator through its state machine's connection, and await each
-response.
+"""Lets a process send requests to the coordinator through its state machine's connection, and await each response.
 
-Invariants: every request completes, because the state machine completes every request (see
-`propagation.parent.requests`). A response whose caller has gone is dropped.
+Invariants:
+
+- Every request completes, because the state machine guarantees a result (see `propagation.parent.requests`).
+- If a caller has stopped waiting, the response to its request is dropped.
 """
 
 import asyncio
@@ -15,7 +16,9 @@ Send = Callable[[int, str, bytes], None]
 
 
 class Upward:
-    """The requests of one process, inside one running event loop."""
+    """Sends the requests of one process to the coordinator, and passes each response to the waiting caller. It must
+    be used within one event loop.
+    """
 
     def __init__(self, send: Send) -> None:
         self._send = send
@@ -23,8 +26,8 @@ class Upward:
         self._waiting: dict[int, asyncio.Future[tuple[str, bytes]]] = {}
 
     async def ask(self, verb: str, data: bytes) -> tuple[str, bytes]:
-        """Send a request and return the response as (code, data). The code is empty on success. If a relay cannot
-        reach the coordinator, the response comes from that relay.
+        """Send a request to the coordinator, and return the response as (code, data). The code is empty on success.
+        If a site relay on the way cannot reach the coordinator, the response comes from that relay instead.
         """
         self._numbers += 1
         number = self._numbers
@@ -37,7 +40,9 @@ class Upward:
             del self._waiting[number]
 
     def answered(self, number: int, code: str, data: bytes) -> None:
-        """Deliver the state machine's `Answered` output to the waiting caller."""
+        """Deliver a response, which the state machine reported as `Answered`, to the caller that waits for request
+        `number`.
+        """
         answer = self._waiting.get(number)
         if answer is not None and not answer.done():
             answer.set_result((code, data))

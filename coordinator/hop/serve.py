@@ -1,13 +1,15 @@
 """Listens for children on a TCP or Unix socket, and owns the incoming connections.
 
-This replaces asyncio's server, so that connections count against the limits during their handshake too.
+This module is used instead of asyncio's server, so that a connection already counts against the connection limits
+during its TLS handshake. If children connect faster than the process can serve them, `handshake_queue` decides
+which handshakes are computed.
 
-When children connect faster than the process can serve them, `handshake_queue` decides which handshakes are
-computed.
+Invariants:
 
-Invariants: there are at most `limits.LINKS` authenticated connections and `limits.UNKNOWN` unauthenticated ones.
-An unauthenticated connection lasts no longer than a handshake plus `HELLO_S`, and no number of them can lock out
-a source that has few connections. No input from a peer can stop the listener.
+- There are at most `limits.LINKS` authenticated connections and `limits.UNKNOWN` unauthenticated connections.
+- An unauthenticated connection lasts no longer than a handshake plus `HELLO_S`.
+- No number of unauthenticated connections can lock out a source address that has only a few connections.
+- No input from a peer can stop the listener.
 """
 
 import asyncio
@@ -33,13 +35,14 @@ _LOG = logs.Log("hop")
 
 
 class Strangers(Protocol):
-    """A handler for unauthenticated clients. It is declared as a protocol because its implementation,
-    `enrollment.Door`, is too expensive to import in every worker process.
+    """A handler for clients that do not start with a TLS handshake, such as joining machines. This interface is
+    declared separately because its implementation, `enrollment.Door`, is too expensive to import in every worker
+    process.
     """
 
     async def attend(self, connected: socket.socket, until: float) -> None:
-        """Handle a connection that does not start with a TLS handshake. Its request must arrive by `until` on the
-        event loop's clock.
+        """Handle a connection that does not start with a TLS handshake. The client's request must arrive by
+        `until`, which is a time on the event loop's clock.
         """
         ...
 
@@ -53,7 +56,7 @@ class _Incoming:
         self._connected = connected
 
     def give_way(self) -> None:
-        """Close this connection to make room for a source that has fewer connections."""
+        """Evict this unauthenticated connection, so that a source address with fewer connections can connect."""
         if self.link is not None:
             self.link.drop("evicted: too many unauthenticated connections")
         else:
@@ -61,7 +64,7 @@ class _Incoming:
 
 
 class Server:
-    """Accepts connections until it is closed."""
+    """Accepts the connections of children on one listening socket, until `close` is called."""
 
     def __init__(
         self,
@@ -71,9 +74,11 @@ class Server:
         links_max: int = limits.LINKS,
         strangers: Strangers | None = None,
     ) -> None:
-        """Start accepting on `listener`, which must be non-blocking and is closed together with the server.
+        """Start accepting connections on the socket `listener`. The socket must be non-blocking, and is closed
+        together with the server.
 
-        `own` is None for a Unix socket. `strangers` handles unauthenticated clients; without it, they are denied.
+        `own` holds the TLS credentials, and is None for a Unix socket. `strangers` handles clients that do not
+        start with a TLS handshake, such as joining machines. If `strangers` is None, those clients are denied.
         """
         self.own = own
         """The TLS credentials. If they are replaced after a renewal, new connections use the new ones."""
@@ -136,7 +141,7 @@ class Server:
             return
         if not unix_socket.there(self._path):
             try:
-                fresh = _bound(self._path)
+                fresh = _bind_unix_socket(self._path)
             except OSError as error:
                 _LOG.warning(
                     "cannot recreate the socket file", path=self._path, reason=redaction.reason(error)
@@ -150,7 +155,9 @@ class Server:
         self._loop.call_later(unix_socket.LOOK_S, self._check_socket_file)
 
     def _accept(self) -> None:
-        """Accept a limited batch of connections, so that a flood of new ones cannot starve the open ones."""
+        """Accept at most `ACCEPT_BATCH` pending connections, so that a flood of new connections cannot starve the
+        established connections.
+        """
         for _ in range(ACCEPT_BATCH):
             try:
                 connected, address = self._listener.accept()
@@ -161,13 +168,13 @@ class Server:
                 self._loop.remove_reader(self._listener.fileno())
                 self._loop.call_later(ACCEPT_RETRY_S, self._accept_again)
                 return
-            self._place(connected, str(address[0]) if isinstance(address, tuple) else "")
+            self._register(connected, str(address[0]) if isinstance(address, tuple) else "")
 
     def _accept_again(self) -> None:
         if self._closing is None:
             self._loop.add_reader(self._listener.fileno(), self._accept)
 
-    def _place(self, connected: socket.socket, source: str) -> None:
+    def _register(self, connected: socket.socket, source: str) -> None:
         if len(self._handlers) - len(self._unknown) >= self._links_max:
             connected.close()
             self._log_full()
@@ -217,11 +224,11 @@ class Server:
                 _LOG.warning("denied a connection", reason=connection.refused.message)
             self._links.add(connection)
             try:
-                await self._until_end(connection, incoming)
+                await self._wait_until_closed(connection, incoming)
             finally:
                 self._links.discard(connection)
 
-    async def _until_end(self, connection: link.Link, incoming: _Incoming) -> None:
+    async def _wait_until_closed(self, connection: link.Link, incoming: _Incoming) -> None:
         if self._closing is not None:
             connection.close(self._closing)
         try:
@@ -234,8 +241,8 @@ class Server:
         await connection.lost()
 
     async def _is_non_tls(self, connected: socket.socket, until: float) -> bool:
-        """Return whether the first byte is not that of a TLS handshake. Raises `OSError` if no byte arrives in
-        time.
+        """Return whether the client's first byte shows that it is not starting a TLS handshake. Raises `OSError` if
+        no byte arrives by the deadline `until`.
         """
         readable = asyncio.Event()
         self._loop.add_reader(connected.fileno(), readable.set)
@@ -250,7 +257,9 @@ class Server:
         return first != TLS_HANDSHAKE
 
     async def _greet(self, connected: socket.socket, until: float) -> link.Link:
-        """Perform the handshake and return the connection."""
+        """Authenticate an incoming connection, by TLS handshake or by the peer credentials of a Unix socket, and
+        return its `Link`.
+        """
         if self.own is None:
             peer = link.unix_peer(connected)
             connection = link.Link(self._events, lambda _: peer)
@@ -282,7 +291,7 @@ async def serve(
         _listen(listener)
     except OSError as error:
         listener.close()
-        raise _explained(error, f"{address}:{port}") from error
+        raise _listen_error(error, f"{address}:{port}") from error
     return Server(listener, own, events, links_max, strangers)
 
 
@@ -293,14 +302,14 @@ async def serve_unix(path: str, events: link.LinkEvents, *, links_max: int = lim
     size = len(os.fsencode(path))
     if size > limits.UNIX_PATH_BYTES:
         raise errors.UsageError(f"the socket path is too long: {size} bytes (limit {limits.UNIX_PATH_BYTES})")
-    _clear(path)
+    _remove_stale_socket(path)
     try:
-        return Server(_bound(path), None, events, links_max)
+        return Server(_bind_unix_socket(path), None, events, links_max)
     except OSError as error:
-        raise _explained(error, path) from error
+        raise _listen_error(error, path) from error
 
 
-def _bound(path: str) -> socket.socket:
+def _bind_unix_socket(path: str) -> socket.socket:
     """Create a listening Unix socket at `path`. Raises `OSError` on failure."""
     unix_socket.make_folder(path)
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -319,9 +328,9 @@ def _listen(listener: socket.socket) -> None:
     listener.listen(limits.LINKS)  # if the backlog overflowed, `tcp.waited_s` would miss seconds of waiting
 
 
-def _clear(path: str) -> None:
-    """Remove the socket file of a process that has exited. Raises `InUseError` if a process is still listening on
-    it.
+def _remove_stale_socket(path: str) -> None:
+    """Remove a stale Unix socket file that an exited process has left behind. Raises `InUseError` if a process is
+    still listening on the socket.
     """
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         probe.settimeout(limits.DIAL_TIMEOUT_S)
@@ -332,12 +341,12 @@ def _clear(path: str) -> None:
         except FileNotFoundError:
             return
         except OSError as error:
-            raise _explained(error, path) from error
+            raise _listen_error(error, path) from error
         else:
             raise errors.InUseError(f"{path} is in use by another process")
 
 
-def _explained(error: OSError, place: str) -> errors.TiercastError:
+def _listen_error(error: OSError, place: str) -> errors.TiercastError:
     match error.errno:
         case errno.EADDRINUSE:
             return errors.InUseError(

@@ -1,5 +1,5 @@
-"""Routes and authorizes connections for the services that use the same ports as configuration traffic. A
-connection's preface selects its service.
+"""Routes and authorizes connections for the services that share their ports with configuration traffic, such as
+artifacts and published keys. The first bytes of a connection (its preface) select the service.
 """
 
 import socket
@@ -13,7 +13,9 @@ from coordinator.trust import peers, signing
 
 
 class Router:
-    """Passes the connections that start like `preface` to `service`, and all others to `others`."""
+    """Passes a connection to `service` if its first byte is the first byte of `preface`, and passes all other
+    connections to `others`.
+    """
 
     def __init__(self, preface: bytes, service: serve.Strangers, others: serve.Strangers) -> None:
         self._preface, self._service, self._others = preface, service, others
@@ -26,8 +28,8 @@ class Router:
 def admitted(
     content: mirror.Content, peer: peers.PeerIdentity, admission: bytes, *, may_be_unassigned: bool = False
 ) -> objects.Admission:
-    """Authorize a client by the rules for server agents, and return its membership record. Raises
-    `NotAllowedError` if the client is not authorized.
+    """Authorize a client of the artifact or published-keys service, and return its membership record. The rules are
+    those that apply to a server agent. Raises `NotAllowedError` if the client is not authorized.
     """
     situation = authorization.Situation(content, signing.Keyring(peer.cluster, content.trust.content), None)
     as_agent = messages.Hello(

@@ -1,11 +1,14 @@
-"""A connection over which one server copies the coordinator's store to another. It shares the coordinator's port.
+"""Implements the connection over which one server copies the coordinator's store to another server.
 
-The connection starts with `PREFACE` instead of a TLS handshake, so it needs no port of its own. Mutual TLS
-follows, and then length-prefixed messages in both directions. Artifacts use the same kind of connection with another
-`Service`.
+The connection starts with `PREFACE` instead of a TLS handshake, so it can share the coordinator's port. The preface
+is followed by mutual TLS, and then by length-prefixed messages in both directions. Artifact transfers use the same
+kind of connection with a different `Service`.
 
-Invariants: the peer is authenticated before the first message. Messages have a size limit. The connection is
-closed if the peer is silent for too long.
+Invariants:
+
+- The peer is authenticated before the first message.
+- Every message has a size limit.
+- The connection is closed if the peer is silent for too long.
 """
 
 import asyncio
@@ -25,7 +28,9 @@ BUFFER_BYTES: Final = 1024 * 1024
 
 
 class Service(NamedTuple):
-    """What a connection is used for, and its limits."""
+    """The parameters of one kind of connection: the bytes that start it, its message size limit and its idle
+    timeout.
+    """
 
     preface: bytes
     message_bytes: int
@@ -36,7 +41,7 @@ STORE: Final = Service(PREFACE, MESSAGE_BYTES, limits.SILENT_S)
 
 
 class Stream:
-    """One end of the connection, after the handshake."""
+    """One end of an authenticated connection that carries length-prefixed messages."""
 
     def __init__(
         self,
@@ -58,8 +63,8 @@ class Stream:
             async with asyncio.timeout(self._service.silent_s):
                 self._writer.writelines((len(data).to_bytes(HEADER_BYTES, "big"), data))
                 await self._writer.drain()
-        except (OSError, TimeoutError) as wrong:
-            raise _ended(wrong) from wrong
+        except (OSError, TimeoutError) as error:
+            raise _connection_lost_error(error) from error
 
     async def receive(self) -> bytes:
         """Return the next message. Raises `UnreachableError` if the connection has failed, and `ProtocolError` if
@@ -72,8 +77,8 @@ class Stream:
                     f"the peer sent a message that is too large: {size} bytes (limit {self._service.message_bytes})"
                 )
             return await self._read(size)
-        except (OSError, TimeoutError, EOFError) as wrong:
-            raise _ended(wrong) from wrong
+        except (OSError, TimeoutError, EOFError) as error:
+            raise _connection_lost_error(error) from error
 
     async def _read(self, size: int) -> bytes:
         """Read `size` bytes. The timeout applies to periods of silence, not to the total time, because the
@@ -96,8 +101,8 @@ class Stream:
 
 
 async def read_preface(connected: socket.socket, service: Service) -> None:
-    """Consume the service's preface. Raises `OSError` if the connection fails, and `ProtocolError` if the client
-    sent something else.
+    """Read the fixed bytes (the preface) with which a client selects this service. Raises `OSError` if the
+    connection fails, and `ProtocolError` if the client sent other bytes.
     """
     data = b""
     while len(data) < len(service.preface):
@@ -136,19 +141,19 @@ async def dial(
         if local_address is not None:
             connected.bind((local_address, 0))
         async with asyncio.timeout(limits.DIAL_TIMEOUT_S):
-            reader, writer = await _encrypted(connected, (address, port), own, service.preface)
-    except (OSError, TimeoutError) as wrong:
+            reader, writer = await _connect_tls(connected, (address, port), own, service.preface)
+    except (OSError, TimeoutError) as error:
         connected.close()
         raise errors.UnreachableError(
-            f"{address}:{port} cannot be reached: {redaction.reason(wrong)}"
-        ) from wrong
+            f"{address}:{port} cannot be reached: {redaction.reason(error)}"
+        ) from error
     except BaseException:
         connected.close()
         raise
     return _stream(reader, writer, own, service)
 
 
-async def _encrypted(
+async def _connect_tls(
     connected: socket.socket, place: tuple[str, int], own: link.Own, preface: bytes
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     loop = asyncio.get_running_loop()
@@ -172,5 +177,5 @@ def _stream(
         raise
 
 
-def _ended(wrong: BaseException) -> errors.UnreachableError:
-    return errors.UnreachableError(f"the connection was lost: {redaction.reason(wrong)}")
+def _connection_lost_error(error: BaseException) -> errors.UnreachableError:
+    return errors.UnreachableError(f"the connection was lost: {redaction.reason(error)}")

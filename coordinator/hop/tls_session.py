@@ -1,11 +1,14 @@
-"""One end of a TLS connection, without I/O: an `ssl.SSLObject` whose buffers are shared by all sessions in a
-thread.
+"""Implements one end of a TLS connection without doing any I/O. A session is an `ssl.SSLObject` that shares its
+buffers with all other sessions of the same thread.
 
-OpenSSL implements all of TLS. With buffers per connection, a parent that cycles through many children would
-always miss the CPU cache, and each buffer would stay as large as the largest frame.
+OpenSSL implements all of TLS. The buffers are shared for two reasons. With one pair of buffers per connection, a
+parent that cycles through many children would always miss the CPU cache. Each buffer would also stay as large as
+the largest frame.
 
-Invariants: the shared buffers are empty whenever a method returns or raises, so no byte can leak from one session
-to another. They only ever hold wire data, and an incomplete record stays inside OpenSSL.
+Invariants:
+
+- The shared buffers are empty whenever a method returns or raises, so no byte can leak from one session to another.
+- The shared buffers hold only bytes as they are sent on the network. An incomplete TLS record stays inside OpenSSL.
 """
 
 import contextlib
@@ -46,11 +49,11 @@ class Session:
         """
 
     def receive(self, data: bytes) -> bytes:
-        """Process bytes from the wire and return any complete plaintext. A client passes empty data to start its
-        handshake.
+        """Process bytes from the network, and return the plaintext of all complete TLS records. A client passes
+        empty data to start its handshake.
 
-        The caller must send `unsent` afterwards. Raises `ssl.SSLError` if the data is invalid or the handshake
-        fails.
+        After each call, the caller must send the bytes in the attribute `unsent` to the peer. Raises `ssl.SSLError`
+        if the data is invalid or the handshake fails.
         """
         incoming, records = self._incoming, []
         try:
@@ -77,9 +80,9 @@ class Session:
     def encrypt(self, data: bytes | bytearray | memoryview) -> bytes:
         """Encrypt `data` and return the bytes to send. Raises `ssl.SSLError` if the session has failed."""
         try:
-            taken = self._records.write(data)
-            while taken < len(data):
-                taken += self._records.write(memoryview(data)[taken:])
+            written_bytes = self._records.write(data)
+            while written_bytes < len(data):
+                written_bytes += self._records.write(memoryview(data)[written_bytes:])
         finally:
             encrypted = self._outgoing.read()
         return encrypted

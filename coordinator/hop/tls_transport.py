@@ -1,10 +1,15 @@
-"""Adds TLS to a connection by placing a `tls_session` between the event loop's TCP transport and a protocol.
+"""Adds TLS to a connection by placing a `tls_session` between the event loop's TCP transport and an asyncio
+protocol.
 
-The event loop still handles sockets, queues and flow control. The handshakes of one event loop are computed in the
-order that `handshake_queue` decides, and in short slices, so that the open connections are served in between.
+The event loop still handles sockets, queues and flow control. `handshake_queue` decides the order in which the
+handshakes of one event loop are computed. The computation runs in short time slices, so that the open connections
+are served between the slices.
 
-Invariants: if the handshake fails, the protocol is never called. Otherwise it receives `connection_made`, its
-data in order, and exactly one `connection_lost`.
+Invariants:
+
+- If the handshake fails, the protocol is never called.
+- If the handshake succeeds, the protocol receives `connection_made`, then the data in order, and then exactly one
+  `connection_lost`.
 """
 
 import asyncio
@@ -27,7 +32,7 @@ BUSY_ALERT = b"\x15\x03\x03\x00\x02\x02\x50"
 
 
 class BusyError(ConnectionError):
-    """The server of this handshake is overloaded and has rejected it."""
+    """The server rejected the TLS handshake because it is overloaded."""
 
 
 async def start(
@@ -39,32 +44,37 @@ async def start(
     response_s: float | None = None,
     may_reject: bool = True,
 ) -> None:
-    """Start TLS on a TCP connection, and return after the handshake. The caller must limit the total time.
+    """Start TLS on a TCP connection, and return when the handshake is complete. The caller must limit the total
+    time.
 
-    `response_s` limits each wait for the peer, excluding the time that the handshake spends in this process's
-    queue. If `may_reject` is set, an overloaded server may reject a handshake that has been queued for longer
-    than Tiercast's own clients wait. Raises `OSError`, such as `ssl.SSLError`, `BusyError` or `TimeoutError`.
+    `response_s` limits each wait for the peer, but does not include the time that the handshake spends in this
+    process's queue. If `may_reject` is set and this server is overloaded, the server may reject a handshake that
+    has been queued for longer than Tiercast's own clients wait.
+
+    Raises a subclass of `OSError` on failure, such as `ssl.SSLError`, `BusyError` or `TimeoutError`.
     """
     loop = asyncio.get_running_loop()
     # asyncio leaves this out for a socket that was created without the number of its protocol
     connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    made = _Transport(tls_session.Session(context, server_side=server_side), protocol, connected, response_s)
-    made.may_reject = may_reject
+    transport = _Transport(
+        tls_session.Session(context, server_side=server_side), protocol, connected, response_s
+    )
+    transport.may_reject = may_reject
     try:
-        await loop.connect_accepted_socket(lambda: made, connected)
+        await loop.connect_accepted_socket(lambda: transport, connected)
     except BaseException:
-        made.connection_lost(None)  # uvloop closes without this call, also after a whole handshake
+        transport.connection_lost(None)  # uvloop closes without this call, also after a whole handshake
         raise
     try:
-        problem = await made.handshake
+        problem = await transport.handshake
     except asyncio.CancelledError:
-        made.abort()
+        transport.abort()
         raise
     if problem is not None:
         raise problem
 
 
-class _Turns:
+class _HandshakeScheduler:
     """Computes the queued handshakes of one event loop."""
 
     def __init__(self) -> None:
@@ -92,12 +102,12 @@ class _Turns:
             self.wake()
 
 
-_TURNS = weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _Turns]()
+_SCHEDULERS = weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _HandshakeScheduler]()
 
 
 class _Transport(asyncio.Transport, asyncio.Protocol):
-    """The TLS layer. It acts as a protocol towards the TCP transport, and as a transport towards the protocol
-    above.
+    """The TLS layer of a connection. The TCP transport sees this object as its protocol, and the application's
+    protocol sees it as its transport.
     """
 
     __slots__ = (
@@ -116,7 +126,7 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
         self._socket = connected
         self._response_s = response_s
         self._timer: asyncio.TimerHandle | None = None
-        self._turns = _TURNS.setdefault(asyncio.get_running_loop(), _Turns())
+        self._turns = _SCHEDULERS.setdefault(asyncio.get_running_loop(), _HandshakeScheduler())
         self._queued: bytes | None = None
         """The received bytes that wait for this handshake's turn, or None if the handshake is not in the queue."""
         self._has_sent = False
@@ -147,9 +157,9 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
         session = self._session
         try:
             plain = session.receive(data)
-        except ssl.SSLError as wrong:
+        except ssl.SSLError as error:
             self._below.write(session.unsent)
-            self._fail(wrong)
+            self._fail(error)
             return
         if session.unsent:
             self._below.write(session.unsent)
@@ -169,7 +179,7 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
         self.abort()  # as above
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Report the closed connection to the protocol above. A second call has no effect."""
+        """Tell the application's protocol that the connection has closed. A second call has no effect."""
         self._closing = True
         self._stop_timer()
         self._turns.queue.remove(self)
@@ -197,7 +207,7 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
     # The handshake.
 
     def _queue(self, data: bytes) -> None:
-        """Keep the received bytes until it is this handshake's turn."""
+        """Buffer received handshake bytes until the handshake queue selects this connection."""
         self._stop_timer()
         if self._queued is None:
             try:
@@ -242,8 +252,8 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
             self._timer = asyncio.get_running_loop().call_later(self._response_s, self._expire)
 
     def _expire(self) -> None:
-        """Time out the handshake, but only after the event loop has polled the socket once more. If this process
-        has had no CPU time, the peer's response may be waiting unread.
+        """Time out the TLS handshake, but only after the event loop has polled the socket once more. If this
+        process was starved of CPU time, the peer's response may already be waiting in the socket.
         """
         problem = TimeoutError("the peer did not respond to the TLS handshake")
         self._timer = asyncio.get_running_loop().call_later(LAST_POLL_S, self._fail, problem)
@@ -259,15 +269,15 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
         if not self._closing:
             try:
                 self._below.write(self._session.encrypt(data))
-            except ssl.SSLError as wrong:
-                self._fail(wrong)
+            except ssl.SSLError as error:
+                self._fail(error)
 
     def close(self) -> None:
-        """Close gracefully: wait until the peer has read all data and has closed its end. The caller enforces a
-        timeout with `abort`.
+        """Close the connection gracefully, by waiting until the peer has read all data and has closed its end. To
+        enforce a timeout, the caller must call `abort`.
 
-        Closing a socket while data is still arriving resets the connection, and the peer could lose data that it
-        has not read yet.
+        The wait is needed because closing a socket while data is still arriving resets the connection. The peer
+        could then lose data that it has not read yet.
         """
         if not self._closing:
             self._closing = True

@@ -1,7 +1,8 @@
-"""Connections between the servers of a site, over which they exchange their reports about standbys.
+"""Implements the connections over which the servers of a site exchange failover reports, with which they vote on
+the active instance of a program.
 
-They use the port of the server agent. A connection starts with `PREFACE` and continues with mutual TLS. The server that has
-connected then sends requests, and receives one response to each.
+The connections use the port of the server agent. A connection starts with `PREFACE` and continues with mutual TLS.
+The server that opened the connection then sends requests, and receives one response to each request.
 """
 
 import asyncio
@@ -30,10 +31,12 @@ Respond = Callable[[names.ServerId, bytes], Awaitable[bytes]]
 
 
 class Connection:
-    """One authenticated connection."""
+    """An authenticated connection between two servers that vote on failovers."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, own: link.Own) -> None:
-        """Wrap a TLS stream and identify its peer. If that fails, close the stream and raise `IdentityError`."""
+        """Wrap a TLS stream and identify its peer. If the peer is not trusted, close the stream and raise
+        `IdentityError`.
+        """
         self._reader, self._writer, self._own = reader, writer, own
         try:
             self.peer = own.peer(writer.transport)
@@ -66,7 +69,9 @@ class Connection:
 
 
 async def connect(contact: records.Contact, own: link.Own, local_address: str | None) -> Connection:
-    """Connect to another server. Raises one of `PROBLEMS`."""
+    """Connect to another server that votes on failovers. On failure, raises one of the exception types in
+    `PROBLEMS`.
+    """
     async with asyncio.timeout(RESPONSE_S):
         connected = await tcp.connect(contact.address, limits.PORT_SHELL, local_address)
         try:
@@ -85,8 +90,8 @@ async def connect(contact: records.Contact, own: link.Own, local_address: str | 
 
 
 class Listener:
-    """Accepts voter connections on the server agent's port, and passes all other connections that do not start
-    with TLS to `others`.
+    """Accepts connections from failover voters on the server agent's port. Every other connection that does not
+    start with a TLS handshake is passed to `others`.
     """
 
     def __init__(self, own: link.Own, respond: Respond, others: serve.Strangers) -> None:
@@ -122,7 +127,9 @@ class Listener:
             connection.close()
 
     def close(self) -> None:
-        """End all connections, so that the agent does not wait for them when it stops."""
+        """Close all connections from failover voters, so that the server agent does not wait for them when it
+        stops.
+        """
         self._closed = True
         for connection in tuple(self._open):
             connection.close()

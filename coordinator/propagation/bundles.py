@@ -1,8 +1,8 @@
-"""Defines a bundle: a file that carries to a site what the coordinator would otherwise send over the network.
-This module does no I/O.
+"""Defines a bundle, which is a file that carries to a site what the coordinator would otherwise send over the
+network. This module does no I/O.
 
-The objects in a bundle go through `intake` like those from a parent, so a bundle can do nothing that a parent
-could not.
+The module `intake` verifies the objects in a bundle exactly as it verifies the objects from a parent. A bundle can
+therefore do nothing that a parent could not do.
 """
 
 import msgspec
@@ -46,8 +46,8 @@ class Bundle(msgspec.Struct, frozen=True):
 
 
 class Signed(msgspec.Struct, frozen=True, array_like=True):
-    """A bundle as it is stored. `trust` contains the chain of endorsements from the keys that a server knows to
-    the key that signed `bundle`.
+    """A signed bundle in its stored form. `trust` is the trust bundle, with which a server can extend its trust
+    from the signing keys that it knows to the key that signed `bundle`.
     """
 
     trust: bytes
@@ -55,7 +55,7 @@ class Signed(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Receipt(msgspec.Struct, frozen=True):
-    """The payload of a receipt: the acks of the site's servers after an import."""
+    """The content of the receipt that a site returns after importing a bundle: the acks of the site's servers."""
 
     rows: tuple[messages.Row, ...]
 
@@ -65,7 +65,9 @@ def sign(signer: signing.Signer, trust: bytes, bundle: Bundle) -> bytes:
 
 
 def verify(data: bytes, keyring: signing.Keyring) -> Bundle:
-    """Return the bundle if this cluster's coordinator has signed it. Raises `SignatureError` otherwise."""
+    """Decode a bundle and verify that this cluster's coordinator signed it. Raises `SignatureError` if the
+    verification fails.
+    """
     try:
         signed = msgspec.msgpack.decode(data, type=Signed)
         if signing.opened(signed.bundle).cluster != keyring.cluster:
@@ -76,7 +78,9 @@ def verify(data: bytes, keyring: signing.Keyring) -> Bundle:
 
 
 def check(bundle: Bundle, receiver: intake.Intake, server_id: names.ServerId) -> None:
-    """Raise `RefusedError` if a bundle is for another site, or is older than what the receiver has accepted."""
+    """Raise `RefusedError` if a bundle is for another site, or is older than the configuration that this server has
+    accepted.
+    """
     if server_id not in bundle.servers:
         raise errors.RefusedError(
             f"the bundle is for site {bundle.site}, but this server does not belong to that site"
@@ -89,8 +93,8 @@ def check(bundle: Bundle, receiver: intake.Intake, server_id: names.ServerId) ->
 
 
 def feed(bundle: Bundle, receiver: intake.Intake) -> list[intake.Output]:
-    """Offer a bundle to the receiver. Repeat the call until `is_taken` returns True, because the receiver stores
-    one batch at a time.
+    """Pass the content of a bundle to a server's `Intake`, as if a parent had sent it. The intake stores one batch
+    at a time, so the caller must repeat the call until `is_taken` returns True.
     """
     outputs = list(receiver.offered(_NO_LINK, messages.Offer(bundle.objects, None)))
     for body in bundle.bodies:
@@ -101,8 +105,8 @@ def feed(bundle: Bundle, receiver: intake.Intake) -> list[intake.Output]:
 
 
 def is_taken(bundle: Bundle, receiver: intake.Intake) -> bool:
-    """Return whether the receiver is finished with a bundle: it has stored the whole bundle, already has a newer
-    target, or has rejected the bundle's target.
+    """Return whether a server's `Intake` has finished processing a bundle. That is the case if it has stored the
+    whole bundle, already has a newer configuration, or has rejected the bundle's configuration.
     """
     serial = receiver.content.numbers.target
     is_complete = serial == bundle.serial and all(body.digest in receiver.shelf for body in bundle.bodies)

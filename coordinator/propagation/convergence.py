@@ -1,22 +1,25 @@
-"""Computes the coordinator's view of how far each server has come with the current target, from the per-server
-states (rows) that relays report.
+"""Computes, on the coordinator, how far each server has progressed with the current rollout. The input is the
+per-server states (rows) that site relays report.
 
 A server is counted in up to three sets:
 
-- It is *targeted* (`asked`) if the target's document lists it, or if an older document did and the server has not
-  acked `released` yet.
-- It is *reachable* while it is connected. If it has been connected since the activation, it also stays reachable
-  until it has finished. If it disconnects before then, it becomes `lost` after a grace period of
-  `limits.SILENT_S`, which allows for a change of parent. A connection that fell silent before the activation does
-  not count, even if the silence was only noticed afterwards.
-- It is *ready* if its latest ack is reported on an open connection and has exactly the expected version, digest
-  and level.
+- A server is *targeted* (`asked`) if the active document lists it. A server that only an older document listed
+  stays targeted until it has acked `released`.
+- A server is *reachable* while it is connected. A server that has been connected since the activation also stays
+  reachable until it has finished. If such a server disconnects before it has finished, it becomes `lost` after a
+  grace period of `limits.SILENT_S`, which allows for a change of parent. A connection that fell silent before the
+  activation does not count, even if the silence was only noticed afterwards.
+- A server is *ready* if its latest ack is reported on an open connection and has exactly the expected version,
+  digest and level.
 
 Offline servers never block a rollout. docs/reference/states.md defines the states. The counts are updated as rows
 arrive, so a row costs the same with ten servers as with ten thousand.
 
-Invariants: an ack for another version or digest never counts. `ready <= reachable <= asked` always holds. The
-result does not depend on how the rows and disconnects of different connections are interleaved.
+Invariants:
+
+- An ack for another version or digest never counts.
+- `ready <= reachable <= asked` always holds.
+- The result does not depend on how the rows and disconnects of different connections are interleaved.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -48,7 +51,7 @@ _PROGRESS = (messages.Level.ACCEPTED, messages.Level.APPLIED, _READY)
 
 
 class Convergence:
-    """The state of every server relative to one target."""
+    """Tracks the progress of every server with the current rollout."""
 
     def __init__(self) -> None:
         self.facts: dict[names.ServerId, Facts] = {}
@@ -81,11 +84,13 @@ class Convergence:
     # --- the target ------------------------------------------------------------------------------------------------
 
     def expect(self, target: objects.Target | None) -> None:
-        """Set which servers should run a revision other than the target's active one. Call `activate` afterwards."""
+        """Record which servers should run a revision other than the active revision, as during a staged rollout.
+        The caller must call `activate` afterwards.
+        """
         before, self.expected = self.expected, expected.Expected(target)
         self._has_window = target is not None and target.window is not None
-        asked = ((server, item.site) for server, item in self.asked.items())
-        for server in self.expected.changed(before, asked):
+        targeted = ((server, item.site) for server, item in self.asked.items())
+        for server in self.expected.changed(before, targeted):
             facts = self.facts[server]
             facts.latched, facts.done, facts.silent = bool(facts.links), False, False
 
@@ -97,7 +102,10 @@ class Convergence:
         request: Mapping[names.ServerId, Asked],
         now: float,
     ) -> None:
-        """Start tracking a new target, or the same one after a restart, and recompute the state of every server."""
+        """Start tracking the rollout of a configuration version, and recompute the state of every server. `request`
+        lists the servers that the rollout targets. After a coordinator restart, this is also called for the rollout
+        that was already in progress.
+        """
         same = (version, digest) == (self.version, self.digest)
         placing = names.NO_VERSION if self.version == names.NO_VERSION else version
         self.rollout, self.version, self.digest = rollout, version, digest
@@ -108,8 +116,8 @@ class Convergence:
         self._recount(now, anew=not same)
 
     def excuse(self, servers: frozenset[names.ServerId], now: float) -> None:
-        """Set the servers that are in maintenance. A server that is still disconnected afterwards is offline, not
-        lost.
+        """Set the servers that are in maintenance. If a server is still disconnected when its maintenance ends, it
+        counts as offline instead of `lost`.
         """
         if servers == self.excused:
             return
@@ -124,8 +132,8 @@ class Convergence:
             self._grace.pop(server, None)
 
     def _set_targeted(self, request: Mapping[names.ServerId, Asked], placing: names.Version) -> None:
-        """Set the targeted servers. `placing` is the oldest version that a newly targeted server can have, if
-        known.
+        """Set the servers that the rollout targets. `placing` is the oldest configuration version that a newly
+        added server can have, or `NO_VERSION` if that is unknown.
         """
         if request == self.asked:
             return
@@ -140,8 +148,8 @@ class Convergence:
             facts.asked = self.asked.get(server)
 
     def seen(self, seen: Mapping[names.ServerId, Seen], now: float, wall: float, before: float = 0.0) -> None:
-        """Load the server states that a previous leader committed. A loaded state never makes a server count as
-        connected.
+        """Load the server states that a previous leader committed to the store. A loaded state never makes a server
+        count as connected.
 
         A server that had not finished the current rollout gets a grace period to reconnect. `before` is the last
         wall-clock time at which the previous leader is known to have been active.
@@ -158,7 +166,9 @@ class Convergence:
         self._recount(now, keep_since=True)
 
     def remember(self, server: names.ServerId, ack: messages.AckState | None, last: float) -> Seen:
-        """Return the state to commit for a server. `ack` is its last ack, in the form in which acks are stored."""
+        """Return the state of a server that the coordinator commits to the store for the next leader. `ack` is the
+        server's last ack in its stored form, and `last` is the wall-clock time of the server's last message.
+        """
         facts = self.facts[server]
         owes = server in self.asked and facts.latched and not facts.done and not facts.silent
         owed = self.rollout if owes else names.RolloutId("")
@@ -167,13 +177,15 @@ class Convergence:
     # --- reports ---------------------------------------------------------------------------------------------------
 
     def row(self, link: names.LinkId, row: messages.Row, now: float) -> None:
-        """Record the state of one server, as reported on `link` by its relay or by the server itself."""
+        """Record the state of one server, which its site relay or the server itself has reported on the connection
+        `link`.
+        """
         server, ack = row.server, row.ack
         facts = self.facts.get(server)
         if facts is None:
             facts = self.facts[server] = Facts({})
         if ack is not None and facts.is_outdated_by(ack):
-            facts.ack, facts.oldest, facts.heard = ack, _oldest(ack, facts.oldest), True
+            facts.ack, facts.oldest, facts.heard = ack, _oldest_version(ack, facts.oldest), True
         if row.linked:
             facts.silent = False
             if link not in facts.links:
@@ -185,7 +197,7 @@ class Convergence:
             del facts.links[link]
             self._by_link.get(link, {}).pop(server, None)
             self._clear_duplicate(server, facts)
-            self._lost(
+            self._record_disconnect(
                 facts, now, now - limits.SILENT_S
             )  # the relay waits this long before it reports a disconnect
         facts.remark, facts.refused = (row.remark, "") if row.linked else ("", row.remark)
@@ -197,18 +209,18 @@ class Convergence:
         """
         listed = tuple(rows)
         if full:
-            kept = {row.server for row in listed}
-            for server in [s for s in self._by_link.get(link, {}) if s not in kept]:
+            listed_servers = {row.server for row in listed}
+            for server in [s for s in self._by_link.get(link, {}) if s not in listed_servers]:
                 self._unlink(link, server, now, now)
         for row in listed:
             self.row(link, row, now)
 
     def group(self, link: names.LinkId, group: messages.Group, now: float) -> Sequence[messages.Row]:
-        """Record a group of acks that differ only in their per-server parts, using a fast path. Return the rows
-        that the fast path cannot handle, which the caller must pass to `rows`.
+        """Record the acks of a group of servers that report the same progress, using a fast path. Return the
+        per-server states that the fast path cannot handle, which the caller must pass to `rows`.
 
-        The fast path covers servers that were applying the revision and are still applying it or are now ready.
-        Its result is the same as that of calling `row` for each server.
+        The fast path covers servers that were applying the revision, and that are either still applying it or are
+        now ready. The result is the same as that of calling `row` for each server.
         """
         shared, version, linked = group.shared, self.version, self._by_link.get(link, {})
         is_expected = (shared.version, shared.digest, shared.outcome) == (version, self.digest, _OK)
@@ -244,30 +256,31 @@ class Convergence:
             self._mark_changed(now)
 
     def link_down(self, link: names.LinkId, now: float, heard: float | None = None) -> None:
-        """Record that a relay or a directly connected server has disconnected, along with every server behind it.
+        """Record that a site relay or a directly connected server has disconnected. All servers that were connected
+        through that relay count as disconnected too.
 
-        If the peer fell silent, `heard` is the time of its last message. Otherwise the peer counts as alive until
-        now.
+        If the connection timed out, `heard` is the time of the peer's last message. If `heard` is None, the peer is
+        assumed to have been alive until `now`.
         """
         for server in list(self._by_link.get(link, {})):
             self._unlink(link, server, now, now if heard is None else heard)
         self._by_link.pop(link, None)
 
-    def _unlink(self, link: names.LinkId, server: names.ServerId, now: float, heard: float) -> None:
+    def _unlink(self, link: names.LinkId, server: names.ServerId, now: float, last_heard_at: float) -> None:
         facts = self.facts[server]
         facts.links.pop(link, None)
         self._by_link[link].pop(server, None)
         self._clear_duplicate(server, facts)
-        self._lost(facts, heard, heard)
+        self._record_disconnect(facts, last_heard_at, last_heard_at)
         self._evaluate(server, facts, now)
 
-    def _lost(self, facts: Facts, heard: float, ended: float) -> None:
-        """Record a disconnect. `heard` is the time of the last message, and `ended` the earliest possible time of
-        the disconnect.
+    def _record_disconnect(self, facts: Facts, last_heard_at: float, ended: float) -> None:
+        """Record that a server has lost a connection. `last_heard_at` is the time of the server's last message, and `ended`
+        is the earliest time at which the server can have disconnected.
         """
         if not facts.links:
             has_version = facts.ack is not None and facts.ack.version == self.version
-            facts.since, facts.silent = heard, ended < self.activated and not has_version
+            facts.since, facts.silent = last_heard_at, ended < self.activated and not has_version
 
     def _clear_duplicate(self, server: names.ServerId, facts: Facts) -> None:
         if len(facts.links) < 2:
@@ -275,7 +288,9 @@ class Convergence:
             self._duplicates.discard(server)
 
     def tick(self, now: float) -> None:
-        """Expire grace periods, and flag the servers that have had two connections for too long."""
+        """Re-evaluate the disconnected servers whose time to reconnect has run out. Also flag each server that has
+        had two connections for so long that two machines probably share its identity.
+        """
         for server, since in self._duplicate_since.items():
             if now - since > TWOFOLD_S and server not in self._duplicates:
                 self._duplicates.add(server)
@@ -285,14 +300,16 @@ class Convergence:
 
     @property
     def deadline(self) -> float | None:
-        """Return when the next grace period expires, if any."""
+        """Return the next time at which a disconnected server runs out of time to reconnect, or None if no server
+        is being waited for.
+        """
         return min(self._grace.values()) if self._grace else None
 
     # --- evaluation -------------------------------------------------------------------------------------------------
 
     def _recount(self, now: float, *, keep_since: bool = False, anew: bool = False) -> None:
-        """Recompute the state of every server and all counts. If `anew` is set, servers that had finished the
-        rollout must finish it again.
+        """Recompute the rollout state of every server, and the number of servers in each state. If `anew` is set,
+        the progress of all servers is reset, so servers that had finished must finish again.
         """
         counts, reachable = dict.fromkeys(WORST_FIRST, 0), 0
         version, applying, staged, excused = self.version, 0, bool(self.expected), self.excused
@@ -330,7 +347,7 @@ class Convergence:
         self._mark_changed(now)
 
     def _evaluate(self, server: names.ServerId, facts: Facts, now: float) -> None:
-        """Compute the state of one server and update the counts."""
+        """Recompute the rollout state of one server, and update the number of servers in each state."""
         before, was_reachable = facts.sync, facts.reachable
         if facts.links:
             facts.latched = True
@@ -355,7 +372,9 @@ class Convergence:
 
     @staticmethod
     def _update_since(facts: Facts, before: Sync, now: float) -> None:
-        """Update when the server entered its state. An offline server keeps the time of its last message."""
+        """Update the time at which a server entered its current state. For an offline server, this stays the time
+        of its last message.
+        """
         counts = bool(facts.links) or facts.sync is Sync.UNKNOWN
         if facts.since == 0.0 or (facts.sync is not before and counts):
             facts.since = now
@@ -367,7 +386,7 @@ class Convergence:
     def _actual_sync(self, server: names.ServerId, facts: Facts, request: Asked, now: float) -> Sync:
         reached = self._reached(facts.ack, leaving=request.leaving)
         if self.expected:
-            reached = self._staged(server, facts.ack, request, reached)
+            reached = self._staged_state(server, facts.ack, request, reached)
         if self.defers(server) and reached in {Sync.APPLYING, Sync.LEAVING}:
             assert facts.ack is not None
             reached = Sync.HELD if facts.ack.outcome is _OK else Sync.FAILED
@@ -391,11 +410,11 @@ class Convergence:
             facts.latched = False
         return Sync.UNKNOWN if facts.ack is None else Sync.PENDING
 
-    def _staged(
+    def _staged_state(
         self, server: names.ServerId, ack: messages.AckState | None, request: Asked, reached: Sync
     ) -> Sync:
-        """Return the server's state during a staged rollout or an unconfirmed revision. `reached` is its state
-        relative to the active revision.
+        """Return a server's rollout state while a staged rollout or an unconfirmed revision is in progress.
+        `reached` is the state that the server would have if it were expected to run the active revision.
         """
         if self.expected.reverted(ack):
             return Sync.REVERTED
@@ -410,7 +429,9 @@ class Convergence:
         )
 
     def _reached(self, ack: messages.AckState | None, *, leaving: bool) -> Sync:
-        """Return the state that follows from the ack of a connected server."""
+        """Return the rollout state that a connected server's ack implies. `leaving` means that the document no
+        longer lists the server.
+        """
         moving = Sync.LEAVING if leaving else Sync.APPLYING
         if ack is None or ack.version != self.version or ack.digest != self.digest:
             return Sync.STALE if ack is not None and ack.code == messages.STALE else moving
@@ -418,7 +439,9 @@ class Convergence:
 
     @staticmethod
     def _progress(ack: messages.AckState, wanted: messages.Level, moving: Sync) -> Sync:
-        """Return the state that follows from an ack for the expected revision."""
+        """Return the rollout state of a server whose ack refers to the expected revision. `wanted` is the ack level
+        at which the server has finished, and `moving` is the state to return until then.
+        """
         if ack.outcome is messages.Outcome.REFUSED:
             return Sync.STALE
         if ack.outcome is messages.Outcome.FAILED:
@@ -446,17 +469,19 @@ class Convergence:
         return self.expected.others(self._counts, self._reachable, len(self.asked))
 
     def defers(self, server: names.ServerId) -> bool:
-        """Return whether the server's last ack says that it keeps an earlier revision until its maintenance window."""
+        """Return whether the server's last ack reports that the server keeps running an earlier revision until its
+        maintenance window opens.
+        """
         ack = self.facts[server].ack if self._has_window else None
         return ack is not None and ack.code in messages.DEFERRING
 
     def reason(self, server: names.ServerId) -> str:
-        """Return why a server is not ready, as a sentence fragment. Warnings from its parent and from the server
-        come first.
+        """Return a phrase for the status output that explains why a server is not ready. Any warnings from the
+        server's parent and from the server itself come first.
         """
         facts = self.facts[server]
         refused = f"refused: {facts.refused}" if facts.refused and not facts.links else ""
-        parts = (self.remark(server), self._why(server), refused)
+        parts = (self.remark(server), self._state_reason(server), refused)
         return "; ".join(part for part in parts if part)
 
     def remark(self, server: names.ServerId) -> str:
@@ -464,14 +489,14 @@ class Convergence:
         facts = self.facts[server]
         if not facts.links:
             return ""
-        text = facts.ack.detail if facts.ack is not None and _remarks(facts.ack) else ""
+        text = facts.ack.detail if facts.ack is not None and _is_warning(facts.ack) else ""
         duplicate = children.TWINS if server in self._duplicates else ""
         parts = (facts.remark, "" if duplicate in facts.remark else duplicate, text)
         return "; ".join(dict.fromkeys(part for part in parts if part))
 
     def is_good(self, server: names.ServerId) -> bool:
-        """Return whether the server has converged and has no warning. This must be fast: it runs for every server
-        in every health observation.
+        """Return whether the server has converged and has no warning. This method must be fast, because it runs for
+        every server each time that the coordinator checks the health of the system.
         """
         facts = self.facts[server]
         if facts.sync is not _CONVERGED:
@@ -480,7 +505,9 @@ class Convergence:
         return no_warning or not self.remark(server)
 
     def remarked(self) -> list[names.ServerId]:
-        """Return the targeted servers that have a warning. A server without one costs only three field reads."""
+        """Return the servers in the current rollout that have a warning. The scan is cheap, because it reads only
+        three fields of a server that has no warning.
+        """
         return [
             server
             for server in self.asked
@@ -492,7 +519,7 @@ class Convergence:
             and self.remark(server)
         ]
 
-    def _why(self, server: names.ServerId) -> str:
+    def _state_reason(self, server: names.ServerId) -> str:
         facts = self.facts[server]
         ack = facts.ack
         early = self.expected.of(server, self.asked[server].site, ack) if self.expected else None
@@ -513,7 +540,10 @@ class Convergence:
             case Sync.REVERTED if ack is not None:
                 return ack.detail
             case _ if (
-                ack is not None and ack.version == version and (ack.code or ack.detail) and not _remarks(ack)
+                ack is not None
+                and ack.version == version
+                and (ack.code or ack.detail)
+                and not _is_warning(ack)
             ):
                 is_plain = ack.code == messages.ARTIFACT_PENDING or not ack.detail
                 return (ack.detail or ack.code) if is_plain else f"{ack.code}: {ack.detail}"
@@ -529,9 +559,9 @@ class Convergence:
                 )
 
 
-def _remarks(ack: messages.AckState) -> bool:
-    """Return whether the ack's code and detail are a warning, as opposed to the reason for a failure or a
-    rollback.
+def _is_warning(ack: messages.AckState) -> bool:
+    """Return whether the code and detail in an ack are only a warning, as opposed to the reason for a failure, a
+    delay or a rollback.
     """
     return ack.outcome is messages.Outcome.OK and ack.code not in (
         "",
@@ -542,8 +572,10 @@ def _remarks(ack: messages.AckState) -> bool:
     )
 
 
-def _oldest(ack: messages.AckState, before: names.Version) -> names.Version:
-    """Return the oldest version that a server can have after sending this ack."""
+def _oldest_version(ack: messages.AckState, before: names.Version) -> names.Version:
+    """Return the oldest configuration version that a server can still have after it has sent this ack. `before` is
+    the previous result, which is kept if the ack proves nothing newer.
+    """
     if ack.level is messages.Level.RELEASED:
         return names.NO_VERSION
     has_version = ack.outcome is messages.Outcome.FAILED or ack.level >= messages.Level.ACCEPTED

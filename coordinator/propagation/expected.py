@@ -1,9 +1,12 @@
-"""Computes which revision each server should run during a staged rollout or an unconfirmed revision. This module
-does no I/O.
+"""Computes which revision each server should run during a staged rollout, or while a revision is unconfirmed. This
+module does no I/O.
 
-Invariants: the result agrees with what `effective.running` returns on the server itself. A server that reverted
-automatically is recognised by its ack. Servers that should already run the next revision are counted separately,
-so that their failures do not count against the active revision.
+Invariants:
+
+- The result agrees with what `effective.running` returns on the server itself.
+- A server that has reverted automatically is recognised by its ack.
+- Servers that should already run the next revision are counted separately, so that their failures do not count
+  against the active revision.
 """
 
 from collections.abc import Container, Iterable, Mapping
@@ -16,8 +19,8 @@ Runs = tuple[names.Version, names.Digest]
 
 
 class Expected:
-    """The expected revisions under one target. The object is falsy if every server should run the active
-    revision.
+    """Determines which revision each server should run under the current signed target. The object is falsy if
+    every server should run the active revision.
     """
 
     def __init__(self, target: objects.Target | None = None) -> None:
@@ -34,10 +37,11 @@ class Expected:
     def of(
         self, server: names.ServerId, site: names.SiteName, ack: messages.AckState | None = None
     ) -> Runs | None:
-        """Return the prepared revision if this server should already run it, or None if it should run the active
-        one.
+        """Return the version and digest of the prepared revision if a staged rollout has already reached this
+        server. Return None if the server should run the active revision.
 
-        `ack` is the server's last ack. It shows whether the server's version is too old for staged rollouts.
+        `ack` is the server's last ack, which shows whether the server's Tiercast version is too old for staged
+        rollouts.
         """
         target = self._target
         if target is None or target.prepared is None or not effective.is_early(target, server, site):
@@ -49,14 +53,16 @@ class Expected:
     def changed(
         self, before: "Expected", servers: Iterable[tuple[names.ServerId, names.SiteName]]
     ) -> tuple[names.ServerId, ...]:
-        """Return the servers whose expected revision differs from that in `before`."""
+        """Return the servers that should now run a different revision than under the previous expectations,
+        `before`.
+        """
         if not self and not before:
             return ()
         return tuple(server for server, site in servers if self.of(server, site) != before.of(server, site))
 
     def reverted(self, ack: messages.AckState | None) -> bool:
-        """Return whether the ack comes from a server that reverted because the confirmation did not arrive in
-        time.
+        """Return whether the ack comes from a server that has reverted to the previous revision because the new
+        revision was not confirmed in time.
         """
         unconfirmed = None if self._target is None else self._target.unconfirmed
         if ack is None or unconfirmed is None or ack.code != messages.REVERTED:
@@ -69,7 +75,7 @@ class Expected:
     # --- counts -----------------------------------------------------------------------------------------------------
 
     def count(self, server: names.ServerId, site: names.SiteName, facts: server_facts.Facts) -> None:
-        """Update the counts with the current state of a targeted server."""
+        """Update the server counts of a staged rollout with the current state of one server."""
         self._drop(server)
         if self.of(server, site, facts.ack) is not None:
             self._ahead[server] = facts.sync, facts.reachable
@@ -83,22 +89,22 @@ class Expected:
             self._reachable -= reachable
 
     def keep(self, asked: Container[names.ServerId]) -> None:
-        """Forget the servers that are no longer targeted."""
+        """Remove from the counts every server that is not in `asked`, the servers that the rollout still targets."""
         for server in [one for one in self._ahead if one not in asked]:
             self._drop(server)
 
     def is_ahead(self, server: names.ServerId) -> bool:
-        """Return whether the server should already run the next revision."""
+        """Return whether a staged rollout has reached this server, so that it should already run the next revision."""
         return server in self._ahead
 
     @property
     def ahead(self) -> sync_words.Summary:
-        """Return the counts for the servers that should run the next revision."""
+        """Return a rollout summary for the servers that a staged rollout has already reached."""
         return sync_words.summary(self._counts, self._reachable, len(self._ahead))
 
     def others(self, counts: Mapping[sync_words.Sync, int], reachable: int, asked: int) -> sync_words.Summary:
-        """Return the counts for the servers that should run the active revision, given the counts for all
-        servers.
+        """Return a rollout summary for the servers that should still run the active revision. The arguments are the
+        totals for all servers, from which the servers that a staged rollout has reached are subtracted.
         """
         if not self._ahead:
             return sync_words.summary(counts, reachable, asked)

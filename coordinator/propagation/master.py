@@ -1,9 +1,12 @@
-"""The active coordinator's state machine, which sends the configuration to site relays and server agents, tracks
-convergence, and sends requests to servers.
+"""Implements the active coordinator's state machine, which sends the configuration to site relays and server
+agents, tracks convergence, and sends requests to servers.
 
-Invariants: every object that it distributes comes from the store, through a call of `serve`. It never accepts an
-object from a child. If a child presents a verified target that is newer than the store's, the state machine emits
-`NeedsRecovery` once.
+Invariants:
+
+- Every object that the state machine distributes comes from the store, through a call of `serve`.
+- The state machine never accepts an object from a child.
+- If a child presents a verified target that is newer than the store's target, the state machine emits
+  `NeedsRecovery` once.
 """
 
 import collections
@@ -23,14 +26,16 @@ _NO_LINK = names.LinkId(0)
 
 
 class Released(msgspec.Struct, frozen=True):
-    """Tells the caller that the server no longer runs any earlier revision, so it can become unassigned."""
+    """Tells the caller that a server which was removed from the document no longer runs any earlier revision. The
+    server can now become unassigned.
+    """
 
     server: names.ServerId
 
 
 class NewerAdmission(msgspec.Struct, frozen=True):
-    """Tells the caller that a server presented a newer membership record than the store has, so the store was
-    restored from an older copy.
+    """Tells the caller that a server presented a newer membership record than the store has. This shows that the
+    store was restored from an older copy.
     """
 
     admission: objects.Admission
@@ -85,10 +90,10 @@ _Inner = publisher.Output | requests.Output
 
 
 class _Membership(msgspec.Struct, frozen=True):
-    """An index of the servers whose acks count, which excludes expelled and revoked servers.
+    """An index of the servers whose acks the coordinator accepts, which are all servers that have not been revoked.
 
-    It is needed for every server in a site relay's report, so it is computed only when the membership records or
-    revocations change.
+    The index is consulted for every server in a site relay's report, so it is rebuilt only when the membership
+    records or the revocations change.
     """
 
     admissions: Mapping[names.ServerId, mirror.SignedAdmission]
@@ -127,7 +132,7 @@ class Master:
         """The time of the last `serve` call. It is set only while `convergence` does not reflect that call yet."""
         self.sightings = parked_servers.Sightings()
         self.signs = store_signs.Signs()
-        """The store positions that servers have seen in freshness objects."""
+        """The store positions that servers have seen in coordinator heartbeats."""
         self.asks = requests.Asks()
         self.publisher = publisher.Publisher(cluster, server_id, served.content, shelf, self._authorize)
         self.publisher.metered.intervals_s = _relay_intervals_s(served.expanded)
@@ -195,12 +200,16 @@ class Master:
             self.sightings.keep(self._membership.parked)
         offers, self._served_at = self.publisher.publish(content), now
         outputs = self._process(offers, now)
-        return (*outputs, *self._released()) if was_temporary and not _is_temporary(content) else outputs
+        return (
+            (*outputs, *self._release_removed_servers())
+            if was_temporary and not _is_temporary(content)
+            else outputs
+        )
 
     @property
     def convergence(self) -> convergence.Convergence:
-        """Return the state of all servers. It is recomputed on first use after `serve`, so that the offers are
-        sent first.
+        """Return the rollout state of all servers. After `serve`, the state is not recomputed until it is first
+        used, so that the new configuration is sent out without delay.
         """
         if self._served_at is not None:
             self._count_served(self._served_at)
@@ -213,16 +222,16 @@ class Master:
         self._convergence.expect(None if target is None else target.content)
         self._convergence.activate(served.rollout, content.version, content.digest, served.asked, now)
 
-    def _released(self) -> tuple[Output, ...]:
-        """Emit `Released` for each removed server that reported, during a staged rollout or an unconfirmed
-        revision, that it no longer runs any role.
+    def _release_removed_servers(self) -> tuple[Output, ...]:
+        """Emit `Released` for each removed server that has already reported that it runs no roles. Such reports are
+        not acted on during a staged rollout or an unconfirmed revision, so this method is called afterwards.
         """
         facts, converged = self.convergence.facts, convergence.Sync.CONVERGED
-        leaving = [server for server, asked in self.convergence.asked.items() if asked.leaving]
+        leaving = [server for server, expectation in self.convergence.asked.items() if expectation.leaving]
         return tuple(Released(server) for server in leaving if facts[server].sync is converged)
 
     def freshen(self, raw: bytes) -> None:
-        """Set the newly signed freshness object that the next heartbeat sends."""
+        """Set the newly signed coordinator heartbeat, which is sent to the children with the next heartbeat frame."""
         self.publisher.freshen(raw)
 
     def handle(self, event: events.Input, now: float) -> tuple[Output, ...]:
@@ -232,7 +241,7 @@ class Master:
             case events.Heard(link, messages.Ask() as ask) if self._is_denied(link, ask):
                 outputs.append(requests.refusal(link, ask))
             case events.Heard(link, messages.Ask() as ask) if link in self.publisher.children:
-                outputs += self._process(self._received(link, ask), now)
+                outputs += self._process(self._on_request_part(link, ask), now)
             case events.Heard(link, messages.Answer() as answer) if link in self.publisher.children:
                 outputs += self._process(self.asks.answered(link, answer), now)
             case events.Tick():
@@ -255,7 +264,7 @@ class Master:
     def answer(
         self, link: names.LinkId, ask_id: int, code: str, data: bytes, now: float
     ) -> tuple[Output, ...]:
-        """Send the response to an `Asked` request."""
+        """Send the response to a child's request, which the state machine reported earlier as an `Asked` output."""
         return self._process(self.asks.answer(link, ask_id, code, data), now)
 
     def ask(
@@ -297,9 +306,9 @@ class Master:
         self._drain.start(now)
         return self.handle(events.Tick(), now)
 
-    def _received(self, link: names.LinkId, ask: messages.Ask) -> tuple[requests.Output, ...]:
-        """Handle part of a request. Only web roles and domain centres get the higher limits, because they forward
-        user requests, which may be large or long-polling.
+    def _on_request_part(self, link: names.LinkId, ask: messages.Ask) -> tuple[requests.Output, ...]:
+        """Handle one part of a child's request. Web roles and domain centres get higher size and concurrency limits
+        than other children, because they forward user requests, which may be large or long-polling.
         """
         if self.publisher.children[link].hello.kind not in messages.PEOPLE:
             return self.asks.received(link, ask)
@@ -326,7 +335,7 @@ class Master:
                 case publisher.ChildSign(raw):
                     self.signs.shown(raw, self._keyring)
                 case publisher.UpwardOffer(link, offer):
-                    outputs += self._offered(offer)
+                    outputs += self._inspect_offer(offer)
                 case publisher.UpwardChunk():
                     pass  # the coordinator never accepts a body from a child
                 case requests.Answered(number) if number in self._raising:
@@ -336,7 +345,7 @@ class Master:
         return tuple(outputs)
 
     def _child_report(self, child: publisher.Child, now: float, *, is_new: bool) -> tuple[Output, ...]:
-        """Record the state that a directly connected server agent reports. `is_new` means that it has just
+        """Record the state that a directly connected server agent reports. `is_new` means that the agent has just
         connected.
         """
         if child.hello.kind is not messages.ChildKind.SHELL:
@@ -391,10 +400,11 @@ class Master:
         return [output for row in rows for output in self._after_row(row)]
 
     def _trusted_rows(self, rows: Sequence[messages.Row], site: names.SiteName) -> Sequence[messages.Row]:
-        """Return the entries of a site relay's report that can be trusted.
+        """Return the entries of a site relay's report that the coordinator can trust.
 
-        All entries about the servers of the relay's own site are trusted. For any other server, only a disconnect
-        is trusted, because that server may have become unassigned in the meantime.
+        All entries about the servers of the relay's own site are trusted. For any other server, only a reported
+        disconnect is trusted. Such a disconnect is legitimate, because the server may have become unassigned since
+        it connected.
         """
         trusted: list[messages.Row] = []
         sites = self._membership.sites
@@ -420,8 +430,8 @@ class Master:
         return self._after_row(row)
 
     def _after_row(self, row: messages.Row) -> tuple[Output, ...]:
-        """Do the bookkeeping after a server's reported state has been recorded, and emit `Released` if a removed
-        server has finished.
+        """Process a server's ack after its state has been recorded: track the ack's sequence numbers and any
+        replaced site relay. Emit `Released` if the server was removed from the document and has stopped its roles.
         """
         request = self.convergence.asked.get(row.server)
         if row.ack is not None:
@@ -434,14 +444,18 @@ class Master:
         return (Released(row.server),) if released else ()
 
     def _forget_replaced_relay(self, row: messages.Row) -> None:
-        """Forget a replaced site relay once its server has applied the active revision, which stops that relay."""
+        """Stop accepting a site relay that an earlier document placed on this server, once the server has applied
+        the active revision. Applying that revision stops the relay.
+        """
         request = self.convergence.asked.get(row.server)
         if request is not None and row.ack is not None and row.ack.level >= messages.Level.APPLIED:
             for key in [key for key in self._replaced if key[0] == request.name]:
                 del self._replaced[key]
 
     def _track_epoch(self, server: names.ServerId, ack: messages.AckState, *, linked: bool) -> None:
-        """Track whether this server's acks are being ignored because an earlier ack had a higher epoch."""
+        """Record whether a server sends acks with a lower epoch (boot counter and sequence number) than an earlier
+        ack had. Such acks are ignored until the server raises its boot counter.
+        """
         known = self.convergence.facts[server].ack
         if known is not None and known is not ack and ack.epoch < known.epoch:
             if linked:
@@ -454,10 +468,11 @@ class Master:
             self._reused_epochs.pop(server, None)
 
     def _raise_boots(self, now: float) -> tuple[Output, ...]:
-        """Ask the servers that reuse ack numbers to raise their boot counters.
+        """Tell each server that reuses old ack sequence numbers, as after a disk restore, to raise its boot
+        counter.
 
-        A site relay cannot do this, because it does not know the numbers used in other sites or before it
-        started.
+        A site relay cannot detect the reuse, because it does not know which numbers the server used in other sites
+        or before the relay started.
         """
         outputs: list[Output] = []
         for server, boot in self._reused_epochs.items():
@@ -468,9 +483,10 @@ class Master:
             outputs += self.ask(self._raises, server, requests.RAISE_BOOT, str(boot).encode(), now)
         return tuple(outputs)
 
-    def _offered(self, offer: messages.Offer) -> list[Output]:
-        """Inspect the newer objects that a child offers. They are never accepted, but a verified newer target
-        proves that the store is out of date.
+    def _inspect_offer(self, offer: messages.Offer) -> list[Output]:
+        """Inspect the signed objects that a child offers as newer than the coordinator's. The objects are never
+        accepted. However, a validly signed newer target proves that the store is out of date, and results in
+        `NeedsRecovery`.
         """
         content = self.served.content
         keyring = self._keyring
@@ -496,15 +512,17 @@ class Master:
 
 
 def _is_temporary(content: mirror.Content) -> bool:
-    """Return whether servers may still roll back to another revision. No server becomes unassigned during that
-    time.
+    """Return whether a staged rollout or an unconfirmed revision is in progress, so that servers may still roll
+    back. While a rollback is possible, no server becomes unassigned.
     """
     target = None if content.target is None else content.target.content
     return target is not None and (target.early is not None or target.unconfirmed is not None)
 
 
 def _relay_intervals_s(expanded: expansion.Expanded) -> Mapping[names.ServerName, int]:
-    """Return the heartbeat interval for each server that runs a relay of a metered site."""
+    """Return the heartbeat interval for each server that runs the relay of a metered site, which is a site that
+    uses a longer interval to save traffic.
+    """
     by_site = site_heartbeat.intervals_s(expanded)
     relays = expanded.by_type.get(core_params.IC, ()) if by_site else ()
     return {

@@ -1,10 +1,13 @@
-"""The mirror of a parent's `/config` prefix: the newest signed object of each kind, both raw and decoded.
+"""Holds a child's copy (mirror) of its parent's `/config` prefix. The mirror contains the newest signed object of
+each kind, both as raw bytes and decoded.
 
-A mirror is immutable, so every change creates a new value. It contains only verified objects, which come from
-`intake` or from the local configuration cache (`hop.ledger`). Cached objects are verified again when they are
-read.
+A mirror is immutable, so every change creates a new value. A mirror contains only verified objects, which come from
+`intake` or from the local configuration cache (`hop.ledger`). Cached objects are verified again when they are read.
 
-Invariants: `take` never lowers a serial number, and `from_ledger(to_ledger(content))` equals `content`.
+Invariants:
+
+- `take` never lowers a serial number.
+- `from_ledger(to_ledger(content))` equals `content`.
 """
 
 import functools
@@ -25,7 +28,7 @@ ADMISSION_PREFIX = "admission/"
 
 
 class UnknownKindError(errors.SignatureError):
-    """The signed object is of a kind that only newer versions know. The caller skips the object."""
+    """The signed object is of a kind that only newer versions of Tiercast know. The caller should skip the object."""
 
 
 class SignedTarget(msgspec.Struct, frozen=True):
@@ -66,12 +69,16 @@ class Admissions(dict[names.ServerId, SignedAdmission]):
 
     @functools.cached_property
     def greatest(self) -> names.Serial:
-        """Return the highest serial number. It serves as a cursor, because membership records are sent in order."""
+        """Return the highest serial number among the membership records. A parent sends the records in ascending
+        order, so this number tells the parent which records the child already has.
+        """
         return max((item.content.serial for item in self.values()), default=names.NO_SERIAL)
 
 
 class Content(msgspec.Struct, frozen=True, dict=True):
-    """The newest object of every kind."""
+    """The newest signed objects that a process has: the trust bundle, the target, the revision record and the
+    membership records.
+    """
 
     trust: SignedTrust
     target: SignedTarget | None = None
@@ -85,7 +92,9 @@ class Content(msgspec.Struct, frozen=True, dict=True):
 
     @functools.cached_property
     def version(self) -> names.Version:
-        """Return the version that this server runs. The result is cached, because every ack is compared with it."""
+        """Return the configuration version that this server runs. The result is cached, because every ack is
+        compared with this version.
+        """
         if self.target is None:
             return names.NO_VERSION
         if self.runs is not None:
@@ -104,8 +113,10 @@ class Content(msgspec.Struct, frozen=True, dict=True):
 
         The result is cached, because every heartbeat needs it and there may be thousands of membership records.
         """
-        held = self.admissions
-        greatest = held.greatest if isinstance(held, Admissions) else Admissions(held).greatest
+        admissions = self.admissions
+        greatest = (
+            admissions.greatest if isinstance(admissions, Admissions) else Admissions(admissions).greatest
+        )
         return objects.Numbers(
             target=names.NO_SERIAL if self.target is None else self.target.content.serial,
             trust=self.trust.content.serial,
@@ -113,7 +124,9 @@ class Content(msgspec.Struct, frozen=True, dict=True):
         )
 
     def take(self, signed: AnySigned) -> "Content":
-        """Return a copy with one object replaced. The caller must have checked that the object is newer."""
+        """Return a copy of this content in which `signed` replaces the previous object of its kind. The caller must
+        have checked that `signed` is newer.
+        """
         match signed:
             case SignedTarget():
                 return msgspec.structs.replace(self, target=signed)
@@ -126,8 +139,8 @@ class Content(msgspec.Struct, frozen=True, dict=True):
                 return msgspec.structs.replace(self, admissions=merged)
 
     def take_all(self, signed: tuple[AnySigned, ...]) -> "Content":
-        """Return a copy with several objects replaced. Membership records are merged in one step, as there may be
-        thousands.
+        """Return a copy of this content in which each object in `signed` replaces its previous version. Membership
+        records are merged in one step, because there may be thousands.
         """
         trust, target, record = self.trust, self.target, self.record
         admissions: dict[names.ServerId, SignedAdmission] = {}
@@ -145,8 +158,8 @@ class Content(msgspec.Struct, frozen=True, dict=True):
         return Content(trust, target, record, merged)
 
     def running(self, pointer: objects.Pointer | None) -> "Content":
-        """Return the content for the workers of a server that runs the revision `pointer`. None means the active
-        revision.
+        """Return a copy of this content that tells a server's worker processes to run the revision `pointer`. If
+        `pointer` is None, the workers run the active revision.
         """
         return (
             self
@@ -185,10 +198,11 @@ def verify(raw: bytes, keyring: signing.Keyring) -> AnySigned:
 
 
 def from_ledger(stored: Mapping[str, bytes], keyring: signing.Keyring) -> Content:
-    """Load the content from the local configuration cache and verify each object again. Raises
+    """Load the signed objects from the local configuration cache, and verify each object again. Raises
     `errors.SignatureError` if an object is invalid.
 
-    `keyring` comes from the server's identity. A newer `trust` object in the cache replaces it.
+    `keyring` comes from the server's identity. If the cache contains a newer trust bundle, that bundle's keys are
+    used instead.
     """
     if TRUST_KEY in stored:
         keyring = keyring.renewed(stored[TRUST_KEY])
@@ -198,7 +212,9 @@ def from_ledger(stored: Mapping[str, bytes], keyring: signing.Keyring) -> Conten
 
 
 def to_ledger(content: Content) -> dict[str, bytes]:
-    """Return all raw objects by their key in the local configuration cache."""
+    """Return the bytes of all signed objects, keyed by the names under which the local configuration cache stores
+    them.
+    """
     every: list[AnySigned] = [content.trust, *content.admissions.values()]
     every += [record for record in (content.target, content.record) if record is not None]
     return {ledger_key(admission): admission.raw for admission in every}

@@ -1,9 +1,12 @@
-"""The site relay's state machine: mirrors the coordinator, serves the servers of its site, and reports their acks
-to the coordinator in batches.
+"""Implements the site relay's state machine, which mirrors the coordinator's configuration, serves it to the
+servers of one site, and reports their acks to the coordinator in batches.
 
-It combines a subscriber and a publisher with the ack table, request forwarding and draining.
+The state machine combines a subscriber and a publisher with the ack table, request forwarding and draining.
 
-Invariants: the relay never creates or alters a signed object, and it reports only servers that have contacted it.
+Invariants:
+
+- The relay never creates or alters a signed object.
+- The relay reports only servers that have contacted it.
 """
 
 from collections.abc import Callable, Iterable
@@ -71,8 +74,8 @@ class Relay:
         check: intake.Check,
         floor: names.Version = names.NO_VERSION,
     ) -> None:
-        """Start from the stored `content`. `floor` is a previously accepted version whose document was lost; no
-        older version is accepted.
+        """Start from the signed objects in `content`, which were loaded from disk. `floor` is the oldest version to
+        accept. It is set if the document of a previously accepted version was lost.
         """
         self.intake = intake.Intake(content, shelf, me.cluster, check, floor=floor)
         self.intake.relays = True
@@ -118,9 +121,9 @@ class Relay:
         return request if request is not None and request < due else due
 
     def handle(self, event: events.Input, now: float) -> tuple[Output, ...]:
-        """Handle one input from the parent's side or the children's side."""
+        """Handle one input, such as a timer tick or an event on the connection to the coordinator or to a server."""
         if isinstance(event, events.Heard):
-            return self._heard(event, now)
+            return self._on_frame(event, now)
         outputs: list[Output] = []
         match event:
             case events.Tick():
@@ -137,13 +140,13 @@ class Relay:
                 outputs += self._process(self.subscriber.handle(event, now), now)
         return (*outputs, *self._flush(now))
 
-    def _heard(self, event: events.Heard, now: float) -> tuple[Output, ...]:
+    def _on_frame(self, event: events.Heard, now: float) -> tuple[Output, ...]:
         child = self.publisher.children.get(event.link)
         if child is None:
-            return (*self._process(self._heard_of_other(event, now), now), *self._flush(now))
+            return (*self._process(self._on_other_frame(event, now), now), *self._flush(now))
         if isinstance(event.frame, messages.Ack):
             return self.take_acks(((event.link, event.frame.state, now),), now) or ()
-        return (*self._process(self._heard_of_child(event, now), now), *self._flush(now))
+        return (*self._process(self._on_child_frame(event, now), now), *self._flush(now))
 
     @property
     def awaited(self) -> int:
@@ -151,16 +154,17 @@ class Relay:
         return len(self._unanswered)
 
     def take_acks(self, acks: publisher.Acks, now: float) -> tuple[Output, ...] | None:
-        """Handle a batch of acks with the same result as `handle`. Return None if they only change the table.
+        """Handle a batch of acks, with the same effect as passing each ack to `handle`. Return None if there is
+        nothing to send and the time of the next report is unchanged.
 
-        This path must be fast, because every server acks every revision.
+        This method must be fast, because every server acks every revision.
         """
         before = self.table.deadline
         counted = self.publisher.take_acks(acks)
         unanswered, awaited = self._unanswered, len(self._unanswered)
         if self._expected:
             for server, ack in counted:
-                if self._settled(server, ack):
+                if self._is_finished(server, ack):
                     unanswered.discard(server)
         elif unanswered:
             version = self.content.version
@@ -174,8 +178,8 @@ class Relay:
     def take_group(
         self, shared: messages.AckState, parts: publisher.Parts, now: float
     ) -> tuple[Output, ...] | None:
-        """Handle split acks that have the same shared part, with the same result as `take_acks` for the whole
-        acks.
+        """Handle the compact acks of servers that report the same progress (`shared`). The effect is the same as
+        that of passing the complete acks to `take_acks`.
         """
         before, unanswered, awaited = self.table.deadline, self._unanswered, len(self._unanswered)
         counted, remaining = ({}, parts) if self._expected else self.publisher.take_group(shared, parts)
@@ -188,20 +192,22 @@ class Relay:
         return self._after_acks(before, now) if outputs is None else outputs
 
     def _after_acks(self, before: float | None, now: float) -> tuple[Output, ...] | None:
-        """Return the outputs that follow a batch of acks. `before` is the table's deadline before the batch."""
+        """Return any report to the coordinator that is due after a batch of acks, or None if the driver has nothing
+        to do. `before` is the time for which the next report was scheduled before the batch.
+        """
         due = self.table.deadline
         if due is before and (due is None or (self._unanswered and now < due)) and not self._drain.deadline:
             return None
         return self._flush(now)
 
     def take_beats(self, beats: publisher.Beats) -> tuple[Output, ...] | None:
-        """Handle a batch of child heartbeats that carry no freshness object. Return None if nothing has to be
-        resent.
+        """Handle a batch of plain heartbeats from servers, which do not carry a signed coordinator heartbeat.
+        Return None if nothing has to be resent.
         """
         outputs = self.publisher.take_beats(beats)
         return tuple(self._process(outputs, beats[-1][2])) if outputs else None
 
-    def _heard_of_child(self, event: events.Heard, now: float) -> tuple[_Inner, ...]:
+    def _on_child_frame(self, event: events.Heard, now: float) -> tuple[_Inner, ...]:
         link, frame = event.link, event.frame
         if isinstance(frame, messages.Ask):
             denied = not self.publisher.may_ask(link, frame.verb)
@@ -210,9 +216,9 @@ class Relay:
             return self.asks.answered(link, frame)
         return self.publisher.handle(event, now)
 
-    def _heard_of_other(self, event: events.Heard, now: float) -> tuple[_Inner, ...]:
-        """Handle a frame from the parent, or from a child that has not sent its hello and so may not send
-        requests yet.
+    def _on_other_frame(self, event: events.Heard, now: float) -> tuple[_Inner, ...]:
+        """Handle a frame from the coordinator, or from a child that has not sent its hello yet. Requests are
+        accepted only from the coordinator here, because such a child is not authorized yet.
         """
         link, frame = event.link, event.frame
         if link == self.subscriber.link:
@@ -227,7 +233,9 @@ class Relay:
         return tuple(self._process(self.subscriber.follow(parents, now), now))
 
     def imported(self, outputs: Iterable[intake.Output], now: float) -> tuple[Output, ...]:
-        """Handle the outputs that `intake` produced for an imported bundle."""
+        """Process the outputs that resulted from passing an imported bundle to the relay's `Intake`, so that the
+        relay's servers receive the bundle's configuration.
+        """
         return tuple(self._process(outputs, now))
 
     def redial(self, now: float) -> tuple[Output, ...]:
@@ -237,7 +245,7 @@ class Relay:
     def answer(
         self, link: names.LinkId, ask_id: int, code: str, data: bytes, now: float
     ) -> tuple[Output, ...]:
-        """Send the response to an `Asked` request."""
+        """Send the response to a request that the state machine reported earlier as an `Asked` output."""
         return tuple(self._process(self.asks.answer(link, ask_id, code, data), now))
 
     def ask(self, number: int, verb: str, data: bytes, now: float) -> tuple[Output, ...]:
@@ -258,8 +266,8 @@ class Relay:
 
     @property
     def _problem(self) -> str:
-        """Return the problem that prevents this relay from passing on newer configurations, as shown in its
-        servers' status.
+        """Return the problem that prevents this relay from passing on newer configurations, or an empty string. The
+        text is shown in the status of each of the relay's servers.
         """
         if self._refusal:
             return f"its site relay {self._refusal}"
@@ -280,23 +288,25 @@ class Relay:
             if isinstance(output, _OUTWARD):
                 outputs.append(output)
             elif isinstance(output, requests.Asked):
-                outputs += self._relayed(output, now)
+                outputs += self._route_request(output, now)
             elif isinstance(output, requests.Answered):
                 outputs.append(output)
             elif isinstance(output, publisher.ChildSign):
                 self.subscriber.shown(output.raw)
             else:
-                outputs += self._process(self._cross_over(output, now), now)
+                outputs += self._process(self._dispatch_internal(output, now), now)
         return outputs
 
-    def _cross_over(self, output: _Inner, now: float) -> tuple[_Inner, ...]:
+    def _dispatch_internal(self, output: _Inner, now: float) -> tuple[_Inner, ...]:
         match output:
             case intake.Changed():
                 self._refusal = ""
                 before, content = self.publisher.content, self.content
                 if content.target is not before.target:
-                    self._await(before, content)
-                return self.publisher.publish(content, same_rights=_keeps_rights(before, content))
+                    self._expect_acks(before, content)
+                return self.publisher.publish(
+                    content, same_rights=_is_authorization_unchanged(before, content)
+                )
             case subscriber.Freshened(raw):
                 self.publisher.freshen(raw)
             case subscriber.Up() | subscriber.TellAgain():
@@ -325,8 +335,10 @@ class Relay:
 
     # --- acks ------------------------------------------------------------------------------------------------------
 
-    def _await(self, before: mirror.Content, content: mirror.Content) -> None:
-        """After a change of target, start waiting for acks from the servers whose revision changes."""
+    def _expect_acks(self, before: mirror.Content, content: mirror.Content) -> None:
+        """After a new signed target has arrived, start waiting for acks from the servers that must now run a
+        different revision.
+        """
         staged = self._expected
         self._expected = expected.Expected(None if content.target is None else content.target.content)
         peers = {child.peer for child in self.publisher.children.values() if child.placed}
@@ -337,14 +349,16 @@ class Relay:
             self._unanswered.update(self._expected.changed(staged, placed))
 
     def _site(self, server: names.ServerId) -> names.SiteName:
-        """Return the server's site according to the mirrored membership record. The child may have presented a
-        newer one.
+        """Return a server's site according to the relay's own copy of the membership record. The server may have
+        presented a newer record when it connected, which this method ignores.
         """
         admission = self.content.admissions.get(server)
         return names.SiteName("") if admission is None else admission.content.site
 
-    def _settled(self, server: names.ServerId, ack: messages.AckState) -> bool:
-        """Return whether no further ack is expected from this server."""
+    def _is_finished(self, server: names.ServerId, ack: messages.AckState) -> bool:
+        """Return whether this ack shows that the server is finished with the current rollout, so that the relay
+        need not wait for another ack.
+        """
         if ack.code in messages.DEFERRING:
             return True
         version = self.content.version
@@ -371,7 +385,7 @@ class Relay:
 
     def _child_up(self, child: publisher.Child, now: float) -> None:
         self.table.linked(child.peer, child.ack, now, child.remark)
-        if child.ack is None or not self._settled(child.peer, child.ack):
+        if child.ack is None or not self._is_finished(child.peer, child.ack):
             self._unanswered.add(child.peer)
 
     def _flush(self, now: float) -> tuple[Output, ...]:
@@ -391,9 +405,10 @@ class Relay:
 
     # --- requests --------------------------------------------------------------------------------------------------
 
-    def _relayed(self, request: requests.Asked, now: float) -> list[Output]:
-        """Route a request to the server that it names, to the coordinator if the operation allows that, or to
-        this relay.
+    def _route_request(self, request: requests.Asked, now: float) -> list[Output]:
+        """Route a request. A server's request is forwarded to the coordinator if that operation is allowed. The
+        coordinator's request is forwarded to the server that it names, or is handled by this relay if it names no
+        server.
         """
         owner = requests.Owner(request.link, request.id)
         if self.publisher.owns(request.link):
@@ -437,7 +452,9 @@ class Relay:
         return "", self._permits.decide(child.admit.server, wanted, expanded, row, now).encode()
 
 
-def _keeps_rights(before: mirror.Content, after: mirror.Content) -> bool:
-    """Return whether all inputs of `_authorize` are unchanged. A new revision usually changes only the target."""
+def _is_authorization_unchanged(before: mirror.Content, after: mirror.Content) -> bool:
+    """Return whether the relay can skip authorizing its children again, because none of the signed objects on which
+    authorization depends has changed. A new revision usually changes only the target.
+    """
     first = before.target is None and after.target is not None
     return not first and before.admissions is after.admissions and before.trust is after.trust

@@ -11,7 +11,7 @@ from coordinator.propagation.protocol import messages
 
 
 class State(enum.StrEnum):
-    """The state of a role with respect to its wanted parameters."""
+    """The state of a role, relative to the parameters that the configuration specifies for it."""
 
     HEALTHY = "healthy"
     PROGRESSING = "progressing"
@@ -22,14 +22,16 @@ class State(enum.StrEnum):
 
     @property
     def is_problem(self) -> bool:
-        """Whether this state is a problem. The server lists such a role by name in its ack, and the role affects
-        rollouts.
+        """Return whether this state is a problem. A role in such a state is listed by name in its server's ack, and
+        affects rollouts.
         """
         return self not in {State.HEALTHY, State.PROGRESSING}
 
     @property
     def health(self) -> role.Health:
-        """The value of the API field `health`, which counts a rejected role as failed."""
+        """Return the value of the API field `health` for this state. A role whose parameters were rejected is
+        reported as failed.
+        """
         return role.Health.FAILED if self is State.REFUSED else role.Health(self.value)
 
 

@@ -1,5 +1,5 @@
-"""Defines what the coordinator expects of a server, what it knows about the server, and what it commits to the
-store. `convergence` maintains these values.
+"""Defines the coordinator's data about each server: what a rollout expects of the server, its known state, and the
+part of that state that is committed to the store. The module `convergence` maintains these values.
 """
 
 import dataclasses
@@ -40,8 +40,8 @@ class Seen(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 @dataclasses.dataclass(slots=True)
 class Facts:
-    """The known state of one server. This is a dataclass because every ack updates it, and a `Struct` is four
-    times slower to update.
+    """The coordinator's in-memory state for one server. This class is a dataclass because every ack updates it, and
+    a `msgspec.Struct` is four times slower to update.
     """
 
     links: dict[names.LinkId, names.Epoch | None]
@@ -79,9 +79,10 @@ class Facts:
     """Whether `ack` arrived on a connection, as opposed to being loaded from what a previous leader committed."""
 
     def is_outdated_by(self, ack: messages.AckState) -> bool:
-        """Return whether an ack that arrived on a connection replaces the known one.
+        """Return whether a newly received ack should replace the ack that the coordinator has for this server.
 
-        An ack with the same epoch can do so if the known copy is incomplete. The store keeps no details, and
+        An ack with a higher epoch always replaces the known ack. An ack with the same epoch replaces the known ack
+        only if the known ack may be incomplete. That is possible because the store keeps no details, and because
         peers with protocol 1 drop newer fields when they store or relay an ack.
         """
         known = self.ack

@@ -1,8 +1,8 @@
-"""Verifies a revision's target and record with one signature check, using the record's digest that the target
-contains.
+"""Verifies a revision's two signed objects, the target and the revision record, with one signature check. The
+target contains the digest of the record, so the target's signature vouches for both objects.
 
-Invariant: `verified` returns a pair only if `mirror.verify` would return the same two objects. This holds because
-the coordinator refers only to records whose signature is valid.
+Invariant: `verified` returns a pair only if `mirror.verify` would return the same two objects. The invariant holds
+because the coordinator puts a record's digest into a target only if the record's signature is valid.
 """
 
 import hashlib
@@ -21,8 +21,8 @@ _RECORD = objects.Kind.RECORD.value
 def sign_target(
     signer: signing.Signer, target: objects.Target, record: mirror.SignedRecord | None
 ) -> mirror.SignedTarget:
-    """Sign a target. `record` is the record of the target's active revision, which the caller must have verified
-    or signed.
+    """Sign a target, and include in it the digest of `record`, the revision record of the active revision. The
+    caller must have verified or signed that record.
     """
     digest = b"" if record is None else hashlib.sha256(record.raw).digest()
     content = msgspec.structs.replace(target, record=digest)
@@ -32,7 +32,8 @@ def sign_target(
 def verified(
     raws: tuple[bytes, ...], keyring: signing.Keyring
 ) -> tuple[mirror.SignedRecord, mirror.SignedTarget] | None:
-    """Verify an offer that consists of a record and the target that refers to it, as nearly every offer does.
+    """Verify an offer with a single signature check, and return its revision record and target. This works if the
+    offer consists only of a record and the target that refers to that record, as nearly every offer does.
 
     Return None for any other offer. The caller must then verify each object separately.
     """

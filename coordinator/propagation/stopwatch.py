@@ -1,10 +1,13 @@
-"""Measures how long a tier took for each of the last few revisions, on the tier's own clock. This module does no
-I/O.
+"""Measures how long a site relay or server agent (a tier) took to process each of the last few revisions. This
+module does no I/O.
 
-`Timed` sits between a state machine and its driver and only observes their inputs and outputs.
+`Timed` sits between a state machine and its driver, and only observes their inputs and outputs.
 
-Invariants: timing does not change the behaviour of the state machine or its peers. Measurements are sent only on
-request and only as durations, so clocks are never compared.
+Invariants:
+
+- Timing does not change the behaviour of the state machine or its peers.
+- Each tier measures on its own clock, and sends only durations, and only on request. The clocks of different
+  machines are therefore never compared.
 """
 
 import abc
@@ -24,17 +27,21 @@ KEPT = 3
 
 
 class Asked(msgspec.Struct, frozen=True):
-    """A `trace` request for one revision. In a request to a site relay, `child` selects one of its servers."""
+    """A `trace` request for the processing times of one revision. In a request to a site relay, `child` selects one
+    of the relay's servers.
+    """
 
     version: names.Version
     child: str = ""
 
 
 class Took(msgspec.Struct, frozen=True):
-    """Durations in milliseconds, measured from when the revision was offered to this tier."""
+    """The time that a site relay or server agent took to process one revision. All durations are in milliseconds
+    since the revision was offered to that process.
+    """
 
     stored_ms: float
-    """The time until the revision was durable and was passed on."""
+    """The time until the revision was stored durably and passed on to the children."""
     ready_ms: float
     """The time until the requested child was ready. If no child was requested, it is the time until all of this
     tier's children or roles were ready.
@@ -52,14 +59,16 @@ class _Run(msgspec.Struct):
 
 
 class Stopwatch:
-    """Records how long each of the last few revisions took on this tier."""
+    """Records how long this site relay or server agent took to process each of the last few revisions."""
 
     def __init__(self) -> None:
         self._offered: float | None = None
         self._runs: OrderedDict[names.Version, _Run] = OrderedDict()
 
     def offered(self, now: float) -> None:
-        """Record the arrival of an offer while no transfer was in progress. It may contain a new revision."""
+        """Record the time at which an offer arrived while no transfer was in progress. If the offer contains a new
+        revision, that revision's durations are measured from this time.
+        """
         self._offered = now
 
     def stored(self, version: names.Version, now: float) -> None:
@@ -69,8 +78,8 @@ class Stopwatch:
             self._runs.popitem(last=False)
 
     def times(self, version: names.Version) -> dict[str, float]:
-        """Return when each child or role first became ready. For an untracked revision, return a throwaway
-        dictionary.
+        """Return the mutable dictionary that records when each child or role first became ready with this revision.
+        If the revision is not tracked, return a new empty dictionary, so that additions are discarded.
         """
         run = self._runs.get(version)
         return {} if run is None else run.ready
@@ -82,7 +91,9 @@ class Stopwatch:
         self.times(version).setdefault(name, now)
 
     def took(self, asked: Asked) -> Took | None:
-        """Return the durations, or None if the revision is not tracked or is not ready yet."""
+        """Return the processing times that a `trace` request asks for. Return None if the revision is not tracked,
+        or if the requested child or tier is not ready yet.
+        """
         run = self._runs.get(asked.version)
         if run is None or asked.child not in run.ready:
             return None
@@ -96,14 +107,14 @@ class Stopwatch:
     def answer(self, data: bytes) -> tuple[str, bytes]:
         """Return the code and the JSON data of the response to a `trace` request."""
         try:
-            found = self.took(msgspec.json.decode(data, type=Asked))
+            durations = self.took(msgspec.json.decode(data, type=Asked))
         except (msgspec.DecodeError, UnicodeDecodeError):
             return "usage", b""
-        return ("not_found", b"") if found is None else ("", msgspec.json.encode(found))
+        return ("not_found", b"") if durations is None else ("", msgspec.json.encode(durations))
 
 
 class Machine(Protocol):
-    """A state machine that follows a parent."""
+    """The interface of a state machine that receives revisions from a parent and can be wrapped by `Timed`."""
 
     intake: intake.Intake
 
@@ -119,7 +130,9 @@ class Machine(Protocol):
 
 
 class Timed(abc.ABC):
-    """Wraps a state machine to time its revisions. Each tier's subclass defines what counts as ready."""
+    """Wraps a state machine to measure how long it takes to process each revision. A subclass defines when a
+    revision counts as ready.
+    """
 
     def __init__(self, machine: Machine) -> None:
         self.watch = Stopwatch()
@@ -134,7 +147,9 @@ class Timed(abc.ABC):
         return self._machine.drained(link, now)
 
     def handle(self, event: Any, now: float) -> tuple[object, ...]:  # noqa: ANN401 as in `hop.driver`
-        """Pass an input to the state machine, and record any times that the input and its outputs reveal."""
+        """Pass an input to the wrapped state machine. Record the time if the input offers a revision, completes the
+        storing of a revision, or makes a child or role ready.
+        """
         offered = isinstance(event, events.Heard) and isinstance(event.frame, messages.Offer)
         if offered and not self._machine.intake.busy:
             self.watch.offered(now)

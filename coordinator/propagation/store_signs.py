@@ -1,12 +1,14 @@
-"""Keeps the store positions that servers have seen in freshness objects, to detect a store that was restored to
-an older state.
+"""Detects a coordinator store that was restored to an older state, by keeping the store positions that servers have
+seen in coordinator heartbeats.
 
-A store whose disks were restored from old copies has no trace of what it lost, but the servers do. Each server
-keeps the newest freshness object from each of the store's last few terms and reports them to every parent. Site
-relays forward those that are new to them.
+A store whose disks were restored from old copies has no trace of the data that it lost, but the servers do. Each
+server keeps the newest signed coordinator heartbeat from each of the store's last few terms, and reports those
+heartbeats to every parent. A site relay forwards the heartbeats that it has not seen before.
 
-Invariants: a freshness object counts because the coordinator signed it, whichever server reports it. At most
-`KEPT` are kept.
+Invariants:
+
+- A heartbeat is trusted because the coordinator signed it, regardless of which server reports it.
+- At most `KEPT` heartbeats are kept.
 """
 
 from collections.abc import Iterable
@@ -21,7 +23,7 @@ KEPT = 4  # terms: an old copy is most often put back within one or two
 
 
 class Signs:
-    """The newest signed freshness object from each of the store's last few terms."""
+    """The newest signed coordinator heartbeat from each of the store's last few terms."""
 
     def __init__(self) -> None:
         self._kept: dict[tuple[str, int], tuple[objects.StorePoint, bytes]] = {}
@@ -35,7 +37,9 @@ class Signs:
         return tuple(point for point, _raw in self._kept.values())
 
     def take(self, fresh: objects.Fresh, raw: bytes) -> bool:
-        """Keep this verified freshness object if its store position is new, and return whether it was kept."""
+        """Keep a verified coordinator heartbeat if it contains a store position that was not known yet. Return
+        whether the heartbeat was kept.
+        """
         point = fresh.store
         if point is None or not self._is_news(point):
             return False
@@ -46,8 +50,8 @@ class Signs:
         return True
 
     def shown(self, raw: bytes, keyring: signing.Keyring) -> bool:
-        """Verify and keep a freshness object that a child reports. Return False if it is invalid or its position
-        is not new.
+        """Verify and keep a coordinator heartbeat that a child has reported. Return False if the heartbeat is
+        invalid or its store position is already known.
         """
         try:
             claimed = objects.decode_fresh(signing.opened(raw).payload)
@@ -62,6 +66,6 @@ class Signs:
         return known is None or known[0].index < point.index
 
     def recall(self, raws: Iterable[bytes], keyring: signing.Keyring) -> None:
-        """Load the freshness objects that were saved on disk."""
+        """Verify and load the coordinator heartbeats that were saved on disk."""
         for raw in raws:
             self.shown(raw, keyring)

@@ -7,7 +7,9 @@ import msgspec
 
 
 class Sync(enum.StrEnum):
-    """The state of one server, ordered from worst to best. Unassigned (`parked`) servers are counted separately."""
+    """The state of one server in a rollout. The members are ordered from worst to best. Unassigned (`parked`)
+    servers are counted separately.
+    """
 
     STRANDED = "stranded"
     LOST = "lost"
@@ -32,7 +34,7 @@ MOVING = frozenset({Sync.APPLYING, Sync.LEAVING, Sync.HELD})
 
 
 class RolloutState(enum.StrEnum):
-    """The state of the target's rollout."""
+    """The overall state of a rollout."""
 
     RUNNING = "running"
     REACHED = "reached"

@@ -11,7 +11,9 @@ _READY, _OK = messages.Level.READY, messages.Outcome.OK
 
 
 class TimedRelay(stopwatch.Timed):
-    """A timed site relay. A server counts as ready when its ack reports that it is ready."""
+    """Wraps a site relay's state machine to measure how long each revision takes. A server counts as ready when its
+    ack says so.
+    """
 
     def __init__(self, machine: relay.Relay) -> None:
         super().__init__(machine)
@@ -37,7 +39,7 @@ class TimedRelay(stopwatch.Timed):
     def take_group(
         self, shared: messages.AckState, parts: publisher.Parts, now: float
     ) -> tuple[object, ...] | None:
-        """Pass the split acks to `Relay.take_group`, and record which servers became ready."""
+        """Pass the compact acks of a group of servers to `Relay.take_group`, and record which servers became ready."""
         outputs, children = self._relay.take_group(shared, parts, now), self._children
         if stopwatch.is_ready(shared):
             times = self.watch.times(shared.version)

@@ -1,11 +1,11 @@
-"""Implements the cluster's certificate authority, and stores a server's identity as files or as an enrolment
-bundle.
+"""Implements the cluster's certificate authority, and stores a server's identity either in the server's directory
+or in a single file for enrolment.
 
 This module decides which servers get a certificate, and `certificates` builds the certificates. All file access
 goes through `effects.Disk`, which creates files with mode 0600 in directories with mode 0700.
 
-Invariant: an identity consists of several files and does not exist until the last one is written, so a crash
-never leaves a partial identity.
+Invariant: an identity consists of several files, and counts as missing until the last file is written. A crash
+therefore never leaves a partial identity.
 """
 
 import hmac
@@ -72,14 +72,14 @@ class Authority(msgspec.Struct, frozen=True):
         return (secret_values.derive_key(self.signing_private), *self.former_secret_keys)
 
     def first_trust(self) -> bytes:
-        """Return the signed `trust` object that the cluster starts with."""
+        """Return the signed trust bundle with which a new cluster starts."""
         signer = self.signer()
         body = signing.TrustBody(1, 1, (signer.unendorsed(),), (self.ca_pem,))
         return signer.sign(signing.TRUST, msgspec.msgpack.encode(body))
 
     def save(self, disk: effects.Disk) -> None:
-        """Write the authority to `identity/authority/`. After a rotation it is a single file, and the older key
-        files are removed.
+        """Write the cluster's CA and signing keys to `identity/authority/`. Once the keys have been rotated, they
+        are stored in a single file, and the original key files are removed.
         """
         if self.number > 1:
             disk.write(ROTATED_FILE, msgspec.msgpack.encode(self))
@@ -93,8 +93,8 @@ class Authority(msgspec.Struct, frozen=True):
 
     @classmethod
     def load(cls, disk: effects.Disk) -> "Authority":
-        """Load the authority. Raises `NotFoundError` if this server has none, or `DamagedError` if the files
-        cannot be read.
+        """Load the cluster's CA and signing keys from disk. Raises `NotFoundError` if this server does not have the
+        keys, and `DamagedError` if the files cannot be read.
         """
         rotated = disk.read(ROTATED_FILE)
         if rotated is not None:
@@ -107,35 +107,37 @@ class Authority(msgspec.Struct, frozen=True):
         )
 
     def encode(self) -> bytes:
-        """Encode all fields, including the private keys."""
+        """Serialise the authority as msgpack. The result includes the private keys."""
         return msgspec.msgpack.encode(self)
 
     @classmethod
     def decode(cls, data: bytes) -> "Authority":
-        """Decode the result of `encode`. Raises `DamagedError` if the data cannot be read, and `NewerError` if a
-        newer version wrote it.
+        """Deserialise an authority that `encode` has serialised. Raises `DamagedError` if the data cannot be read,
+        and `NewerError` if a newer version of Tiercast wrote the data.
         """
         format_number.check(ROTATED_FILE, format_number.of(data))
         try:
             return msgspec.msgpack.decode(data, type=cls)
-        except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
             hint = (
                 "restore identity/authority/ from a backup, or from `tiercast server export-keys` on "
                 "another coordinator"
             )
             raise errors.DamagedError(
-                f"the private keys of the cluster's certificate authority cannot be read: {redaction.reason(wrong)}",
+                f"the private keys of the cluster's certificate authority cannot be read: {redaction.reason(error)}",
                 hint=hint,
-            ) from wrong
+            ) from error
 
     @property
     def public_ca_pem(self) -> bytes:
-        """Return the CA certificate in a form that every TLS client accepts across rotations."""
+        """Return the CA certificate without a path length limit, so that every TLS client can still use it after a
+        CA rotation.
+        """
         return certificates.without_path_limit(_issuer(self))
 
     def with_new_ca(self, wall_s: float) -> "Authority":
-        """Return the next authority, with a new CA that the current CA cross-certifies. The signing key is
-        unchanged.
+        """Rotate the CA: return a copy of this authority with a new CA, which the current CA cross-certifies. The
+        signing key is unchanged.
         """
         issuer = certificates.root(self.cluster, wall_s)
         crossed = certificates.succeeded(_issuer(self), issuer, wall_s)
@@ -150,7 +152,9 @@ class Authority(msgspec.Struct, frozen=True):
         )
 
     def with_new_signer(self) -> "Authority":
-        """Return the next authority, with a new signing key and therefore a new key for secrets. The CA is unchanged."""
+        """Rotate the signing key: return a copy of this authority with a new signing key. The key that encrypts
+        secrets is derived from the signing key, so it changes too. The CA is unchanged.
+        """
         private = ed25519.Ed25519PrivateKey.generate().private_bytes_raw()
         return msgspec.structs.replace(
             self, signing_private=private, number=self.number + 1, former_secret_keys=self.secret_keys()
@@ -158,7 +162,7 @@ class Authority(msgspec.Struct, frozen=True):
 
 
 class Identity(msgspec.Struct, frozen=True):
-    """One server's certificate, its private key, and the root it trusts."""
+    """One server's certificate and private key, and the CA certificate that the server trusts."""
 
     server_id: names.ServerId
     cluster: names.ClusterId
@@ -181,8 +185,8 @@ class Identity(msgspec.Struct, frozen=True):
         return certificates.key_digest(certificates.private_key(self.key_pem).public_key())
 
     def replace(self, disk: effects.Disk) -> None:
-        """Replace the saved identity. The new identity is written as one file, so a crash leaves either the old
-        or the new one.
+        """Replace the server's saved identity with this identity. All parts are written to one file, so a crash
+        leaves either the old or the new identity.
         """
         disk.write(CURRENT_FILE, msgspec.msgpack.encode((self.key_pem, self.cert_pem, self.ca_pem)))
 
@@ -195,18 +199,20 @@ class Identity(msgspec.Struct, frozen=True):
         if current is not None:
             format_number.check(CURRENT_FILE, format_number.of(current))
             try:
-                return _checked(*msgspec.msgpack.decode(current, type=tuple[bytes, bytes, bytes]))
-            except msgspec.DecodeError as wrong:
+                return _verified_identity(*msgspec.msgpack.decode(current, type=tuple[bytes, bytes, bytes]))
+            except msgspec.DecodeError as error:
                 raise errors.DamagedError(
-                    f"{CURRENT_FILE} cannot be read: {redaction.reason(wrong)}", hint=_RESTORE_HINT
-                ) from wrong
+                    f"{CURRENT_FILE} cannot be read: {redaction.reason(error)}", hint=_RESTORE_HINT
+                ) from error
         cert_pem = _read(disk, DIRECTORY + "server.pem")
-        return _checked(_read(disk, DIRECTORY + "server.key"), cert_pem, _read(disk, DIRECTORY + "ca.pem"))
+        return _verified_identity(
+            _read(disk, DIRECTORY + "server.key"), cert_pem, _read(disk, DIRECTORY + "ca.pem")
+        )
 
 
 class Bundle(msgspec.Struct, frozen=True):
-    """Everything that a new server needs for its first start. Keep it secret, because it contains the private
-    key.
+    """The identity, trust bundle, membership record and parent addresses that a new server needs for its first
+    start. The data must be kept secret, because it contains the server's private key.
     """
 
     identity: Identity
@@ -217,7 +223,7 @@ class Bundle(msgspec.Struct, frozen=True):
 
 
 class _BundleFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The JSON form of an enrolment bundle, in which bytes are encoded as base64."""
+    """The JSON format of the identity file that `server enroll` writes. Bytes are encoded as base64."""
 
     tiercast: int
     key_pem: bytes
@@ -229,15 +235,17 @@ class _BundleFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def create_authority(cluster: names.ClusterId, wall_s: float) -> Authority:
-    """Create a CA and a signing key; `wall_s` dates the root certificate."""
+    """Create a CA and a signing key for a new cluster. `wall_s` is the current Unix time, from which the CA
+    certificate's validity is calculated.
+    """
     issuer = certificates.root(cluster, wall_s)
     private = ed25519.Ed25519PrivateKey.generate().private_bytes_raw()
     return Authority(cluster, issuer.key_pem, issuer.ca_pem, private)
 
 
 def issue(authority: Authority, server_id: names.ServerId, public: bytes, wall_s: float) -> bytes:
-    """Issue a certificate for a server's public key, and return it followed by the cross-certificates to former
-    CAs. The key and the result are PEM.
+    """Issue a certificate for a server's public key. Return the certificate, followed by the cross-certificates
+    that link it to the cluster's former CAs. The public key and the result are in PEM format.
 
     Raises `IdentityError` if the key is not P-256.
     """
@@ -257,8 +265,8 @@ def issue_https(
 
 
 def program_mark(authority: Authority, token: str) -> str:
-    """Return the HMAC that ties a client certificate to a token (`ProgramIdentity.mark`). The HMAC changes when
-    the signing key is rotated, but not when the CA is rotated.
+    """Return the HMAC with which the coordinator recognises a client certificate that it issued for an API token
+    (`ProgramIdentity.mark`). The HMAC changes when the signing key is rotated, but not when the CA is rotated.
     """
     return hmac.new(authority.signing_private, f"program certificate {token}".encode(), "sha256").hexdigest()
 
@@ -266,7 +274,8 @@ def program_mark(authority: Authority, token: str) -> str:
 def issue_program(
     authority: Authority, token: str, name: str, public: bytes, span: certificates.Span
 ) -> bytes:
-    """Issue a client certificate (PEM) that has the permissions of a token. It is not valid as a server identity.
+    """Issue a client certificate (PEM) that grants the permissions of an API token. The certificate is not valid as
+    a server identity.
 
     Raises `IdentityError` if the key is not P-256.
     """
@@ -291,21 +300,21 @@ def bundle(identity: Identity, trust: bytes, admission: bytes, parents: Sequence
 
 
 def unbundle(data: bytes) -> Bundle:
-    """Decode an enrolment bundle. Raises `DamagedError` if it is invalid or if its key, certificate and CA do not
-    match.
+    """Decode the identity file that `server enroll` wrote. Raises `DamagedError` if the file is invalid, or if its
+    key, certificate and CA do not belong together.
     """
     hint = "run `tiercast server enroll` again to create a new identity file"
     format_number.check("the identity file", format_number.of(data, msgspec.json, "tiercast"), BUNDLE_VERSION)
     try:
         file = msgspec.json.decode(decoding.document(data), type=_BundleFile)
-    except (msgspec.DecodeError, decoding.NotTextError) as wrong:
+    except (msgspec.DecodeError, decoding.NotTextError) as error:
         raise errors.DamagedError(
-            f"the identity file cannot be read: {redaction.reason(wrong)}", hint=hint
+            f"the identity file cannot be read: {redaction.reason(error)}", hint=hint
         ) from None
     if file.tiercast != BUNDLE_VERSION:
         wanted = f"{file.tiercast} (expected {BUNDLE_VERSION})"
         raise errors.DamagedError(f"the identity file has an unsupported format: {wanted}", hint=hint)
-    identity = _checked(file.key_pem, file.cert_pem, file.ca_pem)
+    identity = _verified_identity(file.key_pem, file.cert_pem, file.ca_pem)
     return Bundle(identity, file.trust, file.admission, file.parents)
 
 
@@ -313,7 +322,7 @@ def _issuer(authority: Authority) -> certificates.Issuer:
     return certificates.Issuer(authority.ca_key_pem, authority.ca_pem)
 
 
-def _checked(key_pem: bytes, cert_pem: bytes, ca_pem: bytes) -> Identity:
+def _verified_identity(key_pem: bytes, cert_pem: bytes, ca_pem: bytes) -> Identity:
     cluster, server_id = certificates.belonging(key_pem, cert_pem, ca_pem)
     return Identity(server_id, cluster, key_pem, cert_pem, ca_pem)
 

@@ -1,8 +1,7 @@
-"""Builds and verifies a server's request for a new certificate, and defines the response. This module does no
-I/O.
+"""Builds and verifies a server's request for a new certificate, and defines the response. This module does no I/O.
 
-A relay can read the request but cannot alter it. The request contains a PKCS #10 request signed by the new key,
-and is itself signed by the current key.
+A renewal request contains a PKCS #10 certificate signing request, which is signed with the new key. The whole
+renewal request is signed with the server's current key, so a relay can read the request but cannot alter it.
 
 Invariant: the signature covers the cluster, the server and every field of the request.
 """
@@ -60,17 +59,20 @@ class Wanted(msgspec.Struct, frozen=True):
 def request(
     cluster: names.ClusterId, server_id: names.ServerId, old_pem: bytes, new_pem: bytes, *, uses: bool
 ) -> bytes:
-    """Build a request from the old and the new private key (PEM), which may be the same key."""
+    """Build a certificate renewal request that asks to certify the key `new_pem` and is signed with the key
+    `old_pem`. Both are private keys in PEM format, and they may be the same key. `uses` tells the coordinator that
+    the server already uses the new key.
+    """
     csr = certificates.signing_request(new_pem, server_id)
     statement = _statement(cluster, server_id, csr, uses=uses)
     signature = certificates.private_key(old_pem).sign(statement, ec.ECDSA(hashes.SHA256()))
-    made = Request(server_id, csr, certificates.public_pem(old_pem), uses, signature)
-    return msgspec.msgpack.encode(made)
+    renewal_request = Request(server_id, csr, certificates.public_pem(old_pem), uses, signature)
+    return msgspec.msgpack.encode(renewal_request)
 
 
 def read(cluster: names.ClusterId, data: bytes) -> Wanted:
-    """Verify a request. Raises `UnauthenticatedError` if a signature is invalid. The caller must check that the
-    signing key belongs to the requesting server.
+    """Decode and verify a certificate renewal request. Raises `UnauthenticatedError` if a signature is invalid. The
+    caller must check that the key that signed the request belongs to the requesting server.
     """
     try:
         request = msgspec.msgpack.decode(data, type=Request)
@@ -88,8 +90,8 @@ def read(cluster: names.ClusterId, data: bytes) -> Wanted:
         exceptions.InvalidSignature,
         errors.IdentityError,
         *certificates.UNREADABLE,
-    ) as wrong:
-        raise errors.UnauthenticatedError("the certificate request has an invalid signature") from wrong
+    ) as error:
+        raise errors.UnauthenticatedError("the certificate request has an invalid signature") from error
     if not proven:
         raise errors.UnauthenticatedError(
             "the certificate request is not signed by the key that it asks to certify"
@@ -98,6 +100,6 @@ def read(cluster: names.ClusterId, data: bytes) -> Wanted:
 
 
 def _statement(cluster: names.ClusterId, server_id: names.ServerId, csr: bytes, *, uses: bool) -> bytes:
-    """Return the bytes to sign: each part, prefixed with its length."""
+    """Return the bytes that the signature of a renewal request covers. Each field is prefixed with its length."""
     parts = (_DOMAIN, _RENEW, cluster.encode(), server_id.encode(), csr, b"uses" if uses else b"")
     return b"".join(len(part).to_bytes(4, "big") + part for part in parts)

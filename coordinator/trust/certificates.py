@@ -1,10 +1,14 @@
-"""Builds and parses the cluster's X.509 certificates: the root CA, and certificates for servers, the `ws` role
-and API clients.
+"""Builds and parses the cluster's X.509 certificates: the root CA, and the certificates of servers, web roles and
+API clients.
 
-This module has no file access and no policy; `authority` decides who gets a certificate.
+This module has no file access and no policy. The module `authority` decides who gets a certificate.
 
-Invariants: a server's certificate has the server's random id in its subject and, together with the cluster id, in
-one URI. An HTTPS certificate has no such URI and no client purpose, so it cannot act as a server identity.
+Invariants:
+
+- A server's certificate has the server's random id in its subject. It also has one URI that contains the cluster id
+  and the server id.
+- An HTTPS certificate has no such URI and is not valid for client authentication, so it cannot act as a server
+  identity.
 """
 
 import datetime as dt
@@ -90,21 +94,23 @@ def signing_request(key_pem: bytes, common: str) -> bytes:
 
 
 def root(cluster: names.ClusterId, wall_s: float) -> Issuer:
-    """Create a root CA for this cluster, dated `wall_s`.
+    """Create a root CA for this cluster. `wall_s` is the current Unix time, from which the validity is calculated.
 
-    It has no path length limit, because Go, GnuTLS and Firefox count cross-certificates against that limit,
-    although RFC 5280 does not.
+    The certificate has no path length limit, because Go, GnuTLS and Firefox count cross-certificates against that
+    limit, although RFC 5280 does not.
     """
     key_pem = new_key()
     name = _name(f"{SCHEME} {cluster}")
-    return Issuer(key_pem, _self_signed(_dated(wall_s, ROOT_DAYS), name, private_key(key_pem)))
+    return Issuer(
+        key_pem, _self_signed(_builder_with_validity(wall_s, ROOT_DAYS), name, private_key(key_pem))
+    )
 
 
 def without_path_limit(issuer: Issuer) -> bytes:
-    """Return the root certificate (PEM) without a path length limit, so that every client accepts it across a
-    rotation.
+    """Return the root certificate (PEM) without a path length limit, so that every TLS client can still use it
+    after a CA rotation.
 
-    A root that has a limit is reissued with the same key.
+    If the existing certificate has such a limit, it is reissued with the same key.
     """
     old = x509.load_pem_x509_certificate(issuer.ca_pem)
     if old.extensions.get_extension_for_class(x509.BasicConstraints).value.path_length is None:
@@ -119,11 +125,11 @@ def without_path_limit(issuer: Issuer) -> bytes:
 
 
 def succeeded(old: Issuer, new: Issuer, wall_s: float) -> bytes:
-    """Return a cross-certificate (PEM) for the new root, signed by the old root, so that clients that trust only
-    the old root accept the new one.
+    """Return a cross-certificate (PEM) in which the old root CA signs the new root CA. With this certificate, a
+    client that trusts only the old CA also accepts the new CA.
 
-    Both roots have the same name, so the cross-certificate is self-issued (RFC 5280 section 3.2) and does not
-    count towards the path length.
+    Both CAs have the same name, so the cross-certificate is self-issued (RFC 5280 section 3.2) and does not count
+    towards the path length.
     """
     successor = x509.load_pem_x509_certificate(new.ca_pem)
     root_name = x509.load_pem_x509_certificate(old.ca_pem).subject
@@ -134,8 +140,8 @@ def succeeded(old: Issuer, new: Issuer, wall_s: float) -> bytes:
         (x509.SubjectKeyIdentifier.from_public_key(private_key(new.key_pem).public_key()), False),
         (x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key()), False),
     ]
-    builder = _dated(wall_s, ROOT_DAYS).subject_name(successor.subject).issuer_name(root_name)
-    return _signed(builder.public_key(private_key(new.key_pem).public_key()), extensions, key)
+    builder = _builder_with_validity(wall_s, ROOT_DAYS).subject_name(successor.subject).issuer_name(root_name)
+    return _sign(builder.public_key(private_key(new.key_pem).public_key()), extensions, key)
 
 
 def of_server(
@@ -172,7 +178,8 @@ def of_web(
 
 
 def of_program(issuer: Issuer, program: peers.ProgramIdentity, name: str, public: bytes, span: Span) -> bytes:
-    """Issue a client certificate (PEM) that represents a token. `name` is the name of the token's user.
+    """Issue a client certificate (PEM) that a program can present instead of an API token. `name` is the name of
+    the user who owns the token.
 
     Raises `IdentityError` if the key is not ECDSA P-256.
     """
@@ -187,7 +194,9 @@ def of_program(issuer: Issuer, program: peers.ProgramIdentity, name: str, public
 
 
 def program(certificate: x509.Certificate) -> peers.ProgramIdentity | None:
-    """Return the token that a client certificate represents, or None if it represents none."""
+    """Return the identity of the API token for which a client certificate was issued, or None if the certificate
+    was not issued for a token.
+    """
     try:
         alternative = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         uris = alternative.get_values_for_type(x509.UniformResourceIdentifier)
@@ -201,7 +210,9 @@ def program(certificate: x509.Certificate) -> peers.ProgramIdentity | None:
 
 
 def named(certificate: x509.Certificate) -> tuple[names.ClusterId, names.ServerId]:
-    """Return the cluster id and server id in a server's certificate. Raises `IdentityError` if it has none."""
+    """Return the cluster id and the server id from a server's certificate. Raises `IdentityError` if the
+    certificate does not contain these ids.
+    """
     try:
         alternative = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         uris = alternative.get_values_for_type(x509.UniformResourceIdentifier)
@@ -213,8 +224,8 @@ def named(certificate: x509.Certificate) -> tuple[names.ClusterId, names.ServerI
         x509.DuplicateExtension,
         x509.UnsupportedGeneralNameType,
         *UNREADABLE,
-    ) as wrong:
-        raise errors.IdentityError("the certificate does not identify a server") from wrong
+    ) as error:
+        raise errors.IdentityError("the certificate does not identify a server") from error
     if len(uris) != 1 or len(common) != 1 or not uris[0].startswith(f"{SCHEME}:"):
         raise errors.IdentityError("the certificate does not identify a server")
     cluster, _, server_id = uris[0].removeprefix(f"{SCHEME}:").partition("/")
@@ -234,8 +245,8 @@ def authority_id(ca_pem: bytes) -> str:
 
 
 def issuer_id(certificate: x509.Certificate) -> str:
-    """Return the key identifier of the certificate's issuer, or an empty string. Trust it only after the chain is
-    verified.
+    """Return the key identifier of the CA that issued a certificate, or an empty string if the certificate has
+    none. The result can be trusted only after the certificate chain has been verified.
     """
     try:
         authority_key_identifier = certificate.extensions.get_extension_for_class(
@@ -247,7 +258,9 @@ def issuer_id(certificate: x509.Certificate) -> str:
 
 
 def is_of(cert_pem: bytes, ca_pem: bytes) -> bool:
-    """Return whether this CA signed the certificate. Raises one of `UNREADABLE`."""
+    """Return whether the CA `ca_pem` signed the certificate. If the data cannot be parsed, this may raise one of
+    the exception types in `UNREADABLE`.
+    """
     try:
         certificate = x509.load_pem_x509_certificate(cert_pem)
         certificate.verify_directly_issued_by(x509.load_pem_x509_certificate(ca_pem))
@@ -259,38 +272,38 @@ def is_of(cert_pem: bytes, ca_pem: bytes) -> bool:
 
 
 def belonging(key_pem: bytes, cert_pem: bytes, ca_pem: bytes) -> tuple[names.ClusterId, names.ServerId]:
-    """Check that the key, certificate and CA belong together, and return the cluster id and server id. Raises
-    `DamagedError` if they do not.
+    """Check that a private key, a server certificate and a CA certificate belong together, and return the cluster
+    id and the server id. Raises `DamagedError` if the three do not belong together.
     """
     try:
         certificate = x509.load_pem_x509_certificate(cert_pem)
         certificate.verify_directly_issued_by(x509.load_pem_x509_certificate(ca_pem))
         recipient = named(certificate)
         same = certificate.public_key() == private_key(key_pem).public_key()
-    except exceptions.InvalidSignature as wrong:
+    except exceptions.InvalidSignature as error:
         raise errors.DamagedError(
             "the server's certificate was not issued by the CA that is stored with it"
-        ) from wrong
-    except (*UNREADABLE, errors.IdentityError) as wrong:
+        ) from error
+    except (*UNREADABLE, errors.IdentityError) as error:
         raise errors.DamagedError(
-            f"the server's certificate, private key or CA certificate cannot be read: {redaction.reason(wrong)}"
-        ) from wrong
+            f"the server's certificate, private key or CA certificate cannot be read: {redaction.reason(error)}"
+        ) from error
     if not same:
         raise errors.DamagedError("the server's private key does not match its certificate")
     return recipient
 
 
 def validity(cert_pem: bytes) -> tuple[float, float]:
-    """Return the start and end of a certificate's validity as Unix times. For a chain, the first certificate
-    counts.
+    """Return the start and end of a certificate's validity as Unix times. If `cert_pem` is a chain, its first
+    certificate is used.
     """
     certificate = x509.load_pem_x509_certificate(cert_pem)
     return certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
 
 
 def issued_after(cert_pem: bytes) -> float:
-    """Return the earliest Unix time at which the certificate can have been issued. A clock that shows an earlier
-    time is behind.
+    """Return the earliest Unix time at which the certificate can have been issued. If a machine's clock shows an
+    earlier time, the clock is slow.
     """
     return x509.load_pem_x509_certificate(cert_pem).not_valid_before_utc.timestamp()
 
@@ -305,8 +318,13 @@ def _leaf(issuer: Issuer, subject: x509.Name, public: bytes, extensions: _Extens
         (x509.SubjectKeyIdentifier.from_public_key(key), False),
         (x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key()), False),
     ]
-    builder = _dated(span.wall_s, span.days).subject_name(subject).issuer_name(ca.subject).public_key(key)
-    return _signed(builder, usual + extensions, ca_key)
+    builder = (
+        _builder_with_validity(span.wall_s, span.days)
+        .subject_name(subject)
+        .issuer_name(ca.subject)
+        .public_key(key)
+    )
+    return _sign(builder, usual + extensions, ca_key)
 
 
 def _self_signed(builder: x509.CertificateBuilder, name: x509.Name, key: ec.EllipticCurvePrivateKey) -> bytes:
@@ -315,10 +333,10 @@ def _self_signed(builder: x509.CertificateBuilder, name: x509.Name, key: ec.Elli
         (_usage(ca=True), True),
         (x509.SubjectKeyIdentifier.from_public_key(key.public_key()), False),
     ]
-    return _signed(builder.subject_name(name).issuer_name(name).public_key(key.public_key()), extensions, key)
+    return _sign(builder.subject_name(name).issuer_name(name).public_key(key.public_key()), extensions, key)
 
 
-def _dated(wall_s: float, days: float) -> x509.CertificateBuilder:
+def _builder_with_validity(wall_s: float, days: float) -> x509.CertificateBuilder:
     start = dt.datetime.fromtimestamp(wall_s, dt.UTC)
     return (
         x509.CertificateBuilder()
@@ -328,7 +346,7 @@ def _dated(wall_s: float, days: float) -> x509.CertificateBuilder:
     )
 
 
-def _signed(
+def _sign(
     builder: x509.CertificateBuilder, extensions: _Extensions, key: ec.EllipticCurvePrivateKey
 ) -> bytes:
     for extension, critical in extensions:
@@ -355,8 +373,8 @@ def _name(common: str) -> x509.Name:
 
 
 def private_key(pem: bytes) -> ec.EllipticCurvePrivateKey:
-    """Load a private key. Raises `IdentityError` if it is not an ECDSA key, or `ValueError` if the data is not a
-    key.
+    """Load a private key from PEM. Raises `IdentityError` if the key is not an ECDSA key, and `ValueError` if the
+    data is not a key.
     """
     key = serialization.load_pem_private_key(pem, password=None)
     if not isinstance(key, ec.EllipticCurvePrivateKey):
@@ -368,8 +386,8 @@ def public_key(pem: bytes) -> ec.EllipticCurvePublicKey:
     """Load a public key. Raises `IdentityError` if it is not ECDSA P-256."""
     try:
         key = serialization.load_pem_public_key(pem)
-    except UNREADABLE as wrong:
-        raise errors.IdentityError("the public key is not a valid key in PEM format") from wrong
+    except UNREADABLE as error:
+        raise errors.IdentityError("the public key is not a valid key in PEM format") from error
     if not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP256R1):
         raise errors.IdentityError("the public key has an unsupported type; it must be an ECDSA P-256 key")
     return key

@@ -1,11 +1,14 @@
-"""Limits the number of unauthenticated connections by evicting one from the source address that has the most
+"""Limits the number of unauthenticated connections by evicting a connection of the source address that has the most
 connections.
 
 If new connections were rejected at the limit instead, one peer could lock out all others by never finishing its
 handshakes.
 
-Invariant: at most `room` connections are open. A further connection evicts the oldest connection of the source
-that has the most, counting the new one. A source therefore never loses a connection to a source that has more.
+Invariants:
+
+- At most `room` connections are open.
+- At the limit, a new connection evicts the oldest connection of the source that has the most connections, including
+  the new connection. A source therefore never loses a connection to a source that has more connections.
 """
 
 import contextlib
@@ -18,7 +21,7 @@ IPV6_PREFIX = 64  # the smallest network that providers assign to one customer
 
 
 class Crowd:
-    """The unauthenticated connections of one listener."""
+    """Tracks and limits the unauthenticated connections of one listener."""
 
     def __init__(self, room: int) -> None:
         self._room = room
@@ -32,8 +35,8 @@ class Crowd:
         return len(self._sources)
 
     def enter(self, source: str, give_way: Callable[[], object]) -> int:
-        """Add a connection and return its ticket. If the connection is evicted later, its ticket is removed and
-        `give_way` is called.
+        """Register an unauthenticated connection, and return a number (its ticket) with which `leave` removes it.
+        If the connection is evicted later, it is removed automatically, and `give_way` is called to close it.
         """
         while len(self._sources) >= self._room:
             self.push_out(source)
@@ -43,12 +46,14 @@ class Crowd:
         return self._tickets
 
     def leave(self, ticket: int) -> None:
-        """Remove a connection that has authenticated or ended. Removing it twice has no effect."""
+        """Stop counting a connection, because it has been authenticated or has ended. A second call with the same
+        ticket has no effect.
+        """
         source = self._sources.pop(ticket, None)
         if source is not None:
-            held = self._by_source[source]
-            del held[ticket]
-            if not held:
+            connections = self._by_source[source]
+            del connections[ticket]
+            if not connections:
                 del self._by_source[source]
 
     def push_out(self, source: str) -> bool:
@@ -76,8 +81,8 @@ def hang_up(connected: socket.socket) -> None:
 
 
 def of_one(address: str) -> str:
-    """Return the source under which connections from an IP address are counted. For IPv4, including IPv4-mapped
-    IPv6, the source is the address itself. For IPv6, the source is the /64 network.
+    """Return the key under which connections from an IP address are counted for per-client limits. For IPv4,
+    including IPv4-mapped IPv6, the key is the address itself. For IPv6, the key is the /64 network.
     """
     try:
         parsed = ipaddress.ip_address(address.partition("%")[0])

@@ -1,11 +1,14 @@
-"""Parses join tokens (`tc1.<CA pin>.<id>.<secret>`) and builds proofs from their secret, which is never sent.
-This module does no I/O.
+"""Parses join tokens (`tc1.<CA pin>.<id>.<secret>`), and builds the HMACs (proofs) with which each side shows that
+it knows a token's secret. The secret itself is never sent. This module does no I/O.
 
-A token's secret is derived from the CA's private key and the token's id. Every coordinator can therefore verify
-it, and it is not stored anywhere.
+A token's secret is derived from the CA's private key and the token's id. Every coordinator can therefore verify a
+proof, although the secret is not stored anywhere.
 
-Invariants: a proof covers the cluster, token, public key and purpose, each prefixed with its length, so it is
-valid only for that purpose. Proofs are compared in constant time.
+Invariants:
+
+- A proof covers the cluster, the token, the public key and the proof's purpose, each prefixed with its length. A
+  proof is therefore valid only for that purpose.
+- Proofs are compared in constant time.
 """
 
 import hashlib
@@ -45,7 +48,9 @@ class Line(msgspec.Struct, frozen=True):
 
 
 def parse(text: str) -> Line:
-    """Parse a join token. Raises `UsageError`, whose message never includes the text."""
+    """Parse a join token. Raises `UsageError` if the token is malformed. The error message never includes the
+    token.
+    """
     match = _FORM.fullmatch(text.strip())
     if match is None:
         raise errors.UsageError(
@@ -60,31 +65,32 @@ def pin(ca_pem: bytes) -> str:
     """Return the fingerprint of a CA certificate (PEM). Raises `IdentityError` if the data is not a certificate."""
     try:
         return x509.load_pem_x509_certificate(ca_pem).fingerprint(hashes.SHA256()).hex()
-    except ValueError as wrong:
-        raise errors.IdentityError("the CA certificate is not a valid certificate in PEM format") from wrong
+    except ValueError as error:
+        raise errors.IdentityError("the CA certificate is not a valid certificate in PEM format") from error
 
 
 def vouched(wanted: str, roots: tuple[bytes, ...], der: bytes) -> tuple[names.ClusterId, bytes]:
-    """Verify a peer's certificate against the CA with the expected fingerprint, and return the cluster id and
-    that CA (PEM).
+    """Verify a server's certificate against the CA that a join token specifies. Return the cluster id and the
+    certificate of that CA (PEM).
 
-    `wanted` is the fingerprint, and `roots` are the CAs that the peer presented. Raises `IdentityError` if none
-    of them has the fingerprint, or if the matching CA did not issue the certificate.
+    `wanted` is the CA fingerprint from the token, `roots` are the CA certificates that the server presented, and
+    `der` is the server's certificate. Raises `IdentityError` if no presented CA has the fingerprint, or if the
+    matching CA did not issue the server's certificate.
     """
     pinned = next((root for root in roots if pin(root) == wanted), None)
     if pinned is None:
-        got = pin(roots[0]) if roots else "none"
+        presented_pin = pin(roots[0]) if roots else "none"
         raise errors.IdentityError(
-            f"the server belongs to another cluster: its CA has the fingerprint {got}, "
+            f"the server belongs to another cluster: its CA has the fingerprint {presented_pin}, "
             f"but the join token expects {wanted}"
         )
     try:
         certificate = x509.load_der_x509_certificate(der)
         certificate.verify_directly_issued_by(x509.load_pem_x509_certificate(pinned))
-    except (exceptions.InvalidSignature, ValueError, TypeError) as wrong:
+    except (exceptions.InvalidSignature, ValueError, TypeError) as error:
         raise errors.IdentityError(
             "the server's certificate was not issued by the CA named in the join token"
-        ) from wrong
+        ) from error
     return certificates.named(certificate)[0], pinned
 
 
@@ -98,33 +104,37 @@ def secret(ca_key_pem: bytes, cluster: names.ClusterId, line_id: str) -> str:
 
 
 def request_proof(line: Line, cluster: names.ClusterId, public: bytes, wall_s: float) -> bytes:
-    """Return the proof with which a machine requests a certificate for its public key (DER). `wall_s` is the
-    machine's current time.
+    """Return the HMAC with which a joining machine proves that it knows the join token's secret. The HMAC covers
+    the public key (DER) to be certified, and `wall_s`, the machine's current time.
     """
     return _proof(line.secret, _JOIN, cluster, line.id, public, repr(wall_s).encode())
 
 
 def grant_proof(line: Line, cluster: names.ClusterId, public: bytes, grant: bytes) -> bytes:
-    """Return the proof with which the coordinator authenticates its response to the machine, whichever relay
-    forwards it.
+    """Return the HMAC with which the coordinator authenticates its response to a joining machine, so that a relay
+    that forwards the response cannot alter it.
     """
     return _proof(line.secret, _GRANT, cluster, line.id, public, grant)
 
 
 def same(data: bytes, other: bytes) -> bool:
-    """Return whether two proofs are equal, comparing them in constant time."""
+    """Return whether two HMACs are equal, comparing them in constant time."""
     return hmac.compare_digest(data, other)
 
 
 def signed_leave(key_pem: bytes, cluster: names.ClusterId, server_id: names.ServerId) -> tuple[bytes, bytes]:
-    """Return a server's public key (DER) and its signature on the statement that it is leaving permanently."""
+    """Sign a server's request to leave the cluster permanently. Return the server's public key (DER) and the
+    signature.
+    """
     key = serialization.load_pem_private_key(key_pem, password=None)
     assert isinstance(key, ec.EllipticCurvePrivateKey)
     return public_der(key.public_key()), key.sign(_leaving(cluster, server_id), ec.ECDSA(hashes.SHA256()))
 
 
 def says_leave(public: bytes, signature: bytes, cluster: names.ClusterId, server_id: names.ServerId) -> bool:
-    """Return whether the holder of this public key (DER) signed the statement that this server is leaving."""
+    """Return whether `signature` is a valid signature, under this public key (DER), of the server's request to
+    leave the cluster.
+    """
     try:
         key = serialization.load_der_public_key(public)
         if not isinstance(key, ec.EllipticCurvePublicKey):
@@ -141,7 +151,7 @@ def key_digest(public: bytes) -> str:
 
 
 def public_der(key: ec.EllipticCurvePublicKey) -> bytes:
-    """Return the public key in DER form, which proofs contain and membership records hash."""
+    """Return a public key in DER form. Join proofs cover this form, and membership records contain its digest."""
     form = serialization.PublicFormat.SubjectPublicKeyInfo
     return key.public_bytes(serialization.Encoding.DER, form)
 

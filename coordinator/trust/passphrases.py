@@ -1,7 +1,9 @@
 """Encrypts data with a passphrase, using scrypt and AES-256-GCM. This module does no I/O.
 
-Invariants: `unsealed(sealed(data, p), p) == data`. Changing any byte, including in the header, makes decryption
-fail as a wrong passphrase does.
+Invariants:
+
+- `unsealed(sealed(data, p), p) == data`.
+- If any byte is changed, including a byte of the header, decryption fails as it does with a wrong passphrase.
 """
 
 import os
@@ -46,8 +48,8 @@ def check(passphrase: str) -> None:
 
 
 def former(passphrase: str) -> tuple[str, ...]:
-    """Return the passphrases that version 0.1.0 would have read from a UTF-8 or UTF-16 file that has a byte-order
-    mark.
+    """Return the variants of a passphrase that release 0.1.0 would have read from a UTF-8 or UTF-16 file with a
+    byte-order mark. Key backups of that release may be encrypted with one of these variants.
     """
     wide = b"\xff\xfe" + passphrase.encode("utf-16-le", "surrogatepass")
     return "\ufeff" + passphrase, wide.decode(errors="surrogateescape")
@@ -63,8 +65,8 @@ def sealed(data: bytes, passphrase: str) -> bytes:
 
 
 def unsealed(file: bytes, passphrase: str) -> bytes:
-    """Decrypt a file. Raises `DamagedError` if it has another format, or `NotAllowedError` if the passphrase is
-    wrong or the file was altered.
+    """Decrypt a key backup that `sealed` has encrypted. Raises `DamagedError` if the file has another format, and
+    `NotAllowedError` if the passphrase is wrong or the file was altered.
     """
     mark = _MARK.match(file)
     format_number.check("the encrypted key backup", format_number.FIRST if mark is None else int(mark[1]))
@@ -79,14 +81,14 @@ def unsealed(file: bytes, passphrase: str) -> bytes:
             )
         key = _key(header, passphrase)
         return aead.AESGCM(key).decrypt(header.nonce, parts.body, MAGIC + parts.header)
-    except exceptions.InvalidTag as wrong:
-        raise errors.NotAllowedError("the passphrase is wrong, or the key backup was altered") from wrong
-    except (msgspec.DecodeError, UnicodeDecodeError, ValueError) as wrong:
+    except exceptions.InvalidTag as error:
+        raise errors.NotAllowedError("the passphrase is wrong, or the key backup was altered") from error
+    except (msgspec.DecodeError, UnicodeDecodeError, ValueError) as error:
         raise errors.DamagedError(
-            f"the encrypted key backup cannot be read: {redaction.reason(wrong)}"
-        ) from wrong
+            f"the encrypted key backup cannot be read: {redaction.reason(error)}"
+        ) from error
 
 
 def _key(header: _Header, passphrase: str) -> bytes:
-    made = scrypt.Scrypt(header.salt, KEY_BYTES, header.cost, header.block, header.lanes)
-    return made.derive(passphrase.encode(errors="surrogateescape"))
+    kdf = scrypt.Scrypt(header.salt, KEY_BYTES, header.cost, header.block, header.lanes)
+    return kdf.derive(passphrase.encode(errors="surrogateescape"))

@@ -1,10 +1,13 @@
 """Hashes passwords with argon2id, in the PHC string format.
 
-Hashing blocks (266 ms at 64 MiB) but releases the interpreter lock, so call it in a worker thread and limit the
-number of concurrent calls.
+Hashing blocks (266 ms at 64 MiB) but releases the interpreter lock. Callers should therefore hash in a worker
+thread, and limit the number of concurrent calls.
 
-Invariants: a stored hash whose parameters exceed our own cost is never computed, wherever it came from. Checking
-an unknown user takes as long as checking a wrong password.
+Invariants:
+
+- A password is never checked against a stored hash whose cost parameters exceed Tiercast's own, wherever that hash
+  came from.
+- Checking the password of an unknown user takes as long as checking a wrong password.
 """
 
 import re
@@ -63,22 +66,24 @@ def hashed(password: bytes, cost: Cost, random: effects.Random) -> str:
 
 
 def matches(password: str, stored: str, cost: Cost) -> bool:
-    """Return whether the password matches the stored hash. If `stored` is empty, the check takes the same time
-    and returns False.
+    """Return whether the password matches the stored hash. If `stored` is empty, as it is for an unknown user,
+    return False after taking as long as a real check.
     """
-    given = _bytes(unicodedata.normalize("NFKC", password[: limits.PASSWORD_CHARACTERS + 1]))
+    candidate = _bytes(unicodedata.normalize("NFKC", password[: limits.PASSWORD_CHARACTERS + 1]))
     if not usable(stored):
-        _kdf(cost, _NOBODYS).derive(given)
+        _kdf(cost, _NOBODYS).derive(candidate)
         return False
     try:
-        argon2.Argon2id.verify_phc_encoded(given, stored)
+        argon2.Argon2id.verify_phc_encoded(candidate, stored)
     except exceptions.InvalidKey:
         return False
     return True
 
 
 def usable(stored: str) -> bool:
-    """Return whether a stored hash has Tiercast's format and its cost does not exceed Tiercast's own."""
+    """Return whether a stored password hash may be used for a check. It must have Tiercast's format, and its cost
+    parameters must not exceed those that Tiercast uses.
+    """
     match = _STORED.fullmatch(stored)
     if match is None:
         return False

@@ -23,7 +23,7 @@ class PeerIdentity(msgspec.Struct, frozen=True):
 
 
 class ProgramIdentity(msgspec.Struct, frozen=True):
-    """The identity in a client certificate that represents a token instead of a server."""
+    """The identity in a client certificate that was issued for an API token, as opposed to a server."""
 
     token: str
     """The token's public id."""
@@ -31,6 +31,6 @@ class ProgramIdentity(msgspec.Struct, frozen=True):
     issuer: str = ""
     """The `certificates.authority_id` of the CA that issued the certificate."""
     mark: str = ""
-    """An HMAC that proves to the coordinator that it issued a certificate for this token, even after a CA
-    rotation.
+    """An HMAC by which the coordinator recognises a certificate that it issued for this token. The HMAC does not
+    depend on the CA, so it remains valid after a CA rotation.
     """

@@ -1,10 +1,12 @@
-"""Encrypts data to one server, so that only the holder of that server's private key can decrypt it.
+"""Encrypts data for one server, so that only the holder of that server's private key can decrypt the data.
 
-It uses ECDH over P-256 with an ephemeral key, HKDF-SHA256 and AES-256-GCM. The servers' existing keys are used,
-so no further keys are stored.
+The scheme is ECDH over P-256 with an ephemeral key, followed by HKDF-SHA256 and AES-256-GCM. It uses the key of the
+server's certificate, so no further keys are stored.
 
-Invariants: `opened(key, sealed(public(key), data, to), to) == data`. Decryption fails with another key, another
-recipient or any altered byte.
+Invariants:
+
+- `opened(key, sealed(public(key), data, to), to) == data`.
+- Decryption fails if the key or the recipient id is different, or if any byte was altered.
 """
 
 import os
@@ -40,24 +42,24 @@ def sealed(public_pem: bytes, data: bytes, to: str) -> bytes:
     point = once.public_key().public_bytes(serialization.Encoding.X962, form)
     nonce = os.urandom(_NONCE_BYTES)
     shared = once.exchange(ec.ECDH(), certificates.public_key(public_pem))
-    box = aead.AESGCM(_derived(shared, point, to)).encrypt(nonce, data, to.encode())
+    box = aead.AESGCM(_derive_key(shared, point, to)).encrypt(nonce, data, to.encode())
     return msgspec.msgpack.encode(_Box(point, nonce, box))
 
 
 def opened(key_pem: bytes, box: bytes, to: str) -> bytes:
-    """Decrypt the result of `sealed`. Raises `DamagedError` if the data is for another key or recipient, or was
-    altered.
+    """Decrypt data that `sealed` has encrypted for the recipient id `to`. Raises `DamagedError` if the data is for
+    another key or recipient, or was altered.
     """
     try:
         result = msgspec.msgpack.decode(box, type=_Box)
         once = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), result.public)
         shared = certificates.private_key(key_pem).exchange(ec.ECDH(), once)
-        return aead.AESGCM(_derived(shared, result.public, to)).decrypt(
+        return aead.AESGCM(_derive_key(shared, result.public, to)).decrypt(
             result.nonce, result.data, to.encode()
         )
-    except (msgspec.DecodeError, ValueError, UnicodeDecodeError, exceptions.InvalidTag) as wrong:
-        raise errors.DamagedError("the encrypted data was altered or is not meant for this server") from wrong
+    except (msgspec.DecodeError, ValueError, UnicodeDecodeError, exceptions.InvalidTag) as error:
+        raise errors.DamagedError("the encrypted data was altered or is not meant for this server") from error
 
 
-def _derived(shared: bytes, point: bytes, to: str) -> bytes:
+def _derive_key(shared: bytes, point: bytes, to: str) -> bytes:
     return hkdf.HKDF(hashes.SHA256(), _KEY_BYTES, point, _DOMAIN + to.encode()).derive(shared)

@@ -1,9 +1,9 @@
 """Defines a server's request for a secret, and the coordinator's response. This module does no I/O.
 
-The server signs the request with the key of its certificate, and the coordinator encrypts the response to that
-key. A relay therefore cannot read the value. Nor can it change the value, because the server compares the result
-with the version and digest (the *pin*) in the signed document. Large values are sent in chunks, so that each
-request finishes in time on a slow network.
+The server signs the request with the key of its certificate, and the coordinator encrypts the response to that key.
+A relay therefore cannot read the secret. A relay cannot change the secret either, because the server compares the
+decrypted value with the version and digest (the *pin*) in the signed document. Large values are sent in chunks, so
+that each request finishes in time on a slow network.
 """
 
 import msgspec
@@ -28,7 +28,7 @@ class Wanted(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def key(self) -> str:
-        """Return the key under which a bundle stores the response to this request."""
+        """Return the dictionary key under which a bundle for an offline site stores the response to this request."""
         return f"{self.server_id} {self.pin} {self.offset}"
 
 
@@ -40,8 +40,8 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Piece(msgspec.Struct, frozen=True):
-    """The response: a chunk of the payload that only the requesting server can decrypt, or the reason why no
-    chunk was sent.
+    """The coordinator's response to a request for a secret. It contains either one chunk of the secret, which only
+    the requesting server can decrypt, or the reason why no chunk was sent.
     """
 
     box: bytes = b""
@@ -49,8 +49,8 @@ class Piece(msgspec.Struct, frozen=True):
 
 
 def read(cluster: names.ClusterId, data: bytes) -> tuple[Wanted, str]:
-    """Return a request and the digest of the key that signed it. Raises `UnauthenticatedError` if the signature
-    is invalid.
+    """Decode and verify a server's request for a secret. Return the request and the digest of the key that signed
+    it. Raises `UnauthenticatedError` if the signature is invalid.
     """
     try:
         request = msgspec.msgpack.decode(data, type=Request)
@@ -61,13 +61,13 @@ def read(cluster: names.ClusterId, data: bytes) -> tuple[Wanted, str]:
         UnicodeDecodeError,
         exceptions.InvalidSignature,
         errors.IdentityError,
-    ) as wrong:
-        raise errors.UnauthenticatedError("the request for a secret has an invalid signature") from wrong
+    ) as error:
+        raise errors.UnauthenticatedError("the request for a secret has an invalid signature") from error
     return request.wanted, certificates.key_digest(signer)
 
 
 def respond(wanted: Wanted, payload: bytes) -> Piece:
-    """Encrypt the requested chunk of a payload to the server's public key."""
+    """Encrypt the requested chunk of a secret's payload to the public key of the requesting server."""
     start = max(0, wanted.offset)
     return Piece(sealing.sealed(wanted.public_pem, payload[start : start + PIECE_BYTES], _recipient(wanted)))
 
@@ -80,23 +80,24 @@ class Download:
         self._received = b""
 
     def request(self, identity: authority.Identity) -> bytes:
-        """Return the request for the next chunk."""
+        """Return the signed request for the next chunk of the secret."""
         wanted = self._wanted(identity)
         key = certificates.private_key(identity.key_pem)
         signature = key.sign(_statement(identity.cluster, wanted), ec.ECDSA(hashes.SHA256()))
         return msgspec.msgpack.encode(Request(wanted, signature))
 
     def take(self, identity: authority.Identity, response: bytes) -> bytes | None:
-        """Add a response. Return the verified payload, or None if more chunks follow.
+        """Process the coordinator's response to the last request. Return the secret's verified payload once it is
+        complete, or None if more chunks are needed.
 
-        Raises `NotFoundError` if the coordinator did not send a chunk, or `DamagedError` if the data was altered.
+        Raises `NotFoundError` if the coordinator did not send a chunk, and `DamagedError` if the data was altered.
         """
         try:
             piece = msgspec.json.decode(response, type=Piece)
-        except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise errors.DamagedError(
                 "the coordinator's response to the request for a secret cannot be read"
-            ) from wrong
+            ) from error
         if not piece.box:
             raise errors.NotFoundError(piece.problem[: limits.DETAIL_CHARACTERS])
         data = sealing.opened(identity.key_pem, piece.box, _recipient(self._wanted(identity)))
@@ -122,6 +123,7 @@ def _statement(cluster: names.ClusterId, wanted: Wanted) -> bytes:
 def _recipient(wanted: Wanted) -> str:
     """Return the recipient id that binds an encrypted chunk to its server, secret version and offset.
 
-    The result never equals a bare server id, which is the recipient id when the authority's keys are encrypted.
+    The result never equals a bare server id. A bare server id is the recipient id when the cluster's private keys
+    are encrypted for a server, so the two kinds of ciphertext cannot be confused.
     """
     return f"{wanted.server_id} secret {wanted.pin} {wanted.offset}"

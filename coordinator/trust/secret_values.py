@@ -1,9 +1,9 @@
 """Encrypts the values of secrets at rest, and computes their *pins*. A pin is the version number and digest by
 which a document refers to a value. This module does no I/O.
 
-A value is sent and stored as a *payload*: 32 random bytes, the value, and padding (ISO/IEC 7816-4) that hides the
-length of a password. The pin's digest covers the whole payload. Everyone who can read the document sees the pin,
-but cannot test guesses against it without the random bytes.
+A value is sent and stored as a *payload*, which consists of 32 random bytes, the value, and padding (ISO/IEC
+7816-4) that hides the length of a password. The pin's digest covers the whole payload. Everyone who can read the
+document sees the pin. Without the random bytes, however, nobody can use the pin to test guesses of the value.
 """
 
 import hashlib
@@ -40,12 +40,14 @@ def pin_of(version: int, payload: bytes) -> str:
 
 
 def derive_key(seed: bytes) -> bytes:
-    """Derive the coordinator's key for secrets from the seed of its signing key."""
+    """Derive the key with which the coordinator encrypts stored secrets. `seed` is the cluster's private signing
+    key.
+    """
     return hkdf.HKDF(hashes.SHA256(), KEY_BYTES, None, b"tiercast/1 secrets at rest").derive(seed)
 
 
 def key_id(key: bytes) -> str:
-    """Return an id for a key that is safe to publish."""
+    """Return an id for an encryption key. The id does not reveal the key, so it is safe to publish."""
     return hashlib.sha256(b"tiercast/1 secrets key id" + key).hexdigest()[:16]
 
 
@@ -56,12 +58,12 @@ def encrypt(key: bytes, payload: bytes, pin: str) -> bytes:
 
 
 def decrypt(key: bytes, data: bytes, pin: str) -> bytes:
-    """Decrypt a payload. Raises `DamagedError` if `key` or `pin` is not the one used for encryption, or if the
-    data was altered.
+    """Decrypt the stored payload of a secret. Raises `DamagedError` if the data was altered, or if it was encrypted
+    with a different `key` or `pin`.
     """
     try:
         return aead.AESGCM(key).decrypt(data[:_NONCE_BYTES], data[_NONCE_BYTES:], pin.encode())
-    except (ValueError, exceptions.InvalidTag) as wrong:
+    except (ValueError, exceptions.InvalidTag) as error:
         raise errors.DamagedError(
             "cannot decrypt the secret: the stored value was altered, or was encrypted with a different key"
-        ) from wrong
+        ) from error

@@ -1,4 +1,6 @@
-"""Signs and verifies a statement with the key of a server's certificate, for data that does not travel over TLS."""
+"""Signs and verifies data with the key of a server's certificate. This authenticates data that does not travel over
+TLS, such as the receipt of an imported bundle.
+"""
 
 import msgspec
 from cryptography import exceptions
@@ -10,7 +12,9 @@ from coordinator.trust import authority, certificates
 
 
 class Statement(msgspec.Struct, frozen=True, array_like=True):
-    """A payload with its author. The reader must check that `public_pem` is the key of that server."""
+    """Data that a server has signed, with the server's id and public key. The reader must check that `public_pem`
+    really belongs to that server.
+    """
 
     server_id: names.ServerId
     public_pem: bytes
@@ -23,7 +27,7 @@ class Statement(msgspec.Struct, frozen=True, array_like=True):
 
 
 def sign(identity: authority.Identity, kind: str, payload: bytes) -> bytes:
-    """Return the encoded statement."""
+    """Sign `payload` with the private key of the server's certificate, and return the encoded `Statement`."""
     signed = _signed_bytes(identity.cluster, kind, identity.server_id, payload)
     signature = certificates.private_key(identity.key_pem).sign(signed, ec.ECDSA(hashes.SHA256()))
     public_pem = certificates.public_pem(identity.key_pem)

@@ -1,8 +1,10 @@
 """Builds the TLS contexts for connections between servers and for HTTPS, and identifies the peer of a connection.
 
-Invariants: between servers, both ends present a certificate from the cluster's own CA. An expired certificate is
-accepted and reported, because only revocation ends an identity. The caller checks the trust bundle for
-revocations.
+Invariants:
+
+- On a connection between servers, both ends present a certificate from the cluster's own CA.
+- An expired certificate is accepted and reported, because only revocation makes an identity invalid. The caller
+  must check the trust bundle for revocations.
 """
 
 import os
@@ -38,7 +40,9 @@ def client_context(identity: authority.Identity, roots: Iterable[bytes] = ()) ->
 
 
 def door_context(identity: authority.Identity) -> ssl.SSLContext:
-    """Return the TLS context for the join endpoint, which presents this server's certificate and requests none."""
+    """Return the TLS context for the join endpoint. The context presents this server's certificate, and does not
+    request a client certificate.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.num_tickets = 0
@@ -67,7 +71,7 @@ def https_context(cert_pem: bytes, key_pem: bytes) -> ssl.SSLContext:
 
 
 def renew_https(context: ssl.SSLContext, cert_pem: bytes, key_pem: bytes) -> None:
-    """Serve another certificate to new connections; open connections keep theirs."""
+    """Replace the HTTPS certificate for new connections. Open connections keep the previous certificate."""
     use_certificate(context, cert_pem, key_pem)
 
 
@@ -87,7 +91,9 @@ def peer_identity(peer: ssl.SSLObject, cluster: names.ClusterId, wall_s: float) 
 
 
 def identified(der: bytes | None, cluster: names.ClusterId, wall_s: float) -> peers.PeerIdentity:
-    """Return the server that a verified certificate identifies. `wall_s` only determines the `expired` flag.
+    """Return the identity of the server in a certificate (DER) that TLS has already verified. `wall_s` is the
+    current Unix time, and is used only to set the `expired` flag.
+
     Raises `IdentityError` if the certificate is unreadable or belongs to another cluster.
     """
     if der is None:
@@ -97,8 +103,8 @@ def identified(der: bytes | None, cluster: names.ClusterId, wall_s: float) -> pe
         found_cluster, server_id = certificates.named(certificate)
         key = certificates.key_digest(certificate.public_key())
         issuer = certificates.issuer_id(certificate)
-    except certificates.UNREADABLE as wrong:
-        raise errors.IdentityError("the peer's certificate cannot be read") from wrong
+    except certificates.UNREADABLE as error:
+        raise errors.IdentityError("the peer's certificate cannot be read") from error
     if found_cluster != cluster:
         raise errors.IdentityError(
             f"the peer belongs to another cluster: {found_cluster} (expected {cluster})"
@@ -113,8 +119,8 @@ def identified_pem(pem: bytes, cluster: names.ClusterId, wall_s: float) -> peers
     """
     try:
         der = x509.load_pem_x509_certificate(pem).public_bytes(serialization.Encoding.DER)
-    except certificates.UNREADABLE as wrong:
-        raise errors.IdentityError("the peer did not present a readable certificate") from wrong
+    except certificates.UNREADABLE as error:
+        raise errors.IdentityError("the peer did not present a readable certificate") from error
     return identified(der, cluster, wall_s)
 
 

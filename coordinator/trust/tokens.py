@@ -1,8 +1,8 @@
 """Creates and checks API tokens of the form `tca_<id>_<secret>`. A token is displayed once and stored only as a
 hash.
 
-A plain sha256 is enough, unlike for a password, because the secret has 256 random bits and cannot be guessed. A
-slow hash would slow down every request.
+Unlike a password, a token needs only a plain sha256 hash, because its secret has 256 random bits and cannot be
+guessed. A slow hash would slow down every request.
 
 Invariant: tokens are compared in constant time.
 """
@@ -21,7 +21,7 @@ _FORM = re.compile(rf"tca_([0-9a-f]{{{2 * ID_BYTES}}})_[0-9a-f]{{{2 * SECRET_BYT
 
 
 class Token(msgspec.Struct, frozen=True):
-    """A new token: its public id and the whole text, which is shown once."""
+    """A newly created API token: its public id, and its full text, which is shown to the user only once."""
 
     id: str
     text: str
@@ -47,5 +47,5 @@ def digest(text: str) -> str:
 
 
 def matches(text: str, stored: str) -> bool:
-    """Return whether the text is the token that has the stored digest."""
+    """Return whether the digest of the token `text` equals the stored digest. The comparison takes constant time."""
     return hmac.compare_digest(digest(text), stored)

@@ -1,6 +1,7 @@
-"""The artifacts of one process, with the background jobs that fetch, verify and pack them.
+"""Manages the artifacts of one process, and the background jobs that fetch, verify and pack them. A pack is the
+compressed form in which an artifact is transferred.
 
-Invariant: at most one job runs for each artifact and for each pack, however many callers need it.
+Invariant: at most one job runs for each artifact and for each pack, however many callers need the result.
 """
 
 import functools
@@ -48,7 +49,7 @@ class Job:
         self._ended.set()
 
     async def wait(self, timeout_s: float = math.inf) -> bool:
-        """Wait for the job to end, and return whether it has."""
+        """Wait up to `timeout_s` seconds for the job to finish, and return whether it has finished."""
         with anyio.move_on_after(timeout_s):
             await self._ended.wait()
         return self._ended.is_set()
@@ -68,7 +69,9 @@ class Depot:
         self._jobs: dict[Hashable, Job] = {}
 
     def start(self, key: Hashable, action: Callable[[Job], Awaitable[object]]) -> Job:
-        """Return the running job with this key, or start one. A `TiercastError` becomes the job's `error`."""
+        """Return the running job that has this key, or start `action` as a new job. If the action raises a
+        `TiercastError`, the exception is stored in the job's `error` attribute.
+        """
         if key not in self._jobs:
             job = self._jobs[key] = Job()
             self.spawn(functools.partial(self._run, key, job, action))
@@ -98,9 +101,11 @@ class Depot:
             return await self._work(self.store, task)
 
     def fetch(self, digest: str, name: str, for_s: float = math.inf) -> Job:
-        """Verify the stored copy of an artifact, and download the artifact if that copy is missing or damaged.
+        """Start or join a job that verifies the stored copy of an artifact, and downloads the artifact if the copy
+        is missing or damaged.
 
-        The job is cancelled after `for_s` seconds unless this method is called again. A later job resumes its download.
+        The job is cancelled after `for_s` seconds unless this method is called again. A later job for the same
+        artifact resumes the interrupted download.
         """
         job = self.start(digest, functools.partial(self._fetch, digest, name))
         job.scope.deadline, job.family = anyio.current_time() + for_s, retention.family(name)
@@ -132,13 +137,15 @@ class Depot:
         return self.start((digest, base), lambda _job: self.perform(worker.Task("export", digest, base)))
 
     async def tidy(self, unused: Callable[[tuple[store.Held, ...]], list[str]]) -> None:
-        """Remove old packs, and the artifacts that `unused` selects. Errors are logged."""
+        """Free disk space by removing old transfer files (packs) and unused artifacts. `unused` receives the stored
+        artifacts and returns the digests to remove. Errors are logged, not raised.
+        """
         if not self.store.root.is_dir():
             return
         now = self.uplink.clock.wall()
         try:
-            held = await anyio.to_thread.run_sync(self.store.held)
-            for digest in set(unused(held)) - self._bases(held):
+            stored = await anyio.to_thread.run_sync(self.store.held)
+            for digest in set(unused(stored)) - self._bases_in_use(stored):
                 if digest not in self._jobs:
                     self.store.mark(digest, verified=False)
                     await self.start(digest, functools.partial(self._remove, digest)).wait()
@@ -147,15 +154,15 @@ class Depot:
         except OSError as error:
             _LOG.warning("cannot remove unused artifacts", reason=redaction.reason(error))
 
-    def _bases(self, held: tuple[store.Held, ...]) -> set[str]:
-        """Return the stored artifact versions that must not be removed, because a running download may use them
-        as the base of a patch.
+    def _bases_in_use(self, stored: tuple[store.Held, ...]) -> set[str]:
+        """Return the stored artifact versions that must not be removed, because a running download may use them as
+        the base of a patch.
 
-        A download that needs an operator, for example because the disk is full, protects no versions: freeing
-        space matters more.
+        If a download is stuck until an operator intervenes, for example because the disk is full, its possible
+        bases are not protected. Freeing space matters more in that case.
         """
         families = {job.family for job in self._jobs.values() if not job.progress.failure}
-        return {one.digest for one in held if retention.family(one.name) in families}
+        return {one.digest for one in stored if retention.family(one.name) in families}
 
     def _pack_lifetime_s(self) -> float:
         if self.store.read_only and not self._jobs:

@@ -26,8 +26,8 @@ Work = Callable[[store.Store, worker.Task], Awaitable[content.Summary]]
 
 
 class Route(msgspec.Struct, frozen=True):
-    """The sources from which a process can currently fetch artifacts, and the proof that it is authorized to do
-    so.
+    """The addresses from which a process can currently fetch artifacts, and the membership record that authorizes
+    its requests.
     """
 
     admission: bytes
@@ -36,7 +36,7 @@ class Route(msgspec.Struct, frozen=True):
 
 
 class Uplink(msgspec.Struct, frozen=True):
-    """What a process needs in order to connect to its sources."""
+    """The credentials, addresses and clock with which a process connects to the servers that supply its artifacts."""
 
     own: link.Own
     local_address: str | None
@@ -77,7 +77,7 @@ async def receive(stream: store_stream.Stream) -> messages.Response:
 
 
 class Download:
-    """One download, from its first connection until the artifact is in the store."""
+    """The download of one artifact, from the first connection until the artifact is stored."""
 
     def __init__(self, artifacts: store.Store, uplink: Uplink, work: Work, want: messages.Want) -> None:
         self.machine = transfer.Download(want, uplink.clock.monotonic())

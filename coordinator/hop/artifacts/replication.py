@@ -15,16 +15,16 @@ RETRY_S = 0.5
 async def push(
     uplink: download.Uplink, peers: Mapping[str, download.Address], keep: messages.Keep, needed: int
 ) -> tuple[int, dict[str, str]]:
-    """Ask all peers to fetch an artifact, and wait until `needed` of them have it or the remaining peers have
-    failed.
+    """Ask the other coordinator servers (`peers`) to fetch an artifact. Wait until `needed` of them have the
+    artifact, or until every peer has either succeeded or failed.
 
-    Return the number of peers that have the artifact, and the problem of each peer that has failed.
+    Return the number of peers that have the artifact, and an error message for each peer that has failed.
     """
     done: set[str] = set()
     problems: dict[str, str] = {}
 
     async def ask(name: str) -> None:
-        if problem := await _persuade(uplink, peers[name], keep):
+        if problem := await _request_copy(uplink, peers[name], keep):
             problems[name] = problem
         else:
             done.add(name)
@@ -37,9 +37,9 @@ async def push(
     return len(done), problems
 
 
-async def _persuade(uplink: download.Uplink, address: download.Address, keep: messages.Keep) -> str:
-    """Ask one peer to fetch an artifact. Return an empty string when the peer has the artifact, or the reason for
-    the failure.
+async def _request_copy(uplink: download.Uplink, address: download.Address, keep: messages.Keep) -> str:
+    """Ask another coordinator server to fetch an artifact, and wait for the result. Return an empty string once
+    that server has the artifact, or the reason for the failure if its download stalls.
     """
     problem = "the server does not respond"
     with anyio.move_on_after(STALLED_S) as patience:
@@ -68,11 +68,11 @@ async def pull(
     wanted: Iterable[tuple[str, str]],
     report: Callable[[str, messages.Progress], None] = lambda _name, _progress: None,
 ) -> None:
-    """Fetch the artifacts in `wanted`, a list of (digest, name), that are not stored yet. They are fetched in
-    order, so that each can be the base of the next.
+    """Fetch every artifact in `wanted` that is not stored yet. `wanted` consists of (digest, name) pairs. The
+    artifacts are fetched in order, so that each can be downloaded as a patch against the previous artifact.
 
-    An artifact whose download stalls is skipped. Its background job continues for a while, and the next call
-    extends that time.
+    If a download stalls, this function moves on to the next artifact. The stalled download continues in the
+    background for `service.DEMAND_S`, and the next call of this function extends that time.
     """
     for digest, name in wanted:
         moved_at = anyio.current_time()

@@ -1,7 +1,9 @@
 """Sends artifacts to other servers. The coordinators and the site relays run this service on their usual ports.
 
-Invariants: a client must be a server of this cluster with a valid certificate and membership record. A connection
-keeps at most one chunk in memory.
+Invariants:
+
+- A client must be a server of this cluster with a valid certificate and membership record.
+- A connection keeps at most one chunk in memory.
 """
 
 import asyncio
@@ -34,22 +36,22 @@ class Terms(msgspec.Struct, frozen=True):
     """The conditions, such as the bandwidth limit, under which one client may download artifacts."""
 
     bytes_per_s: float | None = None
-    """The bandwidth that all clients of the client's site share."""
+    """The bandwidth limit in bytes per second, which all servers of the client's site share, or None for no limit."""
     may_replicate: bool = False
 
 
 class Policy(msgspec.Struct, frozen=True):
-    """The behaviour of the service that differs between a coordinator and a site relay."""
+    """The settings in which the artifact service of a coordinator differs from that of a site relay."""
 
     content: Callable[[], Awaitable[mirror.Content]]
     """Returns the newest trust bundle and membership records."""
-    terms: Callable[[objects.Admission], Terms] = lambda _client: Terms()
+    terms: Callable[[objects.Admission], Terms] = lambda _authorize_client: Terms()
     fetches_on_demand: bool = False
     serves_unassigned: Callable[[names.ServerId], bool] = lambda _server: False
 
 
 class Service:
-    """The artifact service of one listener."""
+    """Serves artifact downloads to the servers that connect to one listening port."""
 
     def __init__(self, artifacts: depot.Depot, policy: Policy) -> None:
         self._depot = artifacts
@@ -62,7 +64,7 @@ class Service:
         return side_streams.Router(messages.PREFACE, self, others)
 
     def cut(self) -> None:
-        """Close all connections. The clients will reconnect and resume."""
+        """Close all artifact connections. The clients will reconnect and resume their downloads."""
         for scope in tuple(self._scopes):
             scope.cancel()
 
@@ -84,9 +86,11 @@ class Service:
             finally:
                 self._scopes.discard(scope)
 
-    async def _client(self, stream: store_stream.Stream, hello: messages.Request) -> objects.Admission:
-        """Return the membership record of a client that may be served. Raises `NotAllowedError` if the client may
-        not be served.
+    async def _authorize_client(
+        self, stream: store_stream.Stream, hello: messages.Request
+    ) -> objects.Admission:
+        """Authorize a client of the artifact service, and return its membership record. Raises `NotAllowedError` if
+        the client is not authorized.
         """
         if not isinstance(hello, messages.Hello):
             raise errors.NotAllowedError("the client did not send its membership record")
@@ -98,14 +102,14 @@ class Service:
     async def _serve(self, stream: store_stream.Stream) -> None:
         hello, request = await _request(stream), await _request(stream)
         try:
-            client = await self._client(stream, hello)
+            client = await self._authorize_client(stream, hello)
             match request:
                 case messages.Want():
                     await self._send_pack(stream, client, request)
                 case messages.Keep(digest, name) if self._policy.terms(client).may_replicate:
                     store.touch(self._depot.store.folder(digest))
                     while not self._depot.store.has(digest):
-                        await self._await(stream, self._depot.fetch(digest, name, DEMAND_S))
+                        await self._wait_for_job(stream, self._depot.fetch(digest, name, DEMAND_S))
                     await download.send(stream, messages.Kept())
                 case _:
                     await download.send(
@@ -118,9 +122,9 @@ class Service:
             await download.send(stream, messages.Refused(error.message))
         await stream.receive()  # the client closes first, so that it gets the whole response
 
-    async def _await(self, stream: store_stream.Stream, job: depot.Job) -> bool:
-        """Wait briefly for a job, and return whether it has ended. If the job is still running or has failed,
-        send the client its progress or its error.
+    async def _wait_for_job(self, stream: store_stream.Stream, job: depot.Job) -> bool:
+        """Wait briefly for a background job, and return whether the job has ended. If the job is still running,
+        send the client its progress. If the job has failed, send the client the error.
         """
         has_ended = await job.wait(WAITING_S)
         if has_ended and job.error is None:
@@ -150,8 +154,10 @@ class Service:
                 await download.send(stream, messages.Data(await _read(file, request)))
 
     async def _prepare(self, stream: store_stream.Stream, want: messages.Want) -> str:
-        """Wait until the artifact has been packed for the client, and return the version against which the pack
-        is a patch. Raises `NotFoundError` if the artifact is not available.
+        """Wait until the requested artifact has been packed for transfer. Return the digest of the version against
+        which the pack is a patch, or an empty string if the pack contains the whole artifact.
+
+        Raises `NotFoundError` if the artifact is not available.
         """
         artifacts, is_suspect = self._depot.store, want.suspect
         while True:
@@ -160,17 +166,17 @@ class Service:
             if not artifacts.has(want.digest):
                 if not self._policy.fetches_on_demand:
                     raise errors.NotFoundError(f"the coordinator has no intact copy of artifact {want.name}")
-                await self._await(stream, self._depot.fetch(want.digest, want.name, DEMAND_S))
+                await self._wait_for_job(stream, self._depot.fetch(want.digest, want.name, DEMAND_S))
             elif is_suspect or not path.exists() or path.stat().st_size <= pack.ID_BYTES:
                 job, is_suspect = self._depot.pack(want.digest, base), False
-                while not await self._await(stream, job):
+                while not await self._wait_for_job(stream, job):
                     pass
             else:
                 store.touch(artifacts.folder(want.digest))
                 return base
 
     async def _pace(self, client: objects.Admission, length: int) -> None:
-        """Wait until the bandwidth limit of the client's site allows this many bytes."""
+        """Wait until the bandwidth limit of the client's site allows `length` more bytes to be sent."""
         bytes_per_s = self._policy.terms(client).bytes_per_s
         if bytes_per_s is not None:
             now = anyio.current_time()

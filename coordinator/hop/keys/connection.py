@@ -1,7 +1,8 @@
-"""A connection that uses the framing of `store_stream` and invokes a callback for each message.
+"""Implements a connection for published keys, which uses the framing of `store_stream` and invokes a callback for
+each message.
 
-A relay has one such connection for each of its servers. Callbacks need no task and no per-message timeouts, so
-distributing a change takes a fraction of the CPU time.
+A site relay has one such connection for each of its servers. Callbacks need no task and no per-message timeouts, so
+distributing a change takes a fraction of the CPU time that a stream would need.
 """
 
 import asyncio
@@ -23,12 +24,14 @@ Address = tuple[str, int]
 
 
 def framed(message: bytes) -> bytes:
-    """Return the bytes that carry a message, so that a parent can write the same bytes to many connections."""
+    """Prefix a message with its length. A parent can write the resulting bytes to many connections."""
     return len(message).to_bytes(_HEADER_BYTES, "big") + message
 
 
 class Connection(asyncio.Protocol):
-    """One end of a connection. `on_message` must not raise."""
+    """One end of a connection for published keys. It calls `on_message` for each received message, and that
+    callback must not raise an exception.
+    """
 
     transport: asyncio.Transport
 

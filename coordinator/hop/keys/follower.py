@@ -1,5 +1,5 @@
-"""Keeps a replica of the published keys current by following one parent at a time. `keys.receiver` makes the
-decisions.
+"""Keeps a local copy of the published keys up to date by receiving updates from one parent at a time. This module
+does the I/O, and `keys.receiver` applies and verifies the updates.
 """
 
 import asyncio
@@ -37,7 +37,9 @@ Address = connection.Address
 
 
 class Route(msgspec.Struct, frozen=True):
-    """Where a process can currently get its site's keys."""
+    """The parents from which a process can currently get its site's published keys, and the data needed to
+    authenticate with them and verify their updates.
+    """
 
     admission: mirror.SignedAdmission
     trust: Callable[[], signing.TrustBody]
@@ -46,7 +48,7 @@ class Route(msgspec.Struct, frozen=True):
 
 
 class Follower:
-    """The connection of one relay or server to its parent."""
+    """Receives updates of the published keys for one site relay or server, over a connection to its parent."""
 
     def __init__(
         self,
@@ -55,8 +57,8 @@ class Follower:
         cluster: names.ClusterId,
         servers: Callable[[], Awaitable[Mapping[names.ServerName, messages.Stored]]] | None = None,
     ) -> None:
-        """Create a follower. A relay passes `servers`, a function that returns the revision that each of its
-        servers has stored.
+        """Create a follower that keeps the replica `copy` of the published keys up to date. A site relay also
+        passes `servers`, a function that returns the revision that each of the relay's servers has stored.
         """
         self._copy, self._ground, self._cluster, self._servers = copy, ground, cluster, servers
         self._route: Route | None = None
@@ -69,11 +71,11 @@ class Follower:
         self.is_connected = False
 
     def follow(self, route: Route | None) -> None:
-        """Set the parents to follow. If `route` is None, the document publishes no keys, and the local copy is
-        removed.
+        """Set the parents from which to receive the published keys. If `route` is None, the document publishes no
+        keys, and the local copy is removed.
         """
         old, self._route = self._route, route
-        if not self._is_configured or _places(old) != _places(route):
+        if not self._is_configured or _route_key(old) != _route_key(route):
             self._scope.cancel()
         self._is_configured = True
 
@@ -96,10 +98,11 @@ class Follower:
                 await anyio.sleep_forever()
 
     async def adopt(self, whole_update: bytes, created: float) -> bool:
-        """Adopt the keys from a bundle, unless the local copy is newer. Return False if no keys are expected yet.
+        """Store the published keys from an imported bundle, unless the local copy is newer. `created` is the
+        bundle's creation time.
 
-        Raises `SignatureError` or `ProtocolError` if the keys are invalid, and `OSError` if they cannot be
-        stored.
+        Return False if this process is not ready to receive published keys yet. Raises `SignatureError` or
+        `ProtocolError` if the keys are invalid, and `OSError` if they cannot be stored.
         """
         route, clock = self._route, self._ground.clock
         if route is None or not self._copy.loaded.is_set():
@@ -130,8 +133,8 @@ class Follower:
             await anyio.sleep(self._ground.random.uniform(delay_s / 2, delay_s))
 
     def _report(self, error: Exception) -> None:
-        """Log the first failure of an outage. After that, log a failure only if its reason is new and is not a
-        connectivity error.
+        """Log a failure to update the published keys. The first failure of an outage is always logged. A later
+        failure is logged only if it has a new reason and is not a connectivity error.
         """
         reason = redaction.reason(error)
         if not self._problem or (reason != self._problem and not isinstance(error, errors.UnreachableError)):
@@ -139,7 +142,9 @@ class Follower:
             self._problem = reason
 
     async def _session(self, address: Address, route: Route) -> None:
-        """Receive updates from one parent, and return when it is time to try a better parent."""
+        """Receive updates of the published keys from one parent, and return when it is time to try a preferable
+        parent.
+        """
         assert self._ground.own is not None
         assert self._route is not None
         clock, scope = self._ground.clock, self._scope
@@ -168,18 +173,24 @@ class Follower:
             line.send(msgspec.msgpack.encode(hello))
             reconsider_at = clock.monotonic() + self._stay_s(is_fallback=address not in route.preferred)
             while True:
-                update = await _next_question(line, questions)
+                update = await _next_ack_request(line, questions)
                 self.is_connected = True
                 line.send(msgspec.msgpack.encode(await self._ack(update)))
                 is_complete = bool(update.head) or not update.patches
-                if is_complete and clock.monotonic() > reconsider_at and self._may_improve(address, route):
+                if (
+                    is_complete
+                    and clock.monotonic() > reconsider_at
+                    and self._should_try_other_parent(address, route)
+                ):
                     return
         finally:
             self.is_connected = False
             line.transport.abort()
 
     def _take(self, message: bytes, route: Route) -> messages.Update:
-        """Verify an update, and pass the snapshot that it completes to the replica."""
+        """Decode and verify an update from the parent, and return it. If the update completes a snapshot of the
+        published keys, pass the snapshot to the local replica.
+        """
         update = messages.UPDATE.decode(message)
         if update.refusal:
             raise errors.UnreachableError(
@@ -196,8 +207,8 @@ class Follower:
         return update
 
     async def _ack(self, update: messages.Update) -> messages.Ack:
-        """Return an ack that says which snapshot is on disk. If a client may be waiting for that ack, store the
-        newest snapshot first.
+        """Return an ack that tells the parent which revision of the published keys is on disk. If a client may be
+        waiting for this confirmation, write the newest snapshot to disk first.
         """
         if (self._servers is None or update.wants_servers) and not self._copy.problem:
             with contextlib.suppress(OSError):  # the ack then reports the older revision
@@ -206,7 +217,9 @@ class Follower:
         return messages.Ack((0, 0) if self._copy.current is None else self._copy.current.stored, servers)
 
     def _stay_s(self, *, is_fallback: bool) -> float:
-        """Count a new connection, and return how long to keep it before trying a better parent."""
+        """Return how long to keep a new connection before trying a preferable parent. The time grows with each
+        consecutive connection to a fallback parent, and this method counts those connections.
+        """
         self._fallbacks = self._fallbacks + 1 if is_fallback else 0
         return (
             backoff.delay_s(self._fallbacks - 1, RETURN_FIRST_S, RECONSIDER_S)
@@ -214,7 +227,7 @@ class Follower:
             else RECONSIDER_S
         )
 
-    def _may_improve(self, address: Address, route: Route) -> bool:
+    def _should_try_other_parent(self, address: Address, route: Route) -> bool:
         if address not in route.preferred:
             return bool(route.preferred)
         current = self._copy.verified
@@ -222,10 +235,12 @@ class Follower:
         return is_stale and len(route.preferred) > 1
 
 
-async def _next_question(
+async def _next_ack_request(
     line: connection.Connection, questions: asyncio.Queue[messages.Update | Exception]
 ) -> messages.Update:
-    """Return the next update that asks for an ack. Raises the error that ends the connection."""
+    """Wait for the next update in which the parent asks for an ack, and return that update. If the connection fails
+    first, raise the error that ended it.
+    """
     while (left_s := line.patience_s) > 0 or not questions.empty():
         try:
             async with asyncio.timeout(left_s):
@@ -240,5 +255,5 @@ async def _next_question(
     )
 
 
-def _places(route: Route | None) -> object:
+def _route_key(route: Route | None) -> object:
     return route and (route.admission.content.site, route.preferred, route.fallback)

@@ -1,4 +1,4 @@
-"""Stores snapshots of the published keys in one file. The methods block, so they run in a thread."""
+"""Stores snapshots of the published keys in one file. The methods block, so callers run them in a thread."""
 
 import os
 import pathlib
@@ -20,8 +20,8 @@ class Journal:
         self._size_bytes = 0
 
     def load(self, wall_offset: float, past: history.History | None = None) -> snapshot.Snapshot | None:
-        """Return the stored snapshot. Raises `DamagedError` if the file is corrupt, and `OSError` if it cannot be
-        read.
+        """Return the stored snapshot of the published keys, or None if there is none. Raises `DamagedError` if the
+        file is corrupt, and `OSError` if the file cannot be read.
         """
         try:
             data = self._path.read_bytes()
@@ -34,7 +34,7 @@ class Journal:
         return stored
 
     def store(self, new: snapshot.Snapshot, wall_offset: float) -> None:
-        """Make a snapshot durable. Raises `OSError` on failure."""
+        """Write a snapshot of the published keys durably to disk. Raises `OSError` on failure."""
         old, self._trees = self._trees, None
         if old is None or self._size_bytes > 2 * snapshot.size_bytes(new.trees) + SLACK_BYTES:
             data = records.encode({}, new, wall_offset)
@@ -54,6 +54,6 @@ class Journal:
             os.fdatasync(file.fileno())
 
     def remove(self) -> None:
-        """Delete the file if it exists. Raises `OSError` on failure."""
+        """Delete the file of published keys if it exists. Raises `OSError` on failure."""
         self._trees = None
         self._path.unlink(missing_ok=True)

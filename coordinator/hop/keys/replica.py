@@ -1,7 +1,9 @@
-"""The copy of the published keys that a relay or server offers to its readers.
+"""Maintains the local copy of the published keys that a site relay or server offers to its readers.
 
-Invariant: a snapshot is on disk before any reader sees its revision, so no reader goes backwards after a restart.
 Work that grows with the number of keys runs in a thread, so that it does not delay a configuration change.
+
+Invariant: a snapshot is on disk before any reader sees its revision. After a restart, no reader therefore sees an
+older revision than before.
 """
 
 import asyncio
@@ -31,7 +33,7 @@ _LOG = logs.Log("keys")
 
 
 class _Step(msgspec.Struct, frozen=True):
-    """The difference between two consecutive snapshots."""
+    """The difference between two consecutive snapshots of the published keys."""
 
     base: snapshot.Trees
     changes: list[snapshot.Change]
@@ -41,7 +43,7 @@ class _Step(msgspec.Struct, frozen=True):
 
 
 class Replica:
-    """The current snapshot, with its keys in order."""
+    """The local copy of the published keys: the current snapshot, and a sorted index of its keys."""
 
     def __init__(
         self,
@@ -51,7 +53,9 @@ class Replica:
         keeps_history: bool = False,
         store_after_s: float = 0.0,
     ) -> None:
-        """Create a replica. If it has no readers, `store_after_s` can postpone its writes to combine them."""
+        """Create a replica that stores the published keys in `directory`. For a replica without readers,
+        `store_after_s` can delay each disk write, so that several updates are written together.
+        """
         self._store_after_s = store_after_s
         self.history = history.History() if keeps_history else None
         self.clock = clock
@@ -81,19 +85,21 @@ class Replica:
         return self.clock.wall() - self.clock.monotonic()
 
     async def load(self) -> None:
-        """Read the copy from disk. A copy that cannot be read counts as missing, and is fetched again."""
+        """Load the published keys from disk. If the file cannot be read, the replica starts empty, and the keys are
+        fetched from the parent again.
+        """
         try:
             stored = await anyio.to_thread.run_sync(self._journal.load, self._wall_offset, self.history)
         except (errors.DamagedError, OSError) as error:
             _LOG.error("cannot read the stored copy of the published keys", reason=redaction.reason(error))
             stored = None
-        self._show(stored, await anyio.to_thread.run_sync(self._step_to, stored))
+        self._make_visible(stored, await anyio.to_thread.run_sync(self._diff_to, stored))
         self.offer(stored)
         self.loaded.set()
 
     def offer(self, new: snapshot.Snapshot | None) -> None:
-        """Accept a verified snapshot, or None if no keys are published any more. Readers see the snapshot once it
-        is stored.
+        """Set the newest verified snapshot of the published keys. Pass None if keys are no longer published.
+        Readers see the snapshot after it has been written to disk.
         """
         self.verified = new
         for listener in self.listeners:
@@ -123,13 +129,15 @@ class Replica:
                 await self.store()
 
     async def store(self) -> None:
-        """Store the newest snapshot, and then show it to the readers. Raises `OSError` on failure."""
+        """Write the newest snapshot of the published keys to disk, and then make the snapshot visible to readers.
+        Raises `OSError` on failure.
+        """
         async with self._writing:
             new = self.verified
             if new is self.current and self.problem is None:
                 return
             if new is None:
-                self._show(None, _Step({}, [], keys=[]))
+                self._make_visible(None, _Step({}, [], keys=[]))
             elif self._is_saved(new):
                 self.current = new
                 return
@@ -142,7 +150,7 @@ class Replica:
             self._report(None)
             if new is not None:
                 self._saved_at = new.confirmed
-                self._show(new, step)
+                self._make_visible(new, step)
 
     def _is_saved(self, new: snapshot.Snapshot) -> bool:
         is_recent = new.confirmed - self._saved_at <= CONFIRMATION_SAVED_S
@@ -166,10 +174,12 @@ class Replica:
             self._journal.remove()
         else:
             self._journal.store(new, self._wall_offset)
-        return self._step_to(new)
+        return self._diff_to(new)
 
-    def _step_to(self, new: snapshot.Snapshot | None) -> _Step:
-        """Compare a snapshot with the current one. This method changes nothing, so it can run in a thread."""
+    def _diff_to(self, new: snapshot.Snapshot | None) -> _Step:
+        """Return the differences between the current snapshot and `new`. This method changes nothing, so it can run
+        in a thread.
+        """
         old = self.current
         base = {} if old is None else old.trees
         changes = snapshot.changes(base, {} if new is None else new.trees)
@@ -177,11 +187,11 @@ class Replica:
         if len(changes) <= RESORT_CHANGES:
             return _Step(base, changes, replaced_bytes)
         touched = {key for key, _ in changes}
-        kept = (key for key in self._keys if key not in touched)
+        unchanged = (key for key in self._keys if key not in touched)
         put = (key for key, entry in changes if entry is not None)
-        return _Step(base, changes, replaced_bytes, list(heapq.merge(kept, put)))
+        return _Step(base, changes, replaced_bytes, list(heapq.merge(unchanged, put)))
 
-    def _show(self, new: snapshot.Snapshot | None, step: _Step) -> None:
+    def _make_visible(self, new: snapshot.Snapshot | None, step: _Step) -> None:
         is_confirmation = new is not None and self._has_keys_of(new)
         self.current = new
         if is_confirmation:
@@ -207,7 +217,7 @@ class Replica:
 
     @property
     def changed(self) -> anyio.Event:
-        """Return an event that is set when the current revision is replaced."""
+        """Return an event that is set the next time that readers get a new revision of the published keys."""
         return self._changed
 
     async def between(
@@ -224,14 +234,16 @@ class Replica:
         return changes[first:last]
 
     def span(self, start: bytes, end: bytes) -> range:
-        """Return the positions of the keys from `start` up to, but not including, `end`."""
+        """Return the range of indexes, in the sorted key list, of the keys from `start` up to but not including
+        `end`.
+        """
         return range(bisect.bisect_left(self._keys, start), bisect.bisect_left(self._keys, end))
 
     def keys(self, positions: range) -> list[bytes]:
-        """Return the keys at these positions."""
+        """Return the published keys at these indexes of the sorted key list."""
         return self._keys[positions.start : positions.stop]
 
     def entries(self, positions: range) -> list[hash_tree.Entry]:
-        """Return the entries at these positions."""
-        found = () if self.current is None else map(self.current.get, self.keys(positions))
-        return [entry for entry in found if entry is not None]
+        """Return the key-value entries at these indexes of the sorted key list."""
+        entries = () if self.current is None else map(self.current.get, self.keys(positions))
+        return [entry for entry in entries if entry is not None]

@@ -1,9 +1,11 @@
 """Serves published keys to children. The active coordinator and the site relays run this service on their usual
 ports.
 
-Invariants: a server receives only the keys of the site in its membership record, and only while that record is
-valid. Each connection has little data in flight, so keys never fill the network queues ahead of
-configuration traffic.
+Invariants:
+
+- A server receives only the keys of the site in its membership record, and only while that record is valid.
+- Each connection has little data in flight, so published keys never fill the network queues and delay configuration
+  traffic.
 """
 
 import asyncio
@@ -37,7 +39,9 @@ _FAILURES = (OSError, errors.TiercastError, msgspec.DecodeError, UnicodeDecodeEr
 
 
 class Source(msgspec.Struct, frozen=True):
-    """The behaviour of the service that differs between a coordinator and a site relay."""
+    """The callbacks through which the service gets published keys and authorizes children. A coordinator and a site
+    relay supply different callbacks.
+    """
 
     content: Callable[[], mirror.Content]
     """Returns the newest trust bundle and membership records."""
@@ -68,8 +72,9 @@ class _Child:
         self.is_asked = False
         """Whether the next update must ask what the child has stored."""
         self.due = 0.0
-        """A monotonic deadline. If an ack is outstanding, the ack must arrive by then. Otherwise the parent must
-        ask for an ack then, which shows both ends that the connection is alive.
+        """A deadline on the monotonic clock. If the child owes an ack, the ack must arrive by this deadline.
+        Otherwise the parent must ask for an ack at this deadline, which shows both ends that the connection is
+        alive.
         """
 
 
@@ -89,11 +94,11 @@ class Service:
         """The generation and revision that each server last confirmed as stored, directly or through its relay."""
 
     def beside(self, others: serve.Strangers) -> serve.Strangers:
-        """Return a handler that serves connections for keys and passes all other connections to `others`."""
+        """Return a handler that serves connections for published keys and passes all other connections to `others`."""
         return side_streams.Router(messages.PREFACE, self, others)
 
     def notify(self, site: names.SiteName) -> None:
-        """Send a site's current snapshot to its children."""
+        """Send the current snapshot of a site's published keys to the connected children of that site."""
         self._recheck()
         children = self._children.get(site)
         current = self._source.current(site) if children else None
@@ -107,7 +112,7 @@ class Service:
                 self._send(child, current, now, must_ack=False)
                 continue
             if start not in frames:  # most children need the same update, so it is encoded only once
-                update = self._dated(known[start], site, current.age_s(now))
+                update = self._with_timing(known[start], site, current.age_s(now))
                 frames[start] = _frame(update), _frame(update, wants_ack=True)
             frame, frame_for_ack = frames[start]
             if child.window.add(len(frame), must_ack=False):
@@ -115,7 +120,9 @@ class Service:
             child.line.transport.write(frame)
 
     def notify_paced(self, site: names.SiteName) -> None:
-        """Send a site's changes now, or together with later changes if the site has just had many updates."""
+        """Send the changes to a site's published keys, subject to a rate limit. If the site has just had many
+        updates, the changes are delayed and sent together with later changes.
+        """
         if site in self._postponed or not self._children.get(site):
             return
         if delay_s := self._paces[site].reserve(self._clock.monotonic()):
@@ -128,8 +135,8 @@ class Service:
         self.notify(site)
 
     def ask(self, site: names.SiteName) -> None:
-        """Ask a site's children which revision they, or the servers of a relay, have stored. `stored` is updated
-        when the children respond.
+        """Ask the connected children of a site which revision of the published keys they have stored. A site relay
+        answers for its servers. The attribute `stored` is updated when the responses arrive.
         """
         current = self._source.current(site)
         for child in tuple(self._children.get(site, {}).values()):
@@ -148,17 +155,17 @@ class Service:
             self._timer.cancel()
         for timer in self._postponed.values():
             timer.cancel()
-        for child in self._all():
+        for child in self._all_children():
             child.line.transport.abort()
 
-    def _all(self) -> list[_Child]:
+    def _all_children(self) -> list[_Child]:
         return [child for children in self._children.values() for child in children.values()]
 
     async def attend(self, connected: socket.socket, until: float) -> None:
-        """Authorize a connection, and then handle its messages through callbacks.
+        """Authorize a new connection for published keys, and then install the callbacks that handle its messages.
 
         The listener counts the connection as unauthenticated until this method returns. The listener then closes
-        its own descriptor of the connection.
+        its own file descriptor for the connection, and this service keeps a duplicate.
         """
         first: asyncio.Queue[bytes] = asyncio.Queue()
         line = connection.Connection(lambda data: first.put_nowait(data) if first.empty() else None)
@@ -173,7 +180,7 @@ class Service:
                 async with asyncio.timeout(HELLO_S):
                     hello = messages.HELLO.decode(await first.get())
                 try:
-                    member = self._admitted(peer, hello.admission, is_relay=hello.is_relay)
+                    member = self._authorize(peer, hello.admission, is_relay=hello.is_relay)
                 except errors.NotAllowedError as error:
                     line.send(_ENCODE(messages.Update(refusal=error.message)))
                     raise
@@ -183,7 +190,7 @@ class Service:
         except _FAILURES as error:
             _LOG.debug("a connection for keys was not accepted", reason=redaction.reason(error))
 
-    def _admitted(self, peer: peers.PeerIdentity, admission: bytes, *, is_relay: bool) -> objects.Admission:
+    def _authorize(self, peer: peers.PeerIdentity, admission: bytes, *, is_relay: bool) -> objects.Admission:
         member = side_streams.admitted(self._source.content(), peer, admission)
         if self._is_closed or not self._own.counts(peer) or not self._source.accepts(member, is_relay):
             raise errors.NotAllowedError(f"this parent does not serve published keys to server {member.name}")
@@ -208,7 +215,7 @@ class Service:
     def _tick(self) -> None:
         """Close the connections that are silent or no longer authorized, and keep the idle ones alive."""
         self._recheck()
-        now, children = self._clock.monotonic(), self._all()
+        now, children = self._clock.monotonic(), self._all_children()
         for child in children:
             if (child.window.awaits_ack and now > child.due) or not self._source.accepts(
                 child.member, child.is_relay
@@ -224,9 +231,9 @@ class Service:
         self._checked = new
         if old is not None and old.trust is new.trust and old.admissions is new.admissions:
             return
-        for child in self._all():
+        for child in self._all_children():
             try:
-                member = self._admitted(child.peer, child.admission, is_relay=child.is_relay)
+                member = self._authorize(child.peer, child.admission, is_relay=child.is_relay)
             except errors.NotAllowedError:
                 member = None
             if member is None or (member.site, member.name) != (child.member.site, child.member.name):
@@ -236,8 +243,8 @@ class Service:
         self._send(child, self._source.current(child.member.site), self._clock.monotonic(), must_ack=must_ack)
 
     def _send(self, child: _Child, current: snapshot.Snapshot | None, now: float, *, must_ack: bool) -> None:
-        """Send the child's next update, unless an ack is outstanding. If an ack is needed and nothing has changed,
-        send an empty update.
+        """Send a child its next update of the published keys, unless the child still owes an ack. If the parent
+        needs an ack but no key has changed, send an empty update that asks for the ack.
         """
         if child.window.awaits_ack:
             return
@@ -253,7 +260,7 @@ class Service:
             else:
                 return
         age_s = 0.0 if child.target is None else child.target.age_s(now)
-        update = self._dated(update, child.member.site, age_s)
+        update = self._with_timing(update, child.member.site, age_s)
         frame = _frame(update)
         # The ack of a part without a head triggers the next part.
         if child.window.add(len(frame), must_ack=must_ack or not update.head):
@@ -261,7 +268,7 @@ class Service:
             child.is_asked, child.due = False, _ack_deadline(now, frame)
         child.line.transport.write(frame)
 
-    def _dated(self, update: messages.Update, site: names.SiteName, age_s: float) -> messages.Update:
+    def _with_timing(self, update: messages.Update, site: names.SiteName, age_s: float) -> messages.Update:
         return messages.Update(update.patches, update.head, age_s, pause_s=self._source.pause_s(site))
 
     def _take_ack(self, child: _Child, data: bytes) -> None:
@@ -284,9 +291,10 @@ class Service:
         self._send_next(child)
 
     async def report(self, site: names.SiteName) -> dict[names.ServerName, messages.Stored]:
-        """Ask the connected servers of a site what they have stored, and return each server's latest response.
+        """Ask the connected servers of a site which revision of the published keys they have stored, and return
+        each server's latest response.
 
-        A server that does not respond within `REPORT_S` is listed with its previous response.
+        If a server does not respond within `REPORT_S`, its previous response is returned.
         """
         children = self._children.get(site, {})
         idle = [child for child in children.values() if not child.window.awaits_ack]

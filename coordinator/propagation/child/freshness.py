@@ -1,10 +1,10 @@
 """Lets a child detect that its configuration may be out of date. This module does no I/O.
 
-The coordinator periodically signs a freshness object, which the manual calls the coordinator heartbeat. It
-contains a counter and the newest serial numbers. A child can therefore detect a parent that withholds newer
-objects, or that withholds the freshness object itself.
+The coordinator periodically signs a heartbeat (`objects.Fresh`), which every tier relays. The heartbeat contains a
+counter and the serial numbers of the newest signed objects. A child can therefore detect a parent that withholds
+newer objects, or that withholds the coordinator heartbeat itself.
 
-Invariant: a freshness object counts only if its (generation, term, count) has increased, so a replay has no
+Invariant: a coordinator heartbeat counts only if its (generation, term, count) has increased, so a replay has no
 effect.
 """
 
@@ -19,33 +19,36 @@ QUIET_S = 2 * limits.FRESH_S
 
 
 class Freshness(msgspec.Struct):
-    """The newest freshness object, and the times derived from it."""
+    """The newest coordinator heartbeat that a child has received, and the times from which the child decides
+    whether its configuration is stale.
+    """
 
     raw: bytes = b""
-    """The signed bytes, as they are relayed."""
+    """The signed bytes of the newest coordinator heartbeat, which are relayed unchanged."""
     received: float | None = None
-    """When the newest freshness object arrived, in monotonic seconds."""
+    """The monotonic time at which the newest coordinator heartbeat arrived."""
     since: float | None = None
-    """When this child started to expect freshness objects, in monotonic seconds."""
+    """The monotonic time at which this child started to expect coordinator heartbeats."""
     withheld: float | None = None
-    """The monotonic time since which the parent has failed to send objects that, according to the coordinator's
-    heartbeat (the freshness object), exist.
+    """The monotonic time since which the parent has failed to send objects that the coordinator's heartbeat has
+    announced.
     """
     interval_s: float = 0.0
-    """For a metered site, the longer heartbeat interval in seconds, and otherwise 0. A freshness object may be
-    late by this much.
+    """For a metered site, the longer heartbeat interval in seconds, and otherwise 0. A coordinator heartbeat may be
+    late by this many seconds.
     """
     order: tuple[int, int, int] = (0, 0, 0)
     spoken: objects.Numbers = objects.Numbers()
     wall: float = 0.0
-    """The coordinator's wall-clock time in the freshness object, or 0 if the object contains none."""
+    """The coordinator's wall-clock time in its newest heartbeat, or 0 if the heartbeat contains no time."""
     seen: store_signs.Signs = msgspec.field(default_factory=store_signs.Signs)
-    """The store positions that this child and its descendants have seen in freshness objects."""
+    """The store positions that this child and its descendants have seen in coordinator heartbeats."""
 
     def heard(self, raw: bytes, keyring: signing.Keyring, now: float) -> bool:
-        """Verify and record a freshness object, and return whether it is newer than the previous one.
+        """Verify and record a signed coordinator heartbeat, and return whether it is newer than the previous
+        heartbeat.
 
-        Raises `SignatureError`, `msgspec.DecodeError` or `UnicodeDecodeError` if the object is invalid.
+        Raises `SignatureError`, `msgspec.DecodeError` or `UnicodeDecodeError` if the heartbeat is invalid.
         """
         if raw == self.raw:
             return False  # most heartbeats repeat the last one, which needs no verification
@@ -58,21 +61,22 @@ class Freshness(msgspec.Struct):
         return True
 
     def ahead_s(self, wall: float, now: float) -> float:
-        """Return how many seconds the time `wall` is ahead of the coordinator's clock, or 0 if that clock is
-        unknown.
+        """Return by how many seconds the local time `wall` is ahead of the coordinator's clock. The result is
+        negative if `wall` is behind, and 0 if the coordinator's time is unknown.
 
-        The result is negative if `wall` is behind. A freshness object takes a few seconds to cross several hops,
-        so the result is only good for detecting a skew of minutes.
+        The coordinator's time comes from its heartbeat, which takes a few seconds to cross several hops. The result
+        is therefore only good for detecting a clock skew of minutes.
         """
         if self.received is None or not self.wall:
             return 0.0
         return wall - (self.wall + now - self.received)
 
     def compare(self, mine: objects.Numbers, *, unserved: bool, now: float) -> None:
-        """Record whether the coordinator has issued newer objects than this child has received.
+        """Record whether the coordinator's heartbeat announces newer signed objects than this child has received.
+        `mine` has the serial numbers of the child's objects.
 
-        Set `unserved` if the target is missing for a legitimate reason: this child rejected it, or the server is
-        unassigned.
+        Set `unserved` if the child lacks the newest target for a legitimate reason: the child has rejected that
+        target, or its server is unassigned.
         """
         served = mine.target > names.NO_SERIAL and not unserved  # WS and DC never get a target
         behind = self.spoken.trust > mine.trust or (served and self.spoken.target > mine.target)
@@ -87,10 +91,11 @@ class Freshness(msgspec.Struct):
         return last is not None and now - last > QUIET_S + self.interval_s
 
     def stale_since(self, now: float) -> float | None:
-        """Return the monotonic time since which the data has been stale, or None if it is not stale.
+        """Return the monotonic time since which the child's configuration has been stale, or None if it is not
+        stale.
 
-        The data is stale if no freshness object has arrived, or newer objects have been withheld, for more than
-        `limits.STALE_S`.
+        The configuration is stale if no coordinator heartbeat has arrived for more than `limits.STALE_S`, or if the
+        parent has withheld newer objects for that long.
         """
         last = self.received if self.received is not None else self.since
         oldest = min((item for item in (last, self.withheld) if item is not None), default=None)

@@ -1,7 +1,10 @@
 """Builds the hello that a child sends to a parent, and verifies the parent's identity. This module does no I/O.
 
-Invariants: a hello fits within the frame limit for unauthenticated peers. A parent is accepted only if its TLS
-identity, its membership record and the dialled address all belong to the same server.
+Invariants:
+
+- A hello fits within the frame size limit for unauthenticated peers.
+- A parent is accepted only if its TLS identity, its membership record and the dialled address all belong to the
+  same server.
 """
 
 import msgspec
@@ -13,7 +16,7 @@ from coordinator.trust import signing
 
 
 class Me(msgspec.Struct, frozen=True):
-    """The subscribing child."""
+    """The identity with which a child introduces itself to a parent."""
 
     cluster: names.ClusterId
     kind: messages.ChildKind
@@ -22,7 +25,9 @@ class Me(msgspec.Struct, frozen=True):
 
 
 class Dialled(msgspec.Struct, frozen=True):
-    """The parent that the child expected to reach, and the identity that TLS authenticated."""
+    """The parent that a child intended to connect to, and the peer that TLS actually authenticated on that
+    connection.
+    """
 
     parent: events.Parent
     peer: names.ServerId
@@ -30,7 +35,9 @@ class Dialled(msgspec.Struct, frozen=True):
 
 
 def hello(me: Me, boot: int, content: mirror.Content, ack: messages.AckState | None) -> messages.Hello:
-    """Build the child's first frame. It uses the oldest protocol, because the parent's version is not known yet."""
+    """Build the first frame that a child sends to a parent. The frame uses the oldest protocol version, because the
+    parent's version is not known yet.
+    """
     own = content.admissions.get(me.server_id)
     admission = b"" if own is None or me.kind is messages.ChildKind.NODE else own.raw
     hello = messages.Hello(
@@ -56,7 +63,9 @@ def hello(me: Me, boot: int, content: mirror.Content, ack: messages.AckState | N
 
 
 def mistrust(me: Me, keyring: signing.Keyring, dialled: Dialled, frame: messages.Welcome) -> str:
-    """Return the reason not to trust this parent, or an empty string if it is the expected parent."""
+    """Verify a parent's welcome frame. Return the reason to reject the parent, or an empty string if it is the
+    expected parent.
+    """
     if frame.cluster != me.cluster:
         return f"the parent belongs to another cluster: {frame.cluster[:32]} (expected {me.cluster})"
     if too_far := versions.refusal(frame):
@@ -70,10 +79,10 @@ def mistrust(me: Me, keyring: signing.Keyring, dialled: Dialled, frame: messages
         return problem.message
     if not isinstance(signed, mirror.SignedAdmission):
         return "the parent sent no membership record"
-    return _mistrust(signed.content, newest, dialled)
+    return _membership_problem(signed.content, newest, dialled)
 
 
-def _mistrust(admission: objects.Admission, keyring: signing.Keyring, dialled: Dialled) -> str:
+def _membership_problem(admission: objects.Admission, keyring: signing.Keyring, dialled: Dialled) -> str:
     if admission.server_id != dialled.peer or admission.server_id in keyring.revoked:
         return f"the parent's membership record ({admission.name}) is revoked or belongs to another server"
     if not admission.names_key(dialled.proof.key):

@@ -1,17 +1,25 @@
-"""Verifies, stores and accepts the signed objects and documents that a parent, or a child with newer ones, sends.
+"""Verifies, stores and accepts the signed objects and documents that a process receives. They come from the parent,
+or from a child that has newer objects than this process.
 
-A newer object is accepted, and an identical one is accepted again. An older object is rejected. An object with a
-known serial number but different bytes is rejected and reported. Clocks play no part in the order.
+The serial number of an object decides what happens to it, and clocks play no part:
 
-Every object is verified first. A target is accepted only together with its record and its document, after the
-document's size, digest and content have been checked. Nothing takes effect before it is durable. Only one `Store`
-is in progress at a time, and objects that arrive during it wait for the next one.
+- A newer object is accepted, and an identical object is accepted again.
+- An older object is rejected.
+- An object with a known serial number but different bytes is rejected and reported.
 
-Invariants: the accepted version never decreases (I3). A document that failed is not pulled twice in a row.
+Every object is verified first. A target, which is the signed object that says which revision is active, is accepted
+only together with its revision record and its document. The document's size, digest and content are checked first.
+Nothing takes effect before it is durable. Only one `Store` is in progress at a time, and objects that arrive during
+a `Store` wait for the next `Store`.
 
 Every child runs this code for every revision, so each rarely used part is skipped by testing a single attribute.
-The usual offer, which contains the whole next revision, takes a shortcut that has the same outputs as the general
+The usual offer contains the whole next revision, and takes a fast path that has the same outputs as the general
 path.
+
+Invariants:
+
+- The accepted version never decreases (I3).
+- A document that has failed is not pulled twice in a row.
 """
 
 from collections.abc import Callable, Sequence
@@ -29,7 +37,9 @@ Refusal = prepared_body.Refusal
 
 
 class Refused(msgspec.Struct, frozen=True):
-    """Tells the caller that this version was rejected. The server's ack must report the rejection too."""
+    """Tells the caller that a configuration version was rejected. The caller must report the rejection in the
+    server's ack.
+    """
 
     version: names.Version
     digest: names.Digest
@@ -37,8 +47,8 @@ class Refused(msgspec.Struct, frozen=True):
 
 
 class Changed(msgspec.Struct, frozen=True):
-    """Tells the caller that newer objects or documents have been stored durably, and are now in `content` and the
-    document cache.
+    """Tells the caller that newer signed objects or documents have been stored durably. The objects are now in
+    `Intake.content`, and the documents are in the document cache.
     """
 
 
@@ -61,7 +71,9 @@ def _always() -> bool:
 
 
 class Intake:
-    """The state machine that accepts objects."""
+    """The state machine with which a process verifies, stores and accepts the signed objects and documents that it
+    receives.
+    """
 
     def __init__(
         self,
@@ -73,11 +85,11 @@ class Intake:
         floor: names.Version = names.NO_VERSION,
         own: names.ServerId | None = None,
     ) -> None:
-        """Start from the stored `content`.
+        """Start from the signed objects in `content`, which were loaded from disk.
 
-        `floor` is a previously accepted version whose document was lost to disk damage; no older version is
-        accepted. `own` is the only server whose membership record is accepted, or None to accept the records of
-        all servers.
+        `floor` is the oldest version to accept. It is set if the document of a previously accepted version was lost
+        through disk damage. If `own` is given, only the membership record of that server is accepted. Otherwise the
+        records of all servers are accepted.
         """
         self.relays = False
         """Whether this process forwards documents to children. If so, it reuses the encoding in which they
@@ -100,7 +112,7 @@ class Intake:
         self._staged: dict[str, tuple[mirror.AnySigned, ...]] = {}
         self._staged_body: tuple[names.Digest, bytes] | None = None
         self._frame = _NO_FRAME
-        """The zstd frame of the most recently received document, as returned by `Assembly.came`."""
+        """The digest, delta base and zstd frame of the most recently received document (see `Assembly.came`)."""
         self._storing: tuple[mirror.AnySigned, ...] | None = None
         self._direct: tuple[mirror.SignedTarget, mirror.SignedRecord] | None = None
         """The target and revision record that are being stored by the fast path (`_store_directly`), if any."""
@@ -124,15 +136,17 @@ class Intake:
         """The digest of the running document, which is kept even if no target refers to it."""
 
     def hold(self, entitled: Callable[[], bool] = _always) -> None:
-        """Start prefetching the document of the prepared revision. Prefetching pauses while `entitled` returns
-        False.
+        """Start prefetching the document of any revision that is prepared but not yet active. Prefetching pauses
+        while the callback `entitled` returns False.
         """
         self._holds, self._entitled = True, entitled
         self._prepare(self.content)
 
     @property
     def distrust(self) -> str:
-        """Return why objects from an open connection were rejected, or an empty string if none were."""
+        """Return the latest reason for rejecting a signed object from a connection that is still open, or an empty
+        string if there is none.
+        """
         return self._complaints.last
 
     @property
@@ -142,7 +156,7 @@ class Intake:
 
     @property
     def storing_target(self) -> objects.Target | None:
-        """Return the target in the `Store` that is in progress, if there is one."""
+        """Return the signed target that is currently being written to disk, or None if no target is being written."""
         for signed in self._storing or ():
             if isinstance(signed, mirror.SignedTarget):
                 return signed.content
@@ -153,10 +167,12 @@ class Intake:
     def offered(
         self, link: names.LinkId, offer: messages.Offer, *, below: bool = False
     ) -> tuple[Output, ...]:
-        """Handle an offer from the parent or, if `below` is set, from a child that has newer objects.
+        """Handle an offer of signed objects. The offer comes from the parent or, if `below` is set, from a child
+        that has newer objects.
 
-        Membership records are accepted only from the parent, which sends all of them in ascending order.
-        Accepting a single record from a child would advance the cursor past records that were never received.
+        Membership records are accepted only from the parent, which sends all of them in ascending order. This
+        process tracks only the highest serial number that it has received. If it accepted a single record from a
+        child, it would therefore never request the records with lower numbers.
         """
         if link and not below:
             self._parent = link
@@ -166,7 +182,7 @@ class Intake:
             if store is not None:
                 return (store,)
         if pair is None:
-            outputs, records = self._considered(link, offer, below=below)
+            outputs, records = self._process_objects(link, offer, below=below)
         else:
             outputs, records = list(self._consider_target(link, pair[1])), [pair[0]]
         if self.led:
@@ -175,13 +191,13 @@ class Intake:
             outputs += self._match(self._wanted, records)
             if offer.body is not None:
                 outputs += self._piece(link, offer.body)
-        return (*outputs, *self._onwards())
+        return (*outputs, *self._next_outputs())
 
-    def _considered(
+    def _process_objects(
         self, link: names.LinkId, offer: messages.Offer, *, below: bool
     ) -> tuple[list[Output], list[mirror.SignedRecord]]:
-        """Process the signed objects of an offer. Revision records are returned to the caller instead, because
-        they can be processed only after their target.
+        """Verify and process the signed objects of an offer. Return the resulting outputs and the offer's revision
+        records. The caller processes the revision records, because they can be processed only after their target.
         """
         outputs: list[Output] = []
         records: list[mirror.SignedRecord] = []
@@ -203,13 +219,15 @@ class Intake:
                     admissions.append(signed)
                 case mirror.SignedTrust():
                     outputs += self._consider_trust(link, signed)
-        if admissions and not below and offer.after <= self._admitted():
+        if admissions and not below and offer.after <= self._highest_membership_serial():
             for admission in admissions:
                 outputs += self._consider_admission(link, admission)
         return outputs, records
 
-    def _onwards(self) -> list[Output]:
-        """Return the pull requests and the `Store` that can be started now."""
+    def _next_outputs(self) -> list[Output]:
+        """Return the outputs that can be started now: requests for the next chunks of documents, and the next disk
+        write.
+        """
         outputs: list[Output] = []
         if self._wanted is not None:
             pull = self._wanted.next_pull(self.content.digest)
@@ -218,24 +236,24 @@ class Intake:
         if self._storing is None and (self._staged or self._staged_held is not None):
             outputs.append(self._flush())
         if self.holding.stage is prepared_body.Stage.COMING:
-            outputs += self._pull_held()
+            outputs += self._pull_prepared()
         return outputs
 
-    def _admitted(self) -> names.Serial:
+    def _highest_membership_serial(self) -> names.Serial:
         """Return the highest serial number among the accepted membership records, including those not yet
         durable.
         """
-        taken = [one for group in self._staged.values() for one in group] + list(self._storing or ())
-        serials = [one.content.serial for one in taken if isinstance(one, mirror.SignedAdmission)]
+        pending = [one for group in self._staged.values() for one in group] + list(self._storing or ())
+        serials = [one.content.serial for one in pending if isinstance(one, mirror.SignedAdmission)]
         return max([*serials, self.content.numbers.admission])
 
     def _consider_trust(self, link: names.LinkId, signed: mirror.SignedTrust) -> Sequence[Output]:
-        held, new = self.content.trust, signed.content.serial
-        if new == held.content.serial and held.raw and signed.raw != held.raw:
+        current, new = self.content.trust, signed.content.serial
+        if new == current.content.serial and current.raw and signed.raw != current.raw:
             return self._complaints.add(
                 "two different trust bundles have the same serial number", link, f"seq {new.seq}"
             )
-        if new > held.content.serial:
+        if new > current.content.serial:
             self.keyring = signing.Keyring(self.keyring.cluster, signed.content)
             self._stage(signed)
         return ()
@@ -243,25 +261,29 @@ class Intake:
     def _consider_admission(self, link: names.LinkId, signed: mirror.SignedAdmission) -> Sequence[Output]:
         if self._own is not None and signed.content.server_id != self._own:
             return ()
-        held = self.content.admissions.get(signed.content.server_id)
-        if held is not None and held.content.serial == signed.content.serial and held.raw != signed.raw:
+        current = self.content.admissions.get(signed.content.server_id)
+        if (
+            current is not None
+            and current.content.serial == signed.content.serial
+            and current.raw != signed.raw
+        ):
             return self._complaints.add(
                 "two different membership records have the same serial number", link, signed.content.server_id
             )
-        if held is None or signed.content.serial > held.content.serial:
+        if current is None or signed.content.serial > current.content.serial:
             self._stage(signed)
         return ()
 
     def _consider_target(self, link: names.LinkId, signed: mirror.SignedTarget) -> Sequence[Output]:
         if self._wanted is not None and self._wanted.is_stuck(link, signed.raw):
             self._wanted = None
-        new, held = signed.content, self._newest_target()
+        new, current = signed.content, self._newest_target()
         if self._floor is not names.NO_VERSION and new.version < self._floor:
             return self._complaints.add(
                 next_target.OUTDATED, link, f"offered {new.version}, accepted {self._floor}"
             )
-        if held is not None and not new.follows(held.content):
-            complaint = next_target.out_of_order(signed, held)
+        if current is not None and not new.follows(current.content):
+            complaint = next_target.out_of_order(signed, current)
             if complaint is not None:
                 phrase, detail = complaint
                 return self._complaints.add(phrase, link, detail) if phrase else ()
@@ -270,17 +292,18 @@ class Intake:
         return ()
 
     def _choose(self, link: names.LinkId, offer: messages.Offer) -> None:
-        """Record which revision of the offered target this worker process must run. The server agent may send the
-        same target again with another revision selected.
+        """In a worker process, record which revision the server agent has told the worker to run. A signed target
+        can refer to several revisions, and the agent may send the same target again with a different revision
+        selected.
         """
-        wanted, held = self._wanted, self.content.target
-        if wanted is None and held is not None:
-            wanted = next_target.Wanted(link, held)
+        wanted, current = self._wanted, self.content.target
+        if wanted is None and current is not None:
+            wanted = next_target.Wanted(link, current)
         if wanted is not None and wanted.target.raw in offer.objects:
             runs = effective.named(wanted.target.content, offer.runs)
             if runs != wanted.runs:
                 wanted = next_target.Wanted(link, wanted.target, runs=runs)
-            same = wanted.target is held and runs == self.content.runs
+            same = wanted.target is current and runs == self.content.runs
             self._wanted = None if same else wanted
 
     def _newest_target(self) -> mirror.SignedTarget | None:
@@ -309,33 +332,34 @@ class Intake:
     def _store_directly(
         self, record: mirror.SignedRecord, signed: mirror.SignedTarget, chunk: messages.Chunk
     ) -> events.Store | None:
-        """Start storing the next revision if `chunk` is its whole, new and valid document. In every other case,
-        return None, which leaves the offer to the general path.
+        """Try the fast path for the usual offer, in which `chunk` is the complete, new and valid document of the
+        next revision. Return the `Store` output that writes the revision, or None if the offer must take the
+        general path.
         """
-        target, held, shelf = signed.content, self.content.target, self.shelf
+        target, current, cache = signed.content, self.content.target, self.shelf
         digest, size_bytes = record.content.digest, record.content.size_bytes
         if (
             self.led
             or self.relays
-            or held is None
-            or not next_target.is_plain_successor(target, record.content, held.content)
+            or current is None
+            or not next_target.is_plain_successor(target, record.content, current.content)
             or (self._floor is not names.NO_VERSION and target.version < self._floor)
             or size_bytes > limits.DOCUMENT_BYTES
-            or digest in shelf
-            or digest == held.content.active.digest
+            or digest in cache
+            or digest == current.content.active.digest
         ):
             return None
-        body = shelf.unpack(chunk, digest, size_bytes)
+        body = cache.unpack(chunk, digest, size_bytes)
         if body is None or self._check(body) is not None:
             return None
-        shelf.add(digest, body)
+        cache.add(digest, body)
         self._storing = self._direct = (signed, record)
         self._storing_body = digest
         self._ticket += 1
         raws = {mirror.TARGET_KEY: signed.raw, mirror.RECORD_KEY: record.raw}
         frame = b"" if body is chunk.data else chunk.data
         return events.Store(
-            self._ticket, raws, (digest, body), shelf.digests, frame, chunk.base, self.patient
+            self._ticket, raws, (digest, body), cache.digests, frame, chunk.base, self.patient
         )
 
     def _accept_directly(
@@ -353,13 +377,15 @@ class Intake:
     # --- the target's body -----------------------------------------------------------------------------------------
 
     def _match(self, wanted: next_target.Wanted, records: Sequence[mirror.SignedRecord]) -> Sequence[Output]:
-        """Attach the matching revision record to the pending target. The record identifies the document to fetch."""
+        """Find the revision record that belongs to the pending target, and prepare to fetch the document that the
+        record identifies.
+        """
         if wanted.record is not None:
             return ()
         target, digest = wanted.target.content, wanted.target.content.active.digest
-        record, held = next_target.record_of(target, records), self.content.record
-        if record is None and held is not None:
-            record = next_target.record_of(target, (held,))
+        record, current_record = next_target.record_of(target, records), self.content.record
+        if record is None and current_record is not None:
+            record = next_target.record_of(target, (current_record,))
         if record is None or record.content.digest != digest:
             self._wanted = None
             return self._complaints.add(
@@ -381,14 +407,14 @@ class Intake:
         return self._complete(wanted, record)
 
     def _complete(self, wanted: next_target.Wanted, record: mirror.SignedRecord) -> Sequence[Output]:
-        """Accept the pending target if every document that it needs is already cached."""
+        """Accept the pending target if every document that it needs is already in the document cache."""
         body = self.shelf.get(wanted.digest)
         return () if body is None or wanted.previous is not None else self._take(wanted, record, body)
 
     def piece(self, link: names.LinkId, chunk: messages.Chunk) -> tuple[Output, ...]:
         """Handle a chunk of a document. A chunk that was not requested is dropped."""
-        judge = self._hold(chunk) if self.holding.stage is prepared_body.Stage.COMING else ()
-        return (*judge, *self._piece(link, chunk), *self._onwards())
+        judge = self._add_prepared_chunk(chunk) if self.holding.stage is prepared_body.Stage.COMING else ()
+        return (*judge, *self._piece(link, chunk), *self._next_outputs())
 
     def _piece(self, link: names.LinkId, chunk: messages.Chunk) -> Sequence[Output]:
         wanted = self._wanted
@@ -414,8 +440,8 @@ class Intake:
         return self._take(wanted, wanted.record, body)
 
     def _keep_previous(self, wanted: next_target.Wanted, body: bytes) -> Sequence[Output]:
-        """Stage the document of the rollback revision for storing. The target's own document is fetched
-        afterwards.
+        """Validate and queue for storing the document to which the server reverts if the new revision is not
+        confirmed. The document of the new revision is fetched afterwards.
         """
         assert wanted.previous is not None
         refusal = self._check(body)
@@ -442,7 +468,9 @@ class Intake:
         return (Refused(target.version, target.active.digest, refusal),)
 
     def nudge(self, parent: names.LinkId) -> tuple[Output, ...]:
-        """Repeat any request that has been unanswered since the previous heartbeat. Call this at every heartbeat."""
+        """Repeat any request to the parent that has gone unanswered since the previous heartbeat. The caller must
+        call this method at every heartbeat.
+        """
         self._parent = parent
         self.holding.nudge()
         again: tuple[Output, ...] = ()
@@ -453,11 +481,11 @@ class Intake:
                 again = (events.Send((parent,), messages.Newest(self.content.numbers)),)
         if self._wanted is not None:
             self._wanted.nudge()
-        return (*again, *self._onwards())
+        return (*again, *self._next_outputs())
 
     # --- the body of a prepared revision ---------------------------------------------------------------------------
 
-    def _hold(self, chunk: messages.Chunk) -> Sequence[Output]:
+    def _add_prepared_chunk(self, chunk: messages.Chunk) -> Sequence[Output]:
         body = self.holding.piece(chunk, self.shelf.get(chunk.base) if chunk.base else None)
         if body is None:
             return ()
@@ -466,33 +494,33 @@ class Intake:
         self._judging = (self.holding.digest, body)
         if len(body) > AT_ONCE_BYTES:
             return (events.Judge(self.holding.digest, body, self._check),)
-        self._judged(self._check(body))
+        self._record_validation(self._check(body))
         return ()
 
     def judged(self, digest: names.Digest, refusal: Refusal | None) -> tuple[Output, ...]:
-        """Handle the result of validating a large document. The result is ignored if that document is no longer
-        the prepared one.
+        """Handle the result of validating a large prefetched document in the background. The result is ignored if
+        the document no longer belongs to the prepared revision.
         """
         if self._judging is None or self._judging[0] != digest or digest != self.holding.digest:
             return ()
-        self._judged(refusal)
-        return tuple(self._onwards())
+        self._record_validation(refusal)
+        return tuple(self._next_outputs())
 
-    def _judged(self, refusal: Refusal | None) -> None:
+    def _record_validation(self, refusal: Refusal | None) -> None:
         body, self._judging = self._judging, None
         if refusal is None:
             self._staged_held = body
         else:
             self.holding.refused(refusal)
 
-    def _pull_held(self) -> Sequence[Output]:
+    def _pull_prepared(self) -> Sequence[Output]:
         if self._parent is None or self._wanted is not None or not self._entitled():
             return ()
         pull = self.holding.next_pull(self.content.digest)
         return () if pull is None else (events.Send((self._parent,), pull),)
 
     def _prepare(self, content: mirror.Content) -> None:
-        """Start fetching the document of the target's prepared revision, if there is one."""
+        """If the signed target announces a prepared revision, start prefetching the document of that revision."""
         if content.target is None:
             return
         pointer = content.target.content.prepared
@@ -508,7 +536,7 @@ class Intake:
         self._staged[mirror.ledger_key(signed)] = (signed,)
 
     def _flush(self) -> events.Store:
-        """Store everything that is staged in one batch."""
+        """Return a `Store` output that writes the objects waiting to be stored as one batch."""
         batch: list[mirror.AnySigned] = []
         for group in self._staged.values():
             batch += group
@@ -535,7 +563,9 @@ class Intake:
         return events.Store(self._ticket, raws, body, keep, packed, base, alone or self.patient)
 
     def stored(self, ticket: int, problem: str = "", lacks: str = "disk_full") -> tuple[Output, ...]:
-        """Put the stored batch into effect. If `problem` is set, the batch could not be stored and is discarded."""
+        """Handle the end of a disk write by putting the written objects into effect. If `problem` is set, the write
+        failed, and the objects are discarded.
+        """
         if self._storing is None or ticket != self._ticket:
             return ()
         batch, self._storing = self._storing, None
@@ -544,32 +574,34 @@ class Intake:
             return self._accept_directly(direct[0], direct[1])
         refusal = prepared_body.full(problem, lacks) if problem else None
         if refusal is not None and batch:
-            return self._no_room(batch, refusal)
+            return self._discard_unstored_batch(batch, refusal)
         before = self.content
         after = self.content = before.take_all(batch).running(self._runs)
         outputs: Sequence[Output] = ()
         if self._storing_held is not None:
-            outputs = self._stored_held(*self._storing_held, refusal, problem)
+            outputs = self._on_prefetch_stored(*self._storing_held, refusal, problem)
         old, new = before.target, after.target
         version, digest = after.version, after.digest
         moved = version != before.version or digest != before.digest
         if self._holds and new is not old:
             self._prepare(after)
         if moved or self.holding.stage is not prepared_body.Stage.NOTHING:
-            self._tidy(before.digest, digest)
+            self._evict_unused(before.digest, digest)
         if not moved:
-            return (_CHANGED, *outputs, *self._onwards())
+            return (_CHANGED, *outputs, *self._next_outputs())
         body = self.shelf.get(digest)
         assert body is not None
-        return (_CHANGED, events.Accepted(version, digest, body), *self._onwards())
+        return (_CHANGED, events.Accepted(version, digest, body), *self._next_outputs())
 
-    def _no_room(self, batch: tuple[mirror.AnySigned, ...], refusal: Refusal) -> tuple[Output, ...]:
-        """Discard a batch that could not be stored. Its objects are requested again later, when space may be
-        free.
+    def _discard_unstored_batch(
+        self, batch: tuple[mirror.AnySigned, ...], refusal: Refusal
+    ) -> tuple[Output, ...]:
+        """Discard a batch of objects that could not be written to disk. The objects are requested again later, when
+        the disk may have free space.
         """
-        # the body may also be the prepared one, which `_tidy` keeps in memory: it must be stored with the next batch
+        # the body may also be the prepared one, which `_evict_unused` keeps in memory: it must be stored with the next batch
         self.shelf.keep(frozenset(self.shelf.digests) - {self._storing_body})
-        self._tidy(self.content.digest, self.content.digest)
+        self._evict_unused(self.content.digest, self.content.digest)
         self._beats_without_room = 0
         for signed in batch:
             if isinstance(signed, mirror.SignedTarget):
@@ -578,7 +610,7 @@ class Intake:
                 return (Refused(target.version, target.active.digest, refusal),)
         return ()
 
-    def _stored_held(
+    def _on_prefetch_stored(
         self, digest: names.Digest, body: bytes, refusal: Refusal | None, problem: str
     ) -> Sequence[Output]:
         self._storing_held = None
@@ -597,7 +629,7 @@ class Intake:
                 self.holding.stored()
         return ()
 
-    def _tidy(self, before: names.Digest, after: names.Digest) -> None:
+    def _evict_unused(self, before: names.Digest, after: names.Digest) -> None:
         """Evict the documents that are no longer needed. The previous document stays in memory as the base for
         deltas.
         """
@@ -605,7 +637,9 @@ class Intake:
         self.shelf.keep(frozenset((before, after, self.holding.digest, self.in_use, *previous)))
 
     def refusing(self, serial: names.Serial) -> bool:
-        """Return whether this target was already rejected here, in which case requesting it again is pointless."""
+        """Return whether this process has already rejected the target with this serial number. If so, requesting
+        the target again is pointless.
+        """
         return self._refused == serial
 
     def gone(self, link: names.LinkId) -> None:
@@ -618,6 +652,8 @@ class Intake:
             self.holding.gone()
 
     def again(self) -> None:
-        """Retry a rejected target or prepared document, after a `retry` command or a change on this machine."""
+        """Allow a rejected target or prepared document to be fetched again. This is called after a `retry` command
+        or a change on this machine.
+        """
         self._refused = None
         self.holding.again()

@@ -1,9 +1,11 @@
-"""Tracks the newest target until its record and its document have arrived, and decides what to request and when
-to retry.
+"""Tracks a newly received target until its revision record and its document have arrived, and decides what to
+request and when to retry. A target is the signed object that says which revision is active.
 
-Invariants: only one chunk is requested at a time. A delta that cannot be applied leads to one pull of the full
-document, never to a loop. An unconfirmed revision is accepted only after the document of the previous revision
-has been stored.
+Invariants:
+
+- Only one chunk is requested at a time.
+- If a delta cannot be applied, the full document is pulled once, so the transfer never loops.
+- An unconfirmed revision is accepted only after the document of the previous revision has been stored.
 """
 
 from collections.abc import Sequence
@@ -19,7 +21,9 @@ OUTDATED = "the target is older than the accepted version"
 
 
 class Wanted(msgspec.Struct):
-    """A verified target that waits for its record or its document."""
+    """A verified target (the signed object that activates a revision) whose revision record or document has not
+    arrived yet.
+    """
 
     link: names.LinkId
     target: mirror.SignedTarget
@@ -42,7 +46,7 @@ class Wanted(msgspec.Struct):
         return self.target.content.active.digest if self.runs is None else self.runs.digest
 
     def awaits(self, record: mirror.SignedRecord) -> None:
-        """Attach the target's record and start to assemble the next document that is needed."""
+        """Set the target's revision record, and prepare to receive the next document that the target needs."""
         self.record = record
         pointer = self.previous or self.runs
         if pointer is None:
@@ -51,8 +55,8 @@ class Wanted(msgspec.Struct):
             self.assembly = encoding.Assembly(pointer.digest, pointer.size_bytes)
 
     def has_previous(self) -> mirror.SignedRecord:
-        """Note that the document of the rollback revision has been stored, and start fetching the target's own
-        document. Return the target's revision record.
+        """Record that the document needed for an automatic revert has been stored, and start fetching the document
+        of the new revision. Return the revision record of the new revision.
         """
         assert self.record is not None
         self.previous, self.full, self.requested, self.nudged = None, False, None, None
@@ -60,8 +64,8 @@ class Wanted(msgspec.Struct):
         return self.record
 
     def next_pull(self, base: str) -> messages.Pull | None:
-        """Return the next pull request, or None if it was already sent. `base` is the digest of the current
-        document.
+        """Return the request for the next chunk of the document, or None if that chunk has already been requested.
+        `base` is the digest of the current document, against which the parent may send a delta.
         """
         if self.assembly is None or self.requested == self.assembly.offset:
             return None
@@ -69,7 +73,9 @@ class Wanted(msgspec.Struct):
         return messages.Pull(self.assembly.digest, "" if self.full else base, self.requested)
 
     def nudge(self) -> None:
-        """Repeat a request that has been unanswered since the previous heartbeat. Call this at every heartbeat."""
+        """Allow a chunk to be requested again if its request has gone unanswered since the previous heartbeat. The
+        caller must call this method at every heartbeat.
+        """
         if self.assembly is None:
             return
         if self.nudged == self.assembly.offset:
@@ -77,16 +83,16 @@ class Wanted(msgspec.Struct):
         self.nudged = self.assembly.offset
 
     def is_stuck(self, link: names.LinkId, raw: bytes) -> bool:
-        """Return whether this target's document was requested on another connection, which has stopped
-        responding.
+        """Return whether the download of this target's document has stalled on a connection other than `link`, and
+        `link` now offers the same signed target (`raw`).
         """
         if self.assembly is None or self.link == link:
             return False
         return self.target.raw == raw and self.nudged == self.assembly.offset
 
     def start_again(self) -> bool:
-        """Fall back to pulling the full document after invalid data. Return False if the full document has
-        already been tried.
+        """Restart a download that received invalid data, and request the full document instead of a delta. Return
+        False if the full document has already been tried.
         """
         if self.full:
             return False
@@ -97,13 +103,17 @@ class Wanted(msgspec.Struct):
 
 
 def previous(*targets: mirror.SignedTarget | None) -> tuple[names.Digest, ...]:
-    """Return the digests of the documents that these targets roll back to if they are not confirmed."""
+    """Return the digests of the documents to which a server reverts if the revisions of these targets are not
+    confirmed.
+    """
     unconfirmed = [signed.content.unconfirmed for signed in targets if signed is not None]
     return tuple(one.previous.digest for one in unconfirmed if one is not None)
 
 
 def record_of(target: objects.Target, records: Sequence[mirror.SignedRecord]) -> mirror.SignedRecord | None:
-    """Return the record of the target's active revision, or None if it is not among `records`."""
+    """Return the revision record that describes the active revision of `target`, or None if `records` does not
+    contain it.
+    """
     for record in records:
         if record.content.is_of(target):
             return record
@@ -111,8 +121,8 @@ def record_of(target: objects.Target, records: Sequence[mirror.SignedRecord]) ->
 
 
 def is_plain_successor(new: objects.Target, record: objects.Record, held: objects.Target) -> bool:
-    """Return whether the target `new` simply follows the current target `held`: it activates a later revision,
-    needs no other document, and matches the revision record `record`.
+    """Return whether the target `new` is an ordinary successor of the current target `held`. It must activate a
+    later revision, need no additional document, and match the revision record `record`.
     """
     return (
         new.prepared is None
@@ -124,9 +134,10 @@ def is_plain_successor(new: objects.Target, record: objects.Record, held: object
 
 
 def out_of_order(new: mirror.SignedTarget, held: mirror.SignedTarget) -> tuple[str, str] | None:
-    """Return why a target is not accepted, as a log message and a detail, or None if the target is newer.
+    """Check that a received target is newer than the current target `held`. Return None if it is newer. Otherwise
+    return a log message and a detail that explain the rejection.
 
-    Both strings are empty if the target is merely one that is already known or superseded.
+    Both strings are empty if the target is merely already known or superseded, which is not worth logging.
     """
     serial, known = new.content.serial, held.content.serial
     if serial <= known:

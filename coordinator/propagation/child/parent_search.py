@@ -1,11 +1,14 @@
-"""Chooses which parent to dial next, either for the first connection or to replace the current one with a better
-one.
+"""Chooses which parent a child connects to next, either for its first connection or to replace its current parent
+with a preferable parent.
 
-There are at most two attempts at a time: the *main* attempt, which becomes the connection, and one *candidate* to
-replace it.
+There are at most two connection attempts at a time. The *main* attempt becomes the connection in use, and a
+*candidate* attempt may replace that connection.
 
-Invariants: attempts never stop and never delay other work. While all parents fail, the back-off grows up to its
-limit. The limit is higher for a parent that has reported overload, because every attempt adds to its load.
+Invariants:
+
+- The child never gives up connecting, and its attempts never delay other work.
+- While all parents fail, the back-off grows up to a limit. The limit is higher for a parent that has reported
+  overload, because every attempt adds to that parent's load.
 """
 
 import enum
@@ -26,7 +29,7 @@ _ROUNDS_BEFORE_REFERRERS = 3  # a parent that only restarts is often back by the
 
 
 class Phase(enum.Enum):
-    """The phase of an attempt."""
+    """How far an attempt to connect to a parent has progressed."""
 
     DIALLING = "dialling"
     GREETING = "greeting"
@@ -64,7 +67,7 @@ class Attempt(msgspec.Struct):
 
 
 class Search:
-    """The list of parents and the attempts to connect to them."""
+    """A child's list of possible parents, and its attempts to connect to them."""
 
     def __init__(self, longest_s: float = limits.BACKOFF_CLAMP_MIN_S) -> None:
         """Start without parents. `longest_s` is the maximum back-off before a connection attempt."""
@@ -93,20 +96,22 @@ class Search:
 
     @property
     def attempts(self) -> tuple[Attempt, ...]:
-        """Return the attempts that are pending or connected."""
+        """Return the connection attempts that are in progress or have succeeded."""
         return tuple(item for item in (self.main, self.candidate) if item is not None)
 
     @property
     def linked(self) -> Attempt | None:
-        """Return the attempt whose connection is in use, if any."""
+        """Return the successful connection attempt whose connection is in use, or None if the child is not
+        connected.
+        """
         main = self.main
         return main if main is not None and main.phase is Phase.LINKED else None
 
     def follow(
         self, parents: tuple[events.Parent, ...], now: float, referrers: tuple[events.Parent, ...] = ()
     ) -> None:
-        """Set the list of parents, best first. While no parent responds, the servers in `referrers` are
-        periodically asked, one after another, for the addresses of other parents.
+        """Set the list of parents, most preferred first. While no parent responds, the child periodically asks the
+        servers in `referrers`, one at a time, for the addresses of other parents.
         """
         self.parents, self._referrers = parents, referrers
         self.start_over(now)
@@ -121,17 +126,18 @@ class Search:
         self.hurry = True
 
     def referred(self, parents: tuple[events.Parent, ...]) -> None:
-        """Update the list of parents after a referral. Unlike `follow`, this keeps the current back-off, so that
-        a peer cannot force immediate redials.
+        """Update the list of parents after a peer has supplied further parent addresses. Unlike `follow`, this
+        method keeps the current back-off, so that a peer cannot force the child to reconnect immediately.
         """
         self.parents, self._round = parents, 0
 
     def seek(self, now: float, *, stale: bool, quiet: bool = False) -> tuple[events.Dial, ...]:
-        """Dial a parent if there is no connection yet, or if a better parent may be available.
+        """Start a connection attempt if the child has no connection yet, or if a preferable parent may be
+        available.
 
-        `stale` means that the current parent no longer forwards fresh data from the coordinator. `quiet` means
-        that fresh data has stopped too, but not yet for long enough to count as stale. Other parents are then
-        asked whether they have a newer target.
+        `stale` means that the current parent no longer forwards the coordinator's heartbeats or newest objects.
+        `quiet` means that the heartbeats have stopped, but not yet for long enough to count as stale. If `quiet` is
+        set, other parents are asked whether they have a newer configuration.
         """
         if not self.parents:
             return ()
@@ -148,9 +154,9 @@ class Search:
             return (self._dial(self.main),)
         if self.candidate is not None or self.main.phase is not Phase.LINKED or now < self._candidate_at:
             return ()
-        better = self._better(self.main, now, stale=stale)
+        better = self._preferred_parents(self.main, now, stale=stale)
         asking = quiet and not better
-        better = self._elsewhere(self.main) if asking else better
+        better = self._next_alternative(self.main) if asking else better
         if not better:
             return ()
         self._candidate_at = now + limits.PREFERRED_PARENT_RETRY_S
@@ -167,31 +173,33 @@ class Search:
         self._referrer_at, self._referrers_asked = now + limits.REFERRAL_RETRY_S, self._referrers_asked + 1
         return attempt
 
-    def _better(self, main: Attempt, now: float, *, stale: bool) -> tuple[events.Parent, ...]:
-        """Return the parents that rank above the current one. If the current one is stale, return the next
-        alternative.
+    def _preferred_parents(self, main: Attempt, now: float, *, stale: bool) -> tuple[events.Parent, ...]:
+        """Return the parents that are preferred to the current parent. If the current parent has been stale for too
+        long, return the next alternative parent instead.
         """
         if stale and now - main.since > self._patience_s:
-            return self._elsewhere(main)
+            return self._next_alternative(main)
         rank = self.parents.index(main.parent) if main.parent in self.parents else len(self.parents)
         return self.parents[:rank]
 
     @property
     def _patience_s(self) -> float:
-        """Return how long to wait for a parent to forward fresh data from the coordinator.
+        """Return how long to wait for a parent to forward fresh data from the coordinator before trying another
+        parent.
 
-        The wait for the first parent is the full `limits.STALE_S`. For each parent that replaces it, the wait is
-        short at first and doubles with each attempt. One attempt consists of two connections: to the alternative
-        parent, and back to the preferred one.
+        The first parent gets the full `limits.STALE_S`. For later parents, the wait starts short and doubles with
+        each round. A round consists of two connections: one to an alternative parent, and one back to the preferred
+        parent.
         """
         attempts = self._stale_links // 2
         return backoff.delay_s(attempts, limits.SILENT_S, limits.STALE_S) if attempts else limits.STALE_S
 
-    def _elsewhere(self, main: Attempt) -> tuple[events.Parent, ...]:
-        """Return the next alternative parent, alternating between the two ends of the list.
+    def _next_alternative(self, main: Attempt) -> tuple[events.Parent, ...]:
+        """Return the next parent to try instead of the current parent, alternating between the front and the back
+        of the list.
 
-        The parents at the front are in the same site and may be equally stale, so the far end must be tried
-        early.
+        The parents at the front of the list are in the same site and may all be stale, so the parents at the back
+        must be tried early.
         """
         others = [parent for parent in self.parents if parent != main.parent]
         if not others:
@@ -212,14 +220,16 @@ class Search:
         return events.Dial(attempt.dial, attempt.parent, delay)
 
     def by_dial(self, dial: int) -> Attempt | None:
-        """Return the attempt that is waiting for the result of the `Dial` output with this number, if any."""
+        """Return the connection attempt in progress that has the number `dial`, or None."""
         for attempt in self.attempts:
             if attempt.dial == dial and attempt.phase is Phase.DIALLING:
                 return attempt
         return None
 
     def by_link(self, link: names.LinkId) -> Attempt | None:
-        """Return the attempt that owns this connection, if any. This runs for every frame, so it must be fast."""
+        """Return the connection attempt to which this connection belongs, or None. This method runs for every
+        frame, so it must be fast.
+        """
         main, candidate = self.main, self.candidate
         if main is not None and main.link == link:
             return main
@@ -233,15 +243,17 @@ class Search:
         self.forget(attempt, now)
 
     def turned_away(self, attempt: Attempt, retry_after_s: float, now: float) -> None:
-        """Record that the parent denied the connection. Its retry delay is honoured only if there is no other
-        parent.
+        """Record that a parent denied the connection. The child waits for the delay that the parent requested
+        (`retry_after_s`) only if it has no other parent to try.
         """
         if attempt is not self.candidate and not attempt.referrals_only:
             wait = min(max(retry_after_s, 0.0), limits.BACKOFF_CLAMP_MAX_S)
             self._not_before = now + (wait if len(self.parents) == 1 else 0.0)
 
     def welcomed(self, attempt: Attempt, now: float) -> Attempt | None:
-        """Make this attempt the connection in use, and return the attempt that it replaces, if any."""
+        """Start using the connection of an attempt that the parent has accepted. Return the attempt whose
+        connection is replaced, or None.
+        """
         old = self.main if attempt is self.candidate else None
         if old is not None:
             self.main, self.candidate = attempt, None
@@ -253,7 +265,9 @@ class Search:
         return old
 
     def forget(self, attempt: Attempt, now: float) -> bool:
-        """Remove an attempt that failed or was disconnected, and return whether it was the connection in use."""
+        """Remove a connection attempt that failed or was disconnected, and return whether its connection was in
+        use.
+        """
         was_link = attempt is self.linked
         if was_link:
             self._next, self._round = (

@@ -1,12 +1,16 @@
-"""Prefetches the document of the prepared revision in the background. The document is reported as `held` only
-after it has been validated and stored.
+"""Prefetches the document of the prepared revision in the background. A prepared revision is distributed in advance
+but does not run yet.
 
-A prepared revision does not run, and this module never changes the accepted version. When a later target
-activates the revision, the document is already here, so only one small object has to be sent.
+This module never changes the accepted version. When the revision is activated later, its document is already on the
+server, so only one small object has to be sent. The document is reported as `held` only after it has been validated
+and stored.
 
-Invariants: only the revision that the newest target prepares is pulled. A document that fails validation is
-neither stored nor pulled again, whereas a document that did not fit on the disk is retried. `Holding.status`
-reports any problem until the document is stored.
+Invariants:
+
+- Only the prepared revision of the newest target is pulled.
+- A document that fails validation is neither stored nor pulled again. A document that did not fit on the disk is
+  retried.
+- `Holding.status` reports any problem until the document is stored.
 """
 
 import enum
@@ -28,14 +32,18 @@ AGAIN_BEATS = 30  # a minute of heartbeats until a full disk is tried again
 
 
 def full(problem: str, lacks: str = DISK_FULL) -> Refusal:
-    """Return the rejection of a target for which the server lacks disk space, file descriptors or memory."""
+    """Return the reason for rejecting a revision that the server could not store. `lacks` is the error code of the
+    exhausted resource: disk space, file descriptors or memory.
+    """
     if lacks == DISK_FULL:
         return Refusal(DISK_FULL, f"the disk of this server is full ({problem})")
     return Refusal(lacks, f"this server cannot store the revision ({problem})")
 
 
 class Trouble(msgspec.Struct, frozen=True):
-    """A problem with one role or, if `role` is empty, with the whole document."""
+    """A problem that a server has found with a prepared revision. It concerns one role or, if `role` is empty, the
+    whole document.
+    """
 
     role: str
     code: str
@@ -55,7 +63,7 @@ class Told(msgspec.Struct, frozen=True):
 
 
 class Stage(enum.Enum):
-    """How far a server or relay has come with downloading the document of the prepared revision."""
+    """The progress of a server or relay in downloading the document of the prepared revision."""
 
     NOTHING = "nothing"
     """No revision is prepared."""
@@ -91,8 +99,8 @@ class Holding:
         return names.Digest("") if self.pointer is None else self.pointer.digest
 
     def want(self, pointer: objects.Pointer | None, *, held: bool) -> None:
-        """Set the revision that the newest target prepares. `held` means that its document is already stored
-        durably.
+        """Set the prepared revision whose document must be prefetched, or None if no revision is prepared. `held`
+        means that the document is already stored durably.
         """
         if pointer == self.pointer and (self.stage is not Stage.NOTHING or pointer is None):
             return
@@ -114,8 +122,8 @@ class Holding:
             self._assembly = encoding.Assembly(pointer.digest, pointer.size_bytes)
 
     def next_pull(self, base: str) -> messages.Pull | None:
-        """Return the next pull request, or None if it was already sent. `base` is the digest of the current
-        document.
+        """Return the request for the next chunk of the prepared document, or None if that chunk has already been
+        requested. `base` is the digest of the current document, against which the parent may send a delta.
         """
         if self._assembly is None or self._requested == self._assembly.offset:
             return None
@@ -123,7 +131,10 @@ class Holding:
         return messages.Pull(self._assembly.digest, "" if self._full else base, self._assembly.offset)
 
     def nudge(self) -> None:
-        """Repeat a request that has been unanswered since the previous heartbeat. Call this at every heartbeat."""
+        """Allow a chunk to be requested again if its request has gone unanswered since the previous heartbeat. Also
+        periodically retry a document that did not fit on the disk. The caller must call this method at every
+        heartbeat.
+        """
         if self.stage is Stage.REFUSED and self.refusal is not None and self.refusal.code == NO_ROOM:
             self._beats += 1
             if self._beats >= AGAIN_BEATS:
@@ -150,10 +161,10 @@ class Holding:
             self._requested = self._nudged = None
 
     def piece(self, chunk: messages.Chunk, base: bytes | None) -> bytes | None:
-        """Add a chunk, and return the document once it is complete.
+        """Add a chunk of the prepared document. Return the document once it is complete, and None until then.
 
-        If a delta cannot be applied, the full document is pulled immediately. If the full document is invalid
-        too, it is requested again after the next heartbeats.
+        If a delta cannot be applied, the full document is requested immediately. If the full document is invalid
+        too, it is requested again only after further heartbeats.
         """
         if self._assembly is None or chunk.digest != self._assembly.digest:
             return None
@@ -172,8 +183,8 @@ class Holding:
         return body
 
     def teach(self, shelf: encoding.BodyCache, own: names.Digest) -> None:
-        """Cache the encoding in which the document arrived, so that a relay can forward it. `own` is the active
-        document's digest.
+        """Cache the prepared document in the encoding in which it arrived, so that a relay can forward it without
+        encoding it again. `own` is the digest of the active document.
         """
         if self._came is not None:
             shelf.learn(self._came, own)
@@ -188,7 +199,9 @@ class Holding:
         self.stage, self.refusal = Stage.HELD, None
 
     def status(self) -> Told:
-        """Return the status of the prepared revision. The caller may add problems that it finds on its machine."""
+        """Return the download status of the prepared revision. The caller may add problems that it finds on the
+        local machine.
+        """
         refusal = self.refusal
         result = () if refusal is None else (Trouble("", refusal.code, refusal.detail),)
         revision = 0 if self.pointer is None else self.pointer.revision

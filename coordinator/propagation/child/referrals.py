@@ -1,11 +1,16 @@
-"""Keeps a server agent's list of parents: the configured parents, and further addresses that those parents supply
-(referrals). This module does no I/O.
+"""Keeps a server agent's list of parents, which consists of the configured parents and of further addresses that
+those parents supply (referrals). This module does no I/O.
 
-A server that was offline may only know a coordinator that has since moved or become a standby, and only the
-active coordinator and the site relays have the server's new membership record. A referral is unsigned, so it is
-only an address to dial: the handshake verifies that parent like any other.
+Referrals are needed when a server has been offline. The only coordinator that the server knows may since have moved
+or become a standby, and only the active coordinator and the site relays have the server's new membership record.
 
-Invariants: a configured parent is never dropped. Referrals from a parent that is itself a referral are ignored.
+A referral is not signed, so it is only an address to try. The handshake verifies a referred parent like any other
+parent.
+
+Invariants:
+
+- A configured parent is never dropped.
+- If a parent is known only through a referral, its own referrals are ignored.
 """
 
 from collections.abc import Sequence
@@ -18,7 +23,9 @@ _PORTS = range(1, 2**16)  # port 0 would name a Unix socket
 
 
 class Referrals:
-    """The configured parents and the latest referrals from each of them."""
+    """A server's configured parents, and the additional parent addresses (referrals) that each of them last
+    supplied.
+    """
 
     def __init__(self, given: tuple[events.Parent, ...]) -> None:
         self.given = given
@@ -38,7 +45,9 @@ class Referrals:
 
     @property
     def parents(self) -> tuple[events.Parent, ...]:
-        """Return all parents, best first. A referral comes before the parent that supplied it."""
+        """Return all parents, most preferred first. An address that a configured parent has supplied is listed
+        before that parent.
+        """
         listed: list[events.Parent] = []
         for parent in self.given:
             listed += (*self._named[parent], parent)
@@ -47,17 +56,17 @@ class Referrals:
         return tuple(dict.fromkeys(listed))
 
     def take(self, source: events.Parent, addresses: Sequence[objects.ParentAddress]) -> bool:
-        """Replace the addresses that the parent `source` has referred this server to, and return whether they
-        have changed.
+        """Replace the additional parent addresses that the parent `source` has supplied, and return whether the
+        addresses have changed.
         """
         if source not in self._named or not addresses:
             return False
-        named = tuple(
+        referred_parents = tuple(
             events.Parent(one.server, one.address, one.port)
             for one in addresses[: limits.REFERRALS]
             if endpoints.is_address(one.address)
             and one.port in _PORTS
             and (one.address, one.port) not in self._places
         )
-        before, self._named[source] = self._named[source], named
-        return named != before
+        before, self._named[source] = self._named[source], referred_parents
+        return referred_parents != before

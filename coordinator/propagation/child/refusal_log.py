@@ -15,25 +15,29 @@ def warning(phrase: str, link: names.LinkId, detail: str) -> events.Note:
 
 
 class Complaints:
-    """The rejections that have already been logged, for each connection."""
+    """Remembers which rejections of signed objects have been logged for each connection, so that none is logged
+    twice.
+    """
 
     def __init__(self) -> None:
         self._reported: dict[names.LinkId, dict[str, None]] = {}
 
     def add(self, phrase: str, link: names.LinkId, detail: str) -> list[events.Note]:
-        """Return the warning to log, or an empty list if the same rejection was already logged."""
-        values, why = self._reported.setdefault(link, {}), f"{phrase}: {detail}"
-        if why in values:
+        """Record that a signed object was rejected. Return a list with the warning to log, or an empty list if the
+        same rejection was already logged for this connection.
+        """
+        values, reason = self._reported.setdefault(link, {}), f"{phrase}: {detail}"
+        if reason in values:
             return []
         if len(values) >= KEPT:
             del values[next(iter(values))]
-        values[why] = None
+        values[reason] = None
         return [warning(phrase, link, detail)]
 
     @property
     def last(self) -> str:
         """Return the latest reason for a rejection on an open connection, or an empty string if there is none."""
-        return next((why for report in self._reported.values() for why in reversed(report)), "")
+        return next((reason for report in self._reported.values() for reason in reversed(report)), "")
 
     def gone(self, link: names.LinkId) -> None:
         """Forget the rejections of a connection that has closed."""

@@ -1,18 +1,20 @@
-"""The child's side of a hop: connects to a parent, mirrors the parent's content, and sends acks.
+"""Implements the child's side of a hop, which connects to a parent, mirrors the parent's signed objects, and sends
+acks.
 
-`parent_search` chooses the parent, `handshake` verifies its identity, and `intake` accepts its objects. The
-current connection stays in use while a better parent is tried (make-before-break), so a server that changes its
-parent never appears offline.
+`parent_search` chooses the parent, `handshake` verifies the parent's identity, and `intake` accepts the parent's
+objects. The current connection stays in use while a preferable parent is tried (make-before-break), so a server
+that changes its parent never appears offline.
 
 The subscriber follows these rules:
 
-- If the parent has older objects, the subscriber offers it the newer ones.
-- If the parent is silent for `limits.SILENT_S`, the subscriber disconnects. A frame that is still arriving is not
-  silence, and a longer heartbeat interval that the parent has announced is added to that time.
-- If the parent forwards no newer freshness object for `limits.STALE_S`, the subscriber stays connected, reports
+- If the parent has older objects than the child, the subscriber offers the parent the newer objects.
+- If the parent is silent for `limits.SILENT_S`, the subscriber disconnects. A frame that is still arriving does not
+  count as silence. If the parent has announced a longer heartbeat interval, that interval is added to the timeout.
+- If the parent forwards no new coordinator heartbeat for `limits.STALE_S`, the subscriber stays connected, reports
   itself as stale, and tries another parent.
-- The server that hosts a site relay asks other parents sooner, and switches to one that has a newer target,
-  because the relay may have missed a move of the coordinator. Only that one server per site asks early.
+- A server that hosts a site relay tries other parents sooner, and switches to a parent that has a newer target. The
+  reason is that the relay may have missed a move of the coordinator. The other servers of the site do not try
+  early.
 """
 
 import math
@@ -31,10 +33,9 @@ UNGREETED = (
     "rejected this server's certificate, for example because this server was revoked and missed a CA "
     "rotation"
 )
-"""The reason to report when a parent closes the connection without giving one.
+"""The reason to report when a parent closes the connection without giving a reason.
 
-That happens if the parent rejects a certificate from a retired CA, because the TLS handshake cannot carry a
-reason.
+A parent does so if it rejects a certificate from a retired CA, because the TLS handshake cannot carry a reason.
 """
 REASON_CHARACTERS = 200  # limit for text from a parent whose identity has not been verified yet
 
@@ -45,7 +46,9 @@ _Attempt = parent_search.Attempt
 
 
 class Up(msgspec.Struct, frozen=True):
-    """Tells the caller that the child is connected, and the parent knows its serial numbers and its last ack."""
+    """Tells the caller that the child is connected to a parent. The parent has received the child's serial numbers
+    and last ack.
+    """
 
     link: names.LinkId
     parent: events.Parent
@@ -58,19 +61,21 @@ class Down(msgspec.Struct, frozen=True):
 
 
 class RaiseBoot(msgspec.Struct, frozen=True):
-    """Tells the caller that the parent knows a higher boot counter for this server. The caller must store a
-    counter above `known` and resend the ack.
+    """Tells the caller that the parent knows a higher boot counter for this server than the server's own. The
+    caller must store a boot counter above `known` and resend the ack.
     """
 
     known: int
 
 
 class TellAgain(msgspec.Struct, frozen=True):
-    """Tells the caller that the parent has missed an ack or a site report. The caller must send it again."""
+    """Tells the caller that the parent has missed an ack or a site relay's report. The caller must resend the ack
+    or the report.
+    """
 
 
 class Freshened(msgspec.Struct, frozen=True):
-    """Tells the caller that a newer freshness object has arrived from the coordinator."""
+    """Tells the caller that a newer signed heartbeat has arrived from the coordinator."""
 
     raw: bytes
 
@@ -89,7 +94,9 @@ Output = (
 
 
 class Subscriber:
-    """The child's state machine. The caller sets `boot` and `ack`, which are sent in the next hello."""
+    """The state machine with which a child connects to a parent and receives the configuration. The caller sets the
+    attributes `boot` and `ack`, which are sent to the parent in the next hello.
+    """
 
     def __init__(self, me: Me, taking: intake.Intake, boot: int) -> None:
         self.me = me
@@ -102,7 +109,7 @@ class Subscriber:
         self.freshness = freshness.Freshness()
         self._freshness_error = ""
         self._unreported_freshness: list[bytes] = []
-        """The freshness objects that still have to be reported to the parent (see `store_signs`)."""
+        """The coordinator heartbeats that still have to be reported to the parent (see `store_signs`)."""
         forwards_user_requests = me.kind in messages.PEOPLE
         self._search = parent_search.Search(
             limits.BACKOFF_PEOPLE_S if forwards_user_requests else limits.BACKOFF_CLAMP_MIN_S
@@ -116,7 +123,7 @@ class Subscriber:
 
     @property
     def link(self) -> names.LinkId | None:
-        """Return the connection in use, if any."""
+        """Return the id of the connection to the current parent, or None if the child is not connected."""
         main = self._search.main
         return main.link if main is not None and main.phase is _LINKED else None
 
@@ -126,17 +133,19 @@ class Subscriber:
         return None if linked is None else linked.parent
 
     def stale_since(self, now: float) -> float | None:
-        """Return since when the data has been stale; see `Freshness.stale_since`."""
+        """Return the monotonic time since which the child's configuration has been stale, or None if it is not
+        stale. See `Freshness.stale_since`.
+        """
         return self.freshness.stale_since(now)
 
     def follow(
         self, parents: tuple[events.Parent, ...], now: float, *, unplaced: bool = False
     ) -> tuple[Output, ...]:
-        """Set the list of parents, best first. The current connection stays open until a better one is
-        established.
+        """Set the list of parents, most preferred first. The current connection stays open until a connection to a
+        preferable parent is established.
 
-        Set `unplaced` if this server has no document that lists it. It then also asks other server agents for
-        referrals.
+        Set `unplaced` if this server does not have a document that lists it. Such a server also asks other server
+        agents for the addresses of parents.
         """
         if parents == self._referrals.given and unplaced == self._unplaced:
             return ()
@@ -146,11 +155,11 @@ class Subscriber:
         return self._seek(now)
 
     def redial(self, now: float) -> tuple[Output, ...]:
-        """Reconnect after a certificate renewal, because a connection opened with an expired certificate stays
-        restricted.
+        """Reconnect after a certificate renewal, because a connection that was opened with an expired certificate
+        stays restricted.
 
-        Attempts that are still in progress are abandoned too, since their handshake may have presented the old
-        certificate already.
+        Connection attempts that are still in progress are abandoned too, because they may already have presented
+        the old certificate.
         """
         bye = messages.Bye("reconnecting with a renewed certificate", 0.0)
         outputs: list[Output] = []
@@ -171,15 +180,16 @@ class Subscriber:
         return () if link is None else (events.Send((link,), frame),)
 
     def shown(self, raw: bytes) -> None:
-        """Record a freshness object that a child has seen, and forward it to the parent if its store position is
-        new.
+        """Record a signed coordinator heartbeat that a child has reported. If the heartbeat contains a store
+        position that is new to this process, queue it for the parent, so that the coordinator can detect a store
+        that has lost data.
         """
         if self.freshness.seen.shown(raw, self.intake.keyring):
             self._unreported_freshness.append(raw)
             del self._unreported_freshness[: -store_signs.KEPT]
 
     def send_ack(self, ack: messages.AckState) -> tuple[Output, ...]:
-        """Send the changed ack."""
+        """Record the server's new ack, and send it to the parent if there is a connection."""
         self.ack, self.acked = ack, ack.epoch.seq
         return self.send(messages.Ack(ack))
 
@@ -188,7 +198,7 @@ class Subscriber:
     def handle(self, event: events.Input, now: float) -> tuple[Output, ...]:
         """Handle one input. Inputs for connections that do not belong to this subscriber are ignored."""
         if isinstance(event, events.Heard):  # faster than `match`, for the two inputs of every revision
-            return self._heard(event, now)
+            return self._on_frame(event, now)
         if isinstance(event, events.Stored):
             outputs = self.intake.stored(event.ticket, event.problem, event.lacks)
             return (*outputs, *self._drop_revoked(now)) if self.intake.keyring.revoked else outputs
@@ -198,13 +208,13 @@ class Subscriber:
             case events.Tick():
                 return self._tick(now)
             case events.Opened():
-                return self._opened(event, now)
+                return self._on_opened(event, now)
             case events.DialFailed():
-                return self._failed(event, now)
+                return self._on_dial_failed(event, now)
             case events.Gone():
-                return self._gone(event.link, event.reason, now)
+                return self._on_closed(event.link, event.reason, now)
             case events.Receiving():
-                return self._receiving(event.link, now)
+                return self._on_receiving(event.link, now)
             case events.Arrived():
                 return ()
 
@@ -225,19 +235,21 @@ class Subscriber:
                 outputs += self._drop(attempt, "no welcome", now)
             elif attempt.phase is _Phase.DIALLING and now - attempt.since > parent_search.DIALLING_S:
                 self._search.forget(attempt, now)
-        mine, announced = self.intake.content.numbers, self.freshness.spoken
+        own_numbers, announced = self.intake.content.numbers, self.freshness.spoken
         own = self.intake.content.admissions.get(self.me.server_id)
         parked = own is not None and own.content.state is objects.AdmissionState.PARKED
-        self.freshness.compare(mine, unserved=parked or self.intake.refusing(announced.target), now=now)
+        self.freshness.compare(
+            own_numbers, unserved=parked or self.intake.refusing(announced.target), now=now
+        )
         if (main := self._search.linked) is not None:
             outputs += self._beat(main, now)
         return (*outputs, *self._seek(now))
 
     def _beat(self, main: _Attempt, now: float) -> tuple[Output, ...]:
-        """Send a heartbeat if one is due, and repeat unanswered requests.
+        """Send a heartbeat to the parent if one is due, and repeat unanswered requests.
 
-        While a frame is arriving slowly, an empty offer replaces the heartbeat. A heartbeat would report the frame's
-        objects as missing, and the parent would send them again.
+        While a frame from the parent is arriving slowly, an empty offer is sent instead of the heartbeat. A
+        heartbeat would report the objects in that frame as missing, and the parent would send them again.
         """
         is_receiving = now - main.receiving_at <= limits.HEARTBEAT_S
         is_idle = not (is_receiving or self._unreported_freshness or self.intake.busy)
@@ -273,7 +285,7 @@ class Subscriber:
         quiet = main.peer == self.me.server_id and self.freshness.is_quiet(now)
         return self._search.seek(now, stale=stale, quiet=quiet)
 
-    def _opened(self, event: events.Opened, now: float) -> tuple[Output, ...]:
+    def _on_opened(self, event: events.Opened, now: float) -> tuple[Output, ...]:
         attempt = self._search.by_dial(event.dial)
         if attempt is None:
             return (events.Close(event.link, "the connection is no longer needed"),)
@@ -285,7 +297,7 @@ class Subscriber:
         # TLS has authenticated a server of this cluster. Allow large frames: its welcome may carry many trusted keys.
         return (events.Authenticated(event.link), events.Send((event.link,), hello))
 
-    def _failed(self, event: events.DialFailed, now: float) -> tuple[Output, ...]:
+    def _on_dial_failed(self, event: events.DialFailed, now: float) -> tuple[Output, ...]:
         attempt = self._search.by_dial(event.dial)
         if attempt is None:
             return ()
@@ -296,7 +308,7 @@ class Subscriber:
         close = events.Close(attempt.link, reason)
         return (close, *self._lost(attempt, reason, now))
 
-    def _gone(self, link: names.LinkId, reason: str, now: float) -> tuple[Output, ...]:
+    def _on_closed(self, link: names.LinkId, reason: str, now: float) -> tuple[Output, ...]:
         attempt = self._search.by_link(link)
         if attempt is None:
             self.intake.gone(link)
@@ -315,20 +327,20 @@ class Subscriber:
 
     # --- frames ----------------------------------------------------------------------------------------------------
 
-    def _receiving(self, link: names.LinkId, now: float) -> tuple[Output, ...]:
+    def _on_receiving(self, link: names.LinkId, now: float) -> tuple[Output, ...]:
         attempt = self._search.by_link(link)
         if attempt is not None:
             attempt.heard = attempt.receiving_at = now
         return ()
 
-    def _heard(self, event: events.Heard, now: float) -> tuple[Output, ...]:
+    def _on_frame(self, event: events.Heard, now: float) -> tuple[Output, ...]:
         attempt = self._search.by_link(event.link)
         if attempt is None:
             return ()
         attempt.heard = now
         frame = event.frame
         if attempt.phase is _GREETING:
-            return self._greeted(attempt, frame, now)
+            return self._on_handshake_frame(attempt, frame, now)
         if type(frame) is messages.Offer:
             return self.intake.offered(event.link, frame)
         match frame:
@@ -337,26 +349,28 @@ class Subscriber:
             case messages.Heartbeat():
                 return self._on_heartbeat(attempt, frame, now)
             case messages.Pull():
-                return self._pulled(event.link, frame)
+                return self._on_pull(event.link, frame)
             case messages.Newest():
                 return (TellAgain(),)
             case messages.Bye():
-                return self._bye(attempt, frame, now)
+                return self._on_bye(attempt, frame, now)
             case _:
                 return ()
 
-    def _greeted(self, attempt: _Attempt, frame: messages.AnyFrame, now: float) -> tuple[Output, ...]:
+    def _on_handshake_frame(
+        self, attempt: _Attempt, frame: messages.AnyFrame, now: float
+    ) -> tuple[Output, ...]:
         match frame:
             case messages.Welcome():
-                return self._welcomed(attempt, frame, now)
+                return self._on_welcome(attempt, frame, now)
             case messages.Bye():
-                return self._bye(attempt, frame, now)
+                return self._on_bye(attempt, frame, now)
             case _:
                 return self._drop(
                     attempt, f"received a {type(frame).__name__.lower()} frame before the welcome", now
                 )
 
-    def _bye(self, attempt: _Attempt, frame: messages.Bye, now: float) -> tuple[Output, ...]:
+    def _on_bye(self, attempt: _Attempt, frame: messages.Bye, now: float) -> tuple[Output, ...]:
         self._refer(attempt, frame.referrals)
         self._search.turned_away(attempt, frame.retry_after_s, now)
         if attempt.phase is _Phase.GREETING and not attempt.referrals_only:
@@ -369,7 +383,7 @@ class Subscriber:
         if trusted and self._referrals.take(attempt.parent, addresses):
             self._search.referred(self._referrals.parents)
 
-    def _welcomed(self, attempt: _Attempt, frame: messages.Welcome, now: float) -> tuple[Output, ...]:
+    def _on_welcome(self, attempt: _Attempt, frame: messages.Welcome, now: float) -> tuple[Output, ...]:
         dialled = handshake.Dialled(attempt.parent, attempt.peer, attempt.proof)
         problem = handshake.mistrust(self.me, self.intake.keyring, dialled, frame)
         if problem:
@@ -385,15 +399,15 @@ class Subscriber:
                 *self._seek(now),
             )
         if attempt is self._search.candidate:
-            if self._behind(
+            if self._is_parent_behind(
                 frame.numbers
             ):  # a preferred parent must catch up before the child switches to it
                 return self._drop(attempt, "the parent has an older target", now)
             if attempt.newer_only and frame.numbers.target <= self.intake.content.numbers.target:
                 return self._drop(attempt, "the parent has no newer target", now)
-        return self._linked(attempt, frame, now)
+        return self._on_connected(attempt, frame, now)
 
-    def _linked(self, attempt: _Attempt, frame: messages.Welcome, now: float) -> tuple[Output, ...]:
+    def _on_connected(self, attempt: _Attempt, frame: messages.Welcome, now: float) -> tuple[Output, ...]:
         outputs = self._close_previous(self._search.welcomed(attempt, now))
         self.turned_away = ""
         self._unreported_freshness = list(self.freshness.seen.raws)
@@ -410,11 +424,11 @@ class Subscriber:
             outputs += self._offer_upward(attempt.link)
         return tuple(outputs)
 
-    def _behind(self, theirs: objects.Numbers) -> bool:
-        """Return whether the parent's target is older than this child's. An unassigned server is not sent any
-        target.
+    def _is_parent_behind(self, parent_numbers: objects.Numbers) -> bool:
+        """Return whether the parent announces an older target than this child has. A parent that announces no
+        target at all, as it does to an unassigned server, does not count as older.
         """
-        return names.NO_SERIAL < theirs.target < self.intake.content.numbers.target
+        return names.NO_SERIAL < parent_numbers.target < self.intake.content.numbers.target
 
     def _close_previous(self, old: _Attempt | None) -> list[Output]:
         """Close the connection to the previous parent after switching to a new one."""
@@ -432,7 +446,7 @@ class Subscriber:
         offer = messages.Offer((*trust, content.record.raw, content.target.raw), None)
         return (events.Send((link,), offer),)
 
-    def _pulled(self, link: names.LinkId, frame: messages.Pull) -> tuple[Output, ...]:
+    def _on_pull(self, link: names.LinkId, frame: messages.Pull) -> tuple[Output, ...]:
         chunk = self.intake.shelf.chunk(frame.digest, frame.base, frame.offset)
         return () if chunk is None else (events.Send((link,), chunk),)
 
@@ -441,21 +455,25 @@ class Subscriber:
         if self.me.kind is messages.ChildKind.IC:
             attempt.interval_s = min(max(frame.told, 0), site_heartbeat.LONGEST_S)
         if frame.fresh:
-            outputs += self._freshen(frame.fresh, now)
-        mine = self.intake.content.numbers
-        theirs = frame.numbers
-        ahead = theirs.target > mine.target or theirs.trust > mine.trust or theirs.admission > mine.admission
+            outputs += self._on_coordinator_heartbeat(frame.fresh, now)
+        own_numbers = self.intake.content.numbers
+        parent_numbers = frame.numbers
+        ahead = (
+            parent_numbers.target > own_numbers.target
+            or parent_numbers.trust > own_numbers.trust
+            or parent_numbers.admission > own_numbers.admission
+        )
         attempt.behind = attempt.behind + 1 if ahead and not self.intake.busy else 0
-        if attempt.behind >= 2 and not self.intake.refusing(theirs.target):
+        if attempt.behind >= 2 and not self.intake.refusing(parent_numbers.target):
             attempt.behind = 0
-            outputs.append(events.Send((attempt.link,), messages.Newest(mine)))
-        attempt.ahead = attempt.ahead + 1 if self._behind(theirs) else 0
+            outputs.append(events.Send((attempt.link,), messages.Newest(own_numbers)))
+        attempt.ahead = attempt.ahead + 1 if self._is_parent_behind(parent_numbers) else 0
         if attempt.ahead >= 2:  # the offer was lost, or the parent has lost its objects
             attempt.ahead = 0
             outputs += self._offer_upward(attempt.link)
         return tuple(outputs)
 
-    def _freshen(self, raw: bytes, now: float) -> tuple[Output, ...]:
+    def _on_coordinator_heartbeat(self, raw: bytes, now: float) -> tuple[Output, ...]:
         try:
             newer = self.freshness.heard(raw, self.intake.keyring, now)
         except (errors.SignatureError, msgspec.DecodeError, UnicodeDecodeError) as problem:

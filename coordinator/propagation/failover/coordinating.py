@@ -1,7 +1,8 @@
-"""Runs the coordinator's participant in every failover set. It tracks which sets exist and what is exchanged with
-each server, and does no I/O.
+"""Lets the coordinator take part in the vote of every failover set. A failover set is a group of program instances
+of which only one may be active. This module tracks which sets exist and which messages are exchanged with each
+server, and it does no I/O.
 
-The owner must store `votes` durably before it sends the result of `message`.
+The caller must store `Coordinator.votes` durably before it sends a message that `Coordinator.message` has returned.
 """
 
 from collections.abc import Container, Mapping
@@ -15,8 +16,8 @@ from coordinator.propagation.protocol import activity
 
 
 class Message(msgspec.Struct, frozen=True):
-    """The message for one server: the coordinator's reports, and equivalent decisions in case the server runs
-    release 0.2.0.
+    """The coordinator's failover message for one server. It contains the coordinator's reports, and equivalent
+    decisions in case the server runs release 0.2.0.
     """
 
     reports: tuple[records.Report, ...]
@@ -29,8 +30,8 @@ class Coordinator:
     """The coordinator's state machine for all failover sets."""
 
     def __init__(self, run: int, votes: Mapping[str, records.Vote], now: float) -> None:
-        """Create the state machine from the stored `votes`. `run` is a counter that must increase with every new
-        leader.
+        """Create the coordinator's failover state machine from the stored Paxos state of each set (`votes`). `run`
+        is a counter that must increase with every new leader.
         """
         self._run = run
         self.participants = {
@@ -54,7 +55,9 @@ class Coordinator:
         retries: Container[str],
         now: float,
     ) -> None:
-        """Advance every failover set. `contests` also includes former sets of which only one instance remains."""
+        """Advance the vote of every failover set. `contests` describes the sets that the document defines, and also
+        former sets of which only one instance remains.
+        """
         for name in contests.keys() - self.participants.keys():
             vote = records.Vote(records.Record(name))
             self.participants[name] = voting.Participant(records.COORDINATOR, self._run, vote, now)
@@ -72,33 +75,35 @@ class Coordinator:
                 self.sets_of.setdefault(server, []).append(name)
 
     def message(self, server: names.ServerName, boot: int, now: float) -> Message:
-        """Return the next message for a server whose agent has this boot counter."""
+        """Return the next failover message for a server. `boot` is the current boot counter of the server's agent."""
         reports = tuple(self.participants[name].report(now) for name in self.sets_of.get(server, ()))
-        heard, states = self._older.get(server, (None, {}))
-        if heard is not None and heard[0] != boot:
-            heard, states = None, {}  # its clock may have restarted
-        decisions = tuple(older.decisions(report, server, states, heard) for report in reports)
-        return Message(reports, decisions, 0.0 if heard is None else heard[1])
+        last_stamp, states = self._older.get(server, (None, {}))
+        if last_stamp is not None and last_stamp[0] != boot:
+            last_stamp, states = None, {}  # its clock may have restarted
+        decisions = tuple(older.decisions(report, server, states, last_stamp) for report in reports)
+        return Message(reports, decisions, 0.0 if last_stamp is None else last_stamp[1])
 
     def receive(
         self, server: names.ServerName, boot: int, sent: Message, answer: activity.Answer, now: float
     ) -> None:
-        """Handle a server's response to `sent`."""
+        """Handle a server's response to the failover message `sent`."""
         self.can_vote[server] = answer.reports is not None
         if answer.reports is not None:
             self._older.pop(server, None)
             reports = records.decode(answer.reports)
         else:
-            self._older[server] = ((boot, answer.at_s), {told.role: told.mode for told in answer.roles})
+            self._older[server] = ((boot, answer.at_s), {status.role: status.mode for status in answer.roles})
             reports = tuple(
                 older.report(own.vote.record, server, boot, decisions, answer)
                 for own, decisions in zip(sent.reports, sent.decisions, strict=True)
             )
-        asked = {own.vote.record.name: own.vote.record for own in sent.reports}
+        sent_records = {own.vote.record.name: own.vote.record for own in sent.reports}
         for report in reports:
-            if report.vote.record.name in asked:
+            if report.vote.record.name in sent_records:
                 self.participants[report.vote.record.name].receive(server, report, now)
-        self._informed |= {(server, name, one.version) for name, one in asked.items() if not one.instances}
+        self._informed |= {
+            (server, name, one.version) for name, one in sent_records.items() if not one.instances
+        }
 
     def _servers(
         self, record: records.Record, contest: standby.Contest | None, fleet: electorate.Fleet
@@ -115,10 +120,11 @@ class Coordinator:
 def _unshared(
     settings: records.Settings, record: records.Record, owners: Mapping[standby.Instance, str]
 ) -> records.Settings | None:
-    """Return a failover set's settings without the instances that still belong to another failover set. Return
-    None if the settings cannot be applied yet.
+    """Return a failover set's settings without the instances that still belong to another failover set. Return None
+    if the settings cannot be applied yet.
 
-    An instance joins a set only after its former set has released it, so that it never gets orders from two sets.
+    An instance joins a set only after its former set has released it, so that two sets never control the same
+    instance.
     """
     free = tuple(one for one in settings.members if owners.get(one.instance, record.name) == record.name)
     if len(free) == len(settings.members):

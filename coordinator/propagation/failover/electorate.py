@@ -1,9 +1,14 @@
-"""Derives a failover set's settings from the document and chooses its voters, on the coordinator. This module
-does no I/O.
+"""Derives the settings of a failover set from the document, and chooses the set's voters. This module runs on the
+coordinator and does no I/O.
 
-The servers of a site vote if all instances are on that site, the lease is finite, and the servers have shown that
-they reach each other. The coordinator is added if that makes the number of voters odd. In all other cases the
-coordinator decides alone.
+The servers of a site vote if all of these conditions hold:
+
+- All instances of the set are on that site.
+- The lease has a finite duration.
+- The servers have shown that they can reach each other.
+
+If the number of voting servers is even, the coordinator votes too. If any condition does not hold, the coordinator
+decides alone.
 """
 
 from collections.abc import Mapping, Sequence
@@ -23,7 +28,7 @@ failure.
 
 
 class Fleet(msgspec.Struct, frozen=True):
-    """What the coordinator knows about the servers."""
+    """The information about servers that the coordinator needs in order to choose failover voters."""
 
     contacts: Mapping[names.ServerName, records.Contact]
     """The servers that are members of the system. A server that was revoked is missing."""
@@ -35,7 +40,9 @@ class Fleet(msgspec.Struct, frozen=True):
 def candidates(
     contest: standby.Contest, record: records.Record, fleet: Fleet
 ) -> tuple[names.ServerName, ...]:
-    """Return the servers that run the instances, followed by the other servers of their site that should vote."""
+    """Return the possible voters of a failover set: first the servers that run its instances, and then other
+    servers of the same site.
+    """
     servers = dict.fromkeys(instance.server for instance in contest.instances)
     if contest.site is not None and contest.lease_s:
         on_site = fleet.by_site.get(contest.site, ())
@@ -51,8 +58,8 @@ def candidates(
 def settings(
     contest: standby.Contest | None, coordinator: voting.Participant, fleet: Fleet, now: float
 ) -> records.Settings:
-    """Return the settings that the failover set should have. If the set is being dissolved, `contest` is None or
-    has only one instance.
+    """Return the settings that a failover set should have, given its definition in the document (`contest`). If the
+    set is being dissolved, `contest` is None or has only one instance.
     """
     record = coordinator.record
     old = record.settings
@@ -68,8 +75,8 @@ def settings(
 
 
 def tick(coordinator: voting.Participant, intent: succession.Intent, fleet: Fleet, now: float) -> None:
-    """Take the coordinator's next step in the vote of one failover set. If the voters can no longer form a
-    majority, the coordinator decides in their place.
+    """Take the coordinator's next step in the vote of one failover set. If the remaining voters can no longer form
+    a majority, the coordinator makes itself the only voter.
     """
     if _is_majority_gone(coordinator, fleet, now):
         coordinator.override(coordinator.record, records.COORDINATOR, now)
@@ -77,8 +84,9 @@ def tick(coordinator: voting.Participant, intent: succession.Intent, fleet: Flee
 
 
 def limitation(contest: standby.Contest, record: records.Record, fleet: Fleet) -> str:
-    """Return why a failover set with a finite lease would stop if it lost the coordinator, or an empty string if
-    it would keep running.
+    """Return why a failover set depends on the coordinator, so that its active instance would stop if the
+    coordinator became unreachable. Return an empty string if the site's servers vote, or if the lease never
+    expires.
     """
     if record.is_site_run or not contest.lease_s:
         return ""
@@ -102,8 +110,8 @@ def _members(contest: standby.Contest) -> tuple[records.Member, ...]:
 def _contacts(
     servers: tuple[names.ServerName, ...], record: records.Record, fleet: Fleet
 ) -> tuple[records.Contact, ...]:
-    """Return the servers that exchange reports. The current voters and the lease holder's server stay in the list
-    until they have been replaced.
+    """Return the servers that exchange failover reports for a set. The current voters and the server of the active
+    instance stay in the list until they have been replaced.
     """
     old = {contact.server: contact for contact in record.settings.contacts}
     holder = () if record.holder is None else (record.holder.server,)
@@ -122,8 +130,8 @@ def _voters(
     fleet: Fleet,
     now: float,
 ) -> tuple[names.ServerName, ...]:
-    """Choose the voters. A server becomes a voter only while the lease holder receives its reports, so that a
-    change of voters never causes the loss of the lease.
+    """Choose the voters of a failover set. A server becomes a voter only while the server of the active instance
+    receives its reports, so that a change of voters never makes the active instance lose its lease.
     """
     record, own = coordinator.record, {instance.server for instance in contest.instances}
     old = record.settings.voters
@@ -143,8 +151,8 @@ def _voters(
 def _is_over(
     contest: standby.Contest | None, coordinator: voting.Participant, fleet: Fleet, now: float
 ) -> bool:
-    """Return whether a failover set has nothing left to decide. That is the case if the lease holder is gone, or
-    if its lease never expires.
+    """Return whether a failover set that is being dissolved can be removed now. The set can be removed if its lease
+    holder is gone, or if the holder has received a lease that never expires.
 
     If the document still lists the lease holder, the holder must also be active.
     """
@@ -160,7 +168,9 @@ def _is_over(
 
 
 def _is_majority_gone(coordinator: voting.Participant, fleet: Fleet, now: float) -> bool:
-    """Return whether so many voters were revoked or downgraded that the remaining ones cannot form a majority.
+    """Return whether so many failover voters were revoked or downgraded that the remaining voters cannot form a
+    majority.
+
     The result is False while any remaining voter is unreachable.
     """
     voters = coordinator.record.settings.voters

@@ -1,5 +1,5 @@
-"""Translates between the records on which failover voters agree and the simpler decisions that server agents and
-coordinators of release 0.2.0 use. The module is pure.
+"""Translates between the failover records on which voters agree and the simpler failover decisions that release
+0.2.0 uses. This module does no I/O and has no state.
 """
 
 from collections.abc import Mapping
@@ -16,7 +16,9 @@ def decisions(
     states: Mapping[names.RoleName, str],
     heard: records.Stamp | None,
 ) -> tuple[activity.Decision, ...]:
-    """Return the decisions for one server. `own` is the coordinator's report, and `heard` the server's last response."""
+    """Convert the coordinator's failover report `own` into the decisions that a server of release 0.2.0
+    understands. `heard` is the timestamp of that server's last response.
+    """
     record, result = own.vote.record, []
     holder, lease_s = record.member(record.holder), record.settings.lease_s
     for instance in record.instances:
@@ -51,7 +53,7 @@ def report(
     return records.Report(
         records.Vote(record),
         (boot, answer.at_s),
-        tuple(told for told in answer.roles if told.role in roles),
+        tuple(status for status in answer.roles if status.role in roles),
         current=True,
         hears=() if record.is_site_run else (server, records.COORDINATOR),
         lease_left_s=record.settings.lease_s if has_lease else 0.0,
@@ -59,11 +61,11 @@ def report(
 
 
 def resumed(name: str, vote: records.Vote | None, holder: standby.Instance | None) -> records.Vote:
-    """Return the vote with which a coordinator starts. `holder` is the lease holder as stored in the format of
-    release 0.2.0.
+    """Return the Paxos state with which a coordinator resumes a failover set at startup. `vote` is the stored
+    state, and `holder` is the lease holder as stored in the format of release 0.2.0.
 
-    If an older coordinator has changed that holder, the failover set starts from scratch with whichever instance
-    is found to be active.
+    If the two disagree, a coordinator of release 0.2.0 has chosen another holder since `vote` was stored. The
+    failover set then starts from scratch with whichever instance is found to be active.
     """
     preferred = () if holder is None else (holder,)
     if vote is None:

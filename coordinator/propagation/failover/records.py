@@ -21,7 +21,9 @@ Ballot = tuple[int, str]
 """A round number, and the participant that started the round."""
 NO_BALLOT: Ballot = (0, "")
 Stamp = tuple[int, float]
-"""A timestamp: the number of one run of a participant's process, and a time on that run's clock."""
+"""A timestamp that consists of a counter, which increases with every start of the participant's process, and a time
+on that process's clock.
+"""
 
 
 class Member(msgspec.Struct, frozen=True, array_like=True):
@@ -34,7 +36,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Contact(msgspec.Struct, frozen=True, array_like=True):
-    """A server that exchanges reports with the other servers."""
+    """The name, id and address of a server that exchanges failover reports with other servers."""
 
     server: names.ServerName
     server_id: names.ServerId
@@ -54,7 +56,7 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True):
-    """The state of one failover set, as its voters have agreed on it. The voters that a record lists decide the
+    """The state of one failover set, as its voters have agreed on it. The voters listed in one record decide the
     next record.
     """
 
@@ -68,8 +70,8 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     terms: int = 0
     """A counter that increases whenever the voters or the length of the lease change."""
     former_lease_s: float = 0.0
-    """The length of an earlier, longer lease that the holder may still have. It applies until the holder confirms
-    the current length.
+    """The duration of an earlier, longer lease that the holder may still have. This duration applies until the
+    holder confirms the current duration.
     """
     holder: standby.Instance | None = None
     """The only instance that may be active."""
@@ -98,24 +100,26 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def tenure(self) -> tuple[Era, int, int]:
-        """Identify the current holder, voters and lease duration. A lease is valid only while this value is
-        unchanged.
+        """Return a value that identifies the current lease holder, voters and lease duration. A lease is valid only
+        while this value is unchanged.
         """
         return self.era, self.fence, self.terms
 
     @property
     def is_site_run(self) -> bool:
-        """Whether the site's servers vote. If not, the coordinator decides alone."""
+        """Return whether the site's servers vote on failovers. If they do not, the coordinator decides alone."""
         return self.settings.voters != (COORDINATOR,)
 
     @property
     def instances(self) -> list[standby.Instance]:
-        """Return the set's instances, including the lease holder even if the document has removed it."""
+        """Return the instances of the failover set. The lease holder is included even if the document no longer
+        lists it.
+        """
         members = [member.instance for member in self.settings.members]
         return members if self.holder is None or self.holder in members else [*members, self.holder]
 
     def member(self, instance: standby.Instance | None) -> Member | None:
-        """Return the entry of an instance, or None if it does not belong to the set."""
+        """Return the `Member` entry of an instance, or None if the instance does not belong to the failover set."""
         for member in self.settings.members:
             if member.instance == instance:
                 return member
@@ -123,7 +127,9 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Vote(msgspec.Struct, frozen=True, array_like=True):
-    """What a participant stores durably: the last decided record, and its Paxos state for the next record."""
+    """The state that a participant in a failover vote stores durably: the last agreed record of the failover set,
+    and the Paxos state for the next record.
+    """
 
     record: Record
     promised: Ballot = NO_BALLOT
@@ -132,7 +138,9 @@ class Vote(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Report(msgspec.Struct, frozen=True, array_like=True):
-    """The only message of the protocol: the complete state of one participant."""
+    """The complete state of one participant in a failover vote. This is the only message type of the voting
+    protocol.
+    """
 
     vote: Vote
     stamp: Stamp
@@ -159,12 +167,12 @@ VOTE = msgspec.msgpack.Decoder(Vote)
 
 
 def encode(reports: tuple[Report, ...]) -> bytes:
-    """Encode reports for the network."""
+    """Encode failover reports as msgpack, so that they can be sent to another participant."""
     return msgspec.msgpack.encode(reports)
 
 
 def decode(data: bytes) -> tuple[Report, ...]:
-    """Decode reports. Unreadable data counts as no report, like a lost message."""
+    """Decode failover reports. If the data is unreadable, return no reports, as if the message had been lost."""
     try:
         return _REPORTS.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError):

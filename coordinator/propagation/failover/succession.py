@@ -1,10 +1,10 @@
-"""Computes the next record of a failover set from the current record and the instances' reports. This module does
-no I/O.
+"""Decides which instance of a failover set should be active next. This module computes the set's next record from
+the current record and the instances' reports, and it does no I/O.
 
-A record only names the holder, which is the instance that may be active. `voting` makes sure that a new holder
-gets no lease while an earlier lease may be running, unless the record's `alone` flag is set. This module sets
-that flag only if the earlier holder was seen to have stopped, or if an administrator has declared its server
-dead.
+A record only names the lease holder, which is the instance that may be active. The module `voting` ensures that a
+new holder gets no lease while an earlier lease may still be valid, unless the record's `alone` flag is set. This
+module sets that flag only if the earlier holder was seen to have stopped, or if an administrator has declared the
+earlier holder's server dead.
 """
 
 from collections.abc import Mapping
@@ -44,7 +44,7 @@ REMOVAL = "removal of the active instance"
 
 
 class Seen(msgspec.Struct, frozen=True):
-    """The recent report of one instance."""
+    """The recently reported state of one instance of a failover set."""
 
     told: activity.Told
     current: bool
@@ -57,7 +57,7 @@ class Seen(msgspec.Struct, frozen=True):
 
 
 class View(msgspec.Struct, frozen=True):
-    """What one participant knows at one moment."""
+    """One participant's current knowledge about the instances of a failover set."""
 
     seen: Mapping[standby.Instance, Seen]
     lapsed: bool = False
@@ -83,13 +83,15 @@ class Request(msgspec.Struct, frozen=True):
     force: bool = False
 
     def applies_to(self, record: records.Record) -> bool:
-        """Return whether the request still has to be carried out."""
+        """Return whether this switchover request is still pending. It is pending if no new lease holder has been
+        chosen since the request, and the requested instance is still in the failover set.
+        """
         return self.fence == record.fence and record.member(self.to) is not None
 
 
 class Intent(msgspec.Struct, frozen=True):
-    """The changes that the coordinator or a server wants to make to a failover set, beyond keeping one instance
-    active.
+    """The changes that the coordinator or a server wants to make to a failover set, such as new settings or a
+    switchover. Automatic failover does not need an intent.
     """
 
     settings: records.Settings | None = None
@@ -104,13 +106,13 @@ NO_INTENT = Intent()
 
 
 def decide(record: records.Record, view: View, intent: Intent) -> records.Record:
-    """Return the next record, or `record` itself if nothing should change. The result does not have a new serial
-    number yet.
+    """Return the next agreed state (record) to propose for a failover set, or `record` itself if nothing should
+    change. The caller must assign the new serial number.
     """
     if intent.request is not None and not intent.request.applies_to(record):
         intent = replace(intent, request=None)
     if record.holder is None:
-        return _first(record, view, intent)
+        return _choose_first_holder(record, view, intent)
     for step in (_force, _fail_over, _finish_handover, _note_start, _configure, _note_sync, _begin_handover):
         changed = step(record, view, intent)
         if changed is not None:
@@ -119,17 +121,19 @@ def decide(record: records.Record, view: View, intent: Intent) -> records.Record
 
 
 def forced(record: records.Record, to: standby.Instance) -> records.Record:
-    """Return a record that makes `to` the holder, even if its data is out of date. If the previous lease is
-    indefinite, the new holder does not wait for it to expire.
+    """Return the failover record for a forced switchover, which makes the instance `to` the lease holder even if
+    its data is out of date. If the previous holder's lease never expires, the new holder starts without waiting for
+    that lease.
     """
     alone = records.INDEFINITE in {record.settings.lease_s, record.former_lease_s}
-    return replace(_chosen(record, to, FORCED, alone=alone), fence=record.fence + FENCE_LEAP)
+    return replace(_with_new_holder(record, to, FORCED, alone=alone), fence=record.fence + FENCE_LEAP)
 
 
 def mode(record: records.Record, instance: standby.Instance, state: str) -> str:
-    """Return what an instance in this state must do, or an empty string if it is to continue as it is.
+    """Return the mode that an instance must be in according to the failover record: `active`, `standby` or
+    `stopped`. Return an empty string if the instance should stay in its current mode, `state`.
 
-    `active` applies only while the instance also has a lease.
+    An instance may follow the mode `active` only while it also has a lease.
     """
     has_holder = record.member(record.holder) is not None
     if instance == record.holder:
@@ -159,8 +163,8 @@ def states(record: records.Record, view: View) -> dict[standby.Instance, str]:
 
 
 def waits(record: records.Record, view: View, intent: Intent) -> str:
-    """Return why no instance is active, or why the wanted instance is not the active one. Return an empty string
-    if there is no problem.
+    """Return why a failover set has no active instance, or why a requested switchover or move has not happened yet.
+    Return an empty string if there is no problem.
     """
     holder = record.holder
     if holder is None:
@@ -172,13 +176,13 @@ def waits(record: records.Record, view: View, intent: Intent) -> str:
         return _handover_state(record, holder, view)
     if holder not in view.seen or record.member(holder) is None:
         return f"{holder} is gone, and no reachable standby is known to be synced"
-    wanted = _wanted(record, intent)
+    wanted = _desired_successor(record, intent)
     if wanted is None:
         return ""
     is_unsteady = intent.request is None and wanted in view.unsteady
     return (
         record.failure
-        or _unready(record, wanted, view)
+        or _handover_obstacle(record, wanted, view)
         or (f"{wanted} has only just reconnected" if is_unsteady else "")
     )
 
@@ -205,11 +209,14 @@ def loss_warning(record: records.Record, to: standby.Instance, view: View) -> st
 # --- choosing a holder ------------------------------------------------------------------------------------------------
 
 
-def _chosen(record: records.Record, holder: standby.Instance, cause: str, *, alone: bool) -> records.Record:
-    """Return the failover record with a new lease holder.
+def _with_new_holder(
+    record: records.Record, holder: standby.Instance, cause: str, *, alone: bool
+) -> records.Record:
+    """Return a copy of the failover record with a new lease holder.
 
-    Until the new holder has started, the old holder may become active again, unless it crashed. If the change is
-    a planned handover, no other instance may take over during that time.
+    Until the new holder has started, the previous holder remains eligible to become active again, unless it
+    crashed. In a planned handover, the previous holder is the only eligible instance until the new holder has
+    started.
     """
     previous = () if cause == CRASH or record.holder is None else (record.holder,)
     candidates = previous if cause == HANDOVER else (*record.synced, *previous)
@@ -220,9 +227,9 @@ def _chosen(record: records.Record, holder: standby.Instance, cause: str, *, alo
     )  # fmt: skip
 
 
-def _first(record: records.Record, view: View, intent: Intent) -> records.Record:
-    """Choose the first lease holder: the active instance if there is one, otherwise the one that was active last,
-    otherwise the preferred one.
+def _choose_first_holder(record: records.Record, view: View, intent: Intent) -> records.Record:
+    """Choose the first lease holder of a failover set. An instance that is already active has priority, then an
+    instance that was active before, and then the preferred instance.
     """
     if intent.settings is not None:
         settings = replace(intent.settings, voters=record.settings.voters)
@@ -233,12 +240,14 @@ def _first(record: records.Record, view: View, intent: Intent) -> records.Record
         return replace(forced(record, intent.request.to), alone=True)
     active = [one for one in instances if _state(one, view) == activity.ACTIVE]
     if active:
-        return replace(_chosen(record, active[0], FIRST, alone=True), former_lease_s=records.INDEFINITE)
+        return replace(
+            _with_new_holder(record, active[0], FIRST, alone=True), former_lease_s=records.INDEFINITE
+        )
     if not instances or any(_state(one, view) == activity.UNKNOWN for one in instances):
         return record
     used = [one for one in instances if one in record.synced]  # chosen by a coordinator of release 0.2.0
     used += [one for one in instances if view.seen[one].told.was_active]
-    return _chosen(record, (used or instances)[0], FIRST, alone=True)
+    return _with_new_holder(record, (used or instances)[0], FIRST, alone=True)
 
 
 def _force(record: records.Record, view: View, intent: Intent) -> records.Record | None:
@@ -253,25 +262,29 @@ def _force(record: records.Record, view: View, intent: Intent) -> records.Record
 
 
 def _fail_over(record: records.Record, view: View, intent: Intent) -> records.Record | None:
-    """Replace a holder that has lost its lease, or whose server was revoked."""
+    """Choose a standby to replace a lease holder whose lease has expired or whose server was revoked. Return the
+    new failover record, or None if no failover is needed or possible.
+    """
     holder = record.holder
     assert holder is not None
     seen = view.seen.get(holder)
     if record.member(holder) is None:  # an override of rule D4 has moved the role without its data
         for member in record.settings.members:
             if _state(member.instance, view) == activity.ACTIVE:
-                return _chosen(record, member.instance, FORCED, alone=True)
+                return _with_new_holder(record, member.instance, FORCED, alone=True)
     is_dead = seen is None and holder.server in intent.dead and record.settings.lease_s == records.INDEFINITE
     if not is_dead and (not view.lapsed or (seen is not None and seen.electable)):
         return None
     candidates = _candidates(record, view)
     if not candidates:
         return None
-    return _chosen(record, candidates[0], EXPELLED if is_dead else FAILOVER, alone=is_dead)
+    return _with_new_holder(record, candidates[0], EXPELLED if is_dead else FAILOVER, alone=is_dead)
 
 
 def _candidates(record: records.Record, view: View) -> list[standby.Instance]:
-    """Return the standbys that may take over. Those that have run without interruption come first."""
+    """Return the standbys that may take over as the active instance. Standbys that have run without interruption
+    come first.
+    """
     reachable = [
         member.instance
         for member in record.settings.members
@@ -282,9 +295,10 @@ def _candidates(record: records.Record, view: View) -> list[standby.Instance]:
 
 
 def _note_start(record: records.Record, view: View, _intent: Intent) -> records.Record | None:
-    """Record that the lease holder has become active, and clear the list of synced standbys.
+    """Record that the new lease holder has become active, and clear the list of synced standbys.
 
-    From the holder's first write on, only standbys that follow this holder count as synced.
+    The list is cleared because the new holder may now write data, so only standbys that replicate from this holder
+    count as synced.
     """
     seen = None if record.holder is None else view.seen.get(record.holder)
     if record.started or seen is None or not seen.current or seen.told.mode != activity.ACTIVE:
@@ -293,10 +307,10 @@ def _note_start(record: records.Record, view: View, _intent: Intent) -> records.
 
 
 def _note_sync(record: records.Record, view: View, _intent: Intent) -> records.Record | None:
-    """Update the list of synced standbys.
+    """Update the list of synced standbys in the failover record.
 
-    A program may report that it is synced long after its connection has gone silent, so a standby is added only
-    if its server is also in contact with the holder's server.
+    A program may report that it is synced long after its replication connection has gone silent. A standby is
+    therefore added only if its server is also in contact with the server of the lease holder.
     """
     holder = record.member(record.holder)
     if not record.started or record.successor is not None or holder is None:
@@ -345,8 +359,10 @@ def _configure(record: records.Record, view: View, intent: Intent) -> records.Re
 # --- handing over -----------------------------------------------------------------------------------------------------
 
 
-def _wanted(record: records.Record, intent: Intent) -> standby.Instance | None:
-    """Return the instance that should replace a healthy lease holder."""
+def _desired_successor(record: records.Record, intent: Intent) -> standby.Instance | None:
+    """Return the instance to which a switchover or a planned move should transfer the lease, or None if neither is
+    pending.
+    """
     if intent.request is not None and intent.request.applies_to(record):
         return intent.request.to
     member = record.member(record.holder)
@@ -364,15 +380,15 @@ def _begin_handover(record: records.Record, view: View, intent: Intent) -> recor
         # A standby that has restarted too has no better data than the holder.
         running = [one for one in _candidates(record, view) if view.seen[one].told.synced_ago_s >= 0]
         return replace(record, successor=running[0]) if running else None
-    wanted = _wanted(record, intent)
+    wanted = _desired_successor(record, intent)
     if wanted is None or (intent.request is None and (record.failure or wanted in view.unsteady)):
         return None
-    if seen.told.mode != activity.ACTIVE or _unready(record, wanted, view):
+    if seen.told.mode != activity.ACTIVE or _handover_obstacle(record, wanted, view):
         return None
     return replace(record, successor=wanted, verify=True, failure="")
 
 
-def _unready(record: records.Record, wanted: standby.Instance, view: View) -> str:
+def _handover_obstacle(record: records.Record, wanted: standby.Instance, view: View) -> str:
     """Return why a handover to this standby must not begin, or an empty string if it may begin."""
     seen = view.seen.get(wanted)
     if seen is None or not seen.electable:
@@ -390,22 +406,23 @@ def _finish_handover(record: records.Record, view: View, _intent: Intent) -> rec
     holder, successor = record.holder, record.successor
     if holder is None or successor is None or not _has_stopped(holder, view):
         return None
-    told, problem = view.seen[holder].told, _unproven(record, view)
+    status, problem = view.seen[holder].told, _unproven(record, view)
     if not problem:
-        cause = CRASH if told.crashed else REMOVAL if record.member(holder) is None else FORCED
+        cause = CRASH if status.crashed else REMOVAL if record.member(holder) is None else FORCED
         cause = HANDOVER if record.verify else cause
-        return _chosen(record, successor, cause, alone=record.alone)
-    if view.stopped_s < PROOF_S and not (record.verify and (told.crashed or told.stop_problem)):
+        return _with_new_holder(record, successor, cause, alone=record.alone)
+    if view.stopped_s < PROOF_S and not (record.verify and (status.crashed or status.stop_problem)):
         return None
     failure = f"the switchover to {successor} was abandoned, and {holder} was restarted: {problem}"
     return replace(
-        _chosen(record, holder, RESTART, alone=record.alone), failure=failure if record.verify else ""
+        _with_new_holder(record, holder, RESTART, alone=record.alone),
+        failure=failure if record.verify else "",
     )
 
 
 def _handover_state(record: records.Record, holder: standby.Instance, view: View) -> str:
-    """Describe a handover in progress. A replication position that is still being measured does not count as a
-    problem yet.
+    """Return a status message for a switchover in progress. While a replication position is still being measured,
+    the message says that a check is in progress instead of reporting a problem.
     """
     if not _has_stopped(holder, view):
         return f"{holder} is stopping"
@@ -418,7 +435,9 @@ def _handover_state(record: records.Record, holder: standby.Instance, view: View
 
 
 def _unproven(record: records.Record, view: View) -> str:
-    """Return why the successor must not replace the stopped lease holder, or an empty string if it may."""
+    """Return why the standby chosen for a switchover must not replace the stopped lease holder, or an empty string
+    if the standby may take over.
+    """
     holder, successor = record.holder, record.successor
     assert holder is not None
     assert successor is not None
@@ -441,9 +460,9 @@ def _unproven(record: records.Record, view: View) -> str:
 def _position_problem(
     holder: standby.Instance, old: activity.Told, successor: standby.Instance, new: activity.Told
 ) -> str:
-    for instance, told in ((holder, old), (successor, new)):
-        if told.position is None or told.position < 0:
-            return f"the position of {instance} is unknown" + (f": {told.detail}" if told.detail else "")
+    for instance, status in ((holder, old), (successor, new)):
+        if status.position is None or status.position < 0:
+            return f"the position of {instance} is unknown" + (f": {status.detail}" if status.detail else "")
     assert old.position is not None
     assert new.position is not None
     if new.position < old.position:

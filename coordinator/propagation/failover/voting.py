@@ -1,12 +1,15 @@
-"""Implements one participant of a failover set, which agrees with the others on the next record and grants or
-holds the lease. This module does no I/O.
+"""Implements one participant in the vote of a failover set. The participants agree on the set's next state (its
+record), and grant the lease that allows one instance to be active. This module does no I/O.
 
-Each record is decided by one instance of Paxos among the voters of the previous record. The participants only
-exchange reports of their complete state, so messages may be lost, repeated or reordered.
+Each record is decided by one instance of Paxos among the voters of the previous record. The participants exchange
+only reports of their complete state, so messages may be lost, repeated or reordered.
 
-The owner of a `Participant` must store `vote` durably before it sends a report or passes an order on. Two
-instances are never active together, because the holder needs a lease from a majority, and a voter grants no lease
-to a new holder while its lease to an earlier holder may still be running.
+The owner of a `Participant` must store the attribute `vote` durably before it sends a report or passes an `Order`
+to a local instance.
+
+Two instances are never active at the same time, for two reasons. First, the holder needs a lease from a majority of
+the voters. Second, a voter grants no lease to a new holder while the lease that it granted to an earlier holder may
+still be valid.
 """
 
 import math
@@ -29,14 +32,14 @@ SETTLE_S = 4.0
 
 
 class Order(msgspec.Struct, frozen=True):
-    """What one local instance must do."""
+    """An instruction that tells one local program instance to be active, to be a standby or to stop."""
 
     role: names.RoleName
     mode: str
     follows: str = ""
     """For a standby, the address of the lease holder."""
     until_s: float = 0.0
-    """For the holder, the end of its lease."""
+    """For the lease holder, the time at which its lease expires."""
     fence: int = 0
     handover: bool = False
     """Whether the instance takes part in a planned handover."""
@@ -45,7 +48,9 @@ class Order(msgspec.Struct, frozen=True):
 
 
 class Orders(msgspec.Struct, frozen=True):
-    """The orders that follow from one record. An instance without an order continues as it is."""
+    """The instructions for the local program instances that follow from one failover record. An instance without an
+    instruction stays in its current mode.
+    """
 
     version: records.Version
     items: tuple[Order, ...]
@@ -57,7 +62,9 @@ class _Heard(msgspec.Struct, frozen=True):
 
 
 def lease_end(granted: float, lease_s: float) -> float:
-    """Return when a lease has certainly expired, allowing for clocks that run at slightly different rates."""
+    """Return the time by which a lease that was granted at the time `granted` has certainly expired. The result
+    includes a margin for clocks that run at slightly different rates.
+    """
     return granted + lease_s * 1.01 + 1.0
 
 
@@ -65,8 +72,8 @@ class Participant:
     """The state machine with which the coordinator or one server takes part in a failover set."""
 
     def __init__(self, me: names.ServerName, run: int, vote: records.Vote, now: float) -> None:
-        """Create the participant from its stored `vote`. `run` is a counter that must increase with every start
-        of the process.
+        """Create a participant in a failover vote from its stored Paxos state, `vote`. `run` is a counter that must
+        increase with every start of the process.
         """
         self.me = me
         self.vote = vote
@@ -100,7 +107,9 @@ class Participant:
 
     @property
     def is_changing(self) -> bool:
-        """Return whether a decision is in progress, in which case reports should be exchanged without delay."""
+        """Return whether a failover decision is in progress. If so, the participants should exchange their reports
+        without delay.
+        """
         record = self.record
         is_starting = bool(record.settings.members) and not record.started
         return self.vote.promised != records.NO_BALLOT or record.successor is not None or is_starting
@@ -108,31 +117,31 @@ class Participant:
     # --- inputs -----------------------------------------------------------------------------------------------------
 
     def receive(self, sender: names.ServerName, report: records.Report, now: float) -> None:
-        """Handle the report of another participant."""
+        """Handle the failover report of another participant, which may advance the vote or extend a lease."""
         previous = self._heard.get(sender)
         if previous is not None and report.stamp < previous.report.stamp and now - previous.at < FRESH_S:
             return
         self._heard[sender] = _Heard(report, now)
-        theirs = report.vote
-        if theirs.record.version > self.record.version:
-            self._learn(theirs.record, now)
-        if theirs.record.version == self.record.version:
-            self._merge(theirs, now)
-        if theirs.record.tenure == self.record.tenure:
+        peer_vote = report.vote
+        if peer_vote.record.version > self.record.version:
+            self._learn(peer_vote.record, now)
+        if peer_vote.record.version == self.record.version:
+            self._merge(peer_vote, now)
+        if peer_vote.record.tenure == self.record.tenure:
             for instance in report.in_sync:
                 self._synced_at[instance] = now
-            self._back(sender, report.stamp, now)
-        self._count(now)
+            self._grant_lease(sender, report.stamp, now)
+        self._learn_if_accepted(now)
 
     def observe(self, orders: Orders, instances: tuple[activity.Told, ...]) -> None:
-        """Record the state of the local instances. The state must have been read after `orders` were passed on to
-        them.
+        """Record the state of the local program instances. The caller must have read that state after it passed
+        `orders` to the instances.
         """
         self._observed, self._instances = orders.version, instances
         self._passed_on_s = max((order.until_s for order in orders.items), default=0.0)
 
     def tick(self, now: float, intent: succession.Intent = succession.NO_INTENT) -> None:
-        """Renew the lease, and start or continue a round if the record should change."""
+        """Renew the lease. If the failover record should change, also start or continue a Paxos round."""
         reachable = self.reachable(now)
         has_majority = self._is_majority(reachable)
         self._majority_since = min(self._majority_since, now) if has_majority else math.inf
@@ -146,12 +155,12 @@ class Participant:
                 self.override(
                     succession.forced(record, request.to), server if can_vote else records.COORDINATOR, now
                 )
-        self._back(self.me, (self._run, now), now)
+        self._grant_lease(self.me, (self._run, now), now)
         self._extend_lease()
 
     def override(self, record: records.Record, voter: names.ServerName, now: float) -> None:
-        """Override the voters without a majority, which begins a new `Record.era`. `voter` then decides alone
-        until the coordinator adds other voters.
+        """Force a new failover record without a majority, and increment `Record.era` so that the new record
+        replaces all earlier records. `voter` becomes the only voter until the coordinator adds others.
         """
         settings = replace(record.settings, voters=(voter,))
         self._learn(
@@ -161,13 +170,13 @@ class Participant:
     # --- outputs ----------------------------------------------------------------------------------------------------
 
     def report(self, now: float) -> records.Report:
-        """Return the report for the other participants."""
+        """Return this participant's complete failover state, for sending to the other participants."""
         in_sync = tuple(
-            standby.Instance(server, told.role)
-            for server, report in self._fresh(now)
+            standby.Instance(server, status.role)
+            for server, report in self._recent_reports(now)
             if report.vote.record.tenure == self.record.tenure and not report.cut_off
-            for told in report.instances
-            if succession.is_synced(told)
+            for status in report.instances
+            if succession.is_synced(status)
         )
         return records.Report(
             self.vote, (self._run, now), self._instances, self._observed == self.record.version,
@@ -176,8 +185,8 @@ class Participant:
         )  # fmt: skip
 
     def orders(self, now: float) -> Orders:
-        """Return the orders for the local instances."""
-        record, states = self.record, {told.role: told.mode for told in self._instances}
+        """Return instructions that tell each local program instance to be active, to be a standby or to stop."""
+        record, states = self.record, {status.role: status.mode for status in self._instances}
         followed, orders = record.member(record.holder), []
         for instance in self.local_instances():
             mode = succession.mode(record, instance, states.get(instance.role, ""))
@@ -191,39 +200,43 @@ class Participant:
         return Orders(record.version, tuple(orders))
 
     def local_instances(self) -> tuple[standby.Instance, ...]:
-        """Return the instances of the set on this server."""
+        """Return the instances of the failover set that run on this server."""
         return tuple(one for one in self.record.instances if one.server == self.me)
 
     def reachable(self, now: float) -> tuple[names.ServerName, ...]:
-        """Return this participant and those that it has heard from recently."""
-        return (self.me, *(server for server, heard in self._heard.items() if now - heard.at < FRESH_S))
+        """Return the names of this participant and of all participants from which it has recently received a
+        report.
+        """
+        return (self.me, *(server for server, received in self._heard.items() if now - received.at < FRESH_S))
 
     def has_majority(self, now: float) -> bool:
         """Return whether this participant reaches a majority of the voters."""
         return self._is_majority(self.reachable(now))
 
     def heard(self, server: names.ServerName, now: float) -> records.Report | None:
-        """Return the recent report of another participant, if there is one."""
-        heard = self._heard.get(server)
-        return heard.report if heard is not None and now - heard.at < FRESH_S else None
+        """Return the last failover report from `server`, or None if no report has arrived within `FRESH_S`."""
+        received = self._heard.get(server)
+        return received.report if received is not None and now - received.at < FRESH_S else None
 
     def view(self, now: float) -> succession.View:
-        """Return what this participant knows about the instances."""
+        """Return this participant's current knowledge about the instances of the failover set, from which the next
+        record is computed.
+        """
         record, seen, expired = self.record, {}, []
-        for server, report in ((self.me, self.report(now)), *self._fresh(now)):
-            theirs = report.vote.record
-            if not report.bound and theirs.tenure == record.tenure:
+        for server, report in ((self.me, self.report(now)), *self._recent_reports(now)):
+            peer_record = report.vote.record
+            if not report.bound and peer_record.tenure == record.tenure:
                 expired.append(server)
-            current = report.current and theirs.version == record.version
-            for told in report.instances:
+            current = report.current and peer_record.version == record.version
+            for status in report.instances:
                 electable = self._is_majority(report.hears)
-                seen[standby.Instance(server, told.role)] = succession.Seen(
-                    told, current, electable, report.cut_off, report.lease_left_s
+                seen[standby.Instance(server, status.role)] = succession.Seen(
+                    status, current, electable, report.cut_off, report.lease_left_s
                 )
         lapsed = self._is_majority(expired) and now - self._majority_since >= SETTLE_S
-        behind = self._behind(seen, now)
+        behind = self._lagging_standbys(seen, now)
         if record.successor is None:
-            return succession.View(seen, lapsed, behind, unsteady=self._unsteady(seen, now))
+            return succession.View(seen, lapsed, behind, unsteady=self._flapping_instances(seen, now))
         holder = None if record.holder is None else seen.get(record.holder)
         has_stopped = holder is not None and holder.current and holder.told.mode == activity.STOPPED
         self._stopped_at = min(self._stopped_at, now) if has_stopped else math.inf
@@ -233,27 +246,28 @@ class Participant:
 
     # --- agreeing on the next record --------------------------------------------------------------------------------
 
-    def _merge(self, theirs: records.Vote, now: float) -> None:
-        """Act as the Paxos acceptor for another participant's report. The protocol has no separate prepare and
-        accept messages: the report stands for those that its sender has seen.
+    def _merge(self, peer_vote: records.Vote, now: float) -> None:
+        """Act as the Paxos acceptor for the vote in another participant's report. The protocol has no separate
+        prepare and accept messages. Instead, a report passes on the highest ballots that its sender has promised
+        and accepted.
         """
         vote = self.vote
-        if theirs.accepted > vote.accepted and theirs.accepted >= vote.promised:
-            vote = records.Vote(vote.record, theirs.accepted, theirs.accepted, theirs.proposal)
-        if theirs.promised > vote.promised:
-            vote = replace(vote, promised=theirs.promised)
+        if peer_vote.accepted > vote.accepted and peer_vote.accepted >= vote.promised:
+            vote = records.Vote(vote.record, peer_vote.accepted, peer_vote.accepted, peer_vote.proposal)
+        if peer_vote.promised > vote.promised:
+            vote = replace(vote, promised=peer_vote.promised)
         if vote is not self.vote:
             self.vote, self._round_at = vote, now
 
     def _lead(self, now: float, intent: succession.Intent) -> None:
-        """Act as the Paxos proposer. A round that has begun is always completed, so that no old proposal can
-        surface later.
+        """Act as the Paxos proposer. A round that has begun is always completed, so that a leftover proposal cannot
+        take effect unexpectedly later.
         """
         view, vote = self.view(now), self.vote
         if vote.promised == records.NO_BALLOT:
             starts = succession.decide(vote.record, view, intent) is not vote.record
         else:
-            starts = now - self._round_at >= ROUND_S + self._rank()
+            starts = now - self._round_at >= ROUND_S + self._round_delay_s()
         if starts:
             self._ballot, self._round_at = (vote.promised[0] + 1, self.me), now
             vote = self.vote = replace(vote, promised=self._ballot)
@@ -263,44 +277,46 @@ class Participant:
             or self._ballot == vote.accepted
         ):
             return
-        promises = {server: theirs for server, theirs in self._votes() if theirs.promised == self._ballot}
+        promises = {
+            server: peer_vote for server, peer_vote in self._votes() if peer_vote.promised == self._ballot
+        }
         if self._is_majority(promises):
-            proposal = max(promises.values(), key=lambda theirs: theirs.accepted).proposal
+            proposal = max(promises.values(), key=lambda peer_vote: peer_vote.accepted).proposal
             if proposal is None:
                 proposal = replace(
                     succession.decide(vote.record, view, intent), serial=vote.record.serial + 1
                 )
             self.vote = records.Vote(vote.record, self._ballot, self._ballot, proposal)
-            self._count(now)
+            self._learn_if_accepted(now)
 
     def _may_lead(self) -> bool:
         """Return whether this participant may start a Paxos round.
 
-        A server without an instance only votes. If the coordinator is the only voter, no server may start a
-        round.
+        The coordinator always may. A server may start a round only if it runs an instance of the failover set, and
+        only if the coordinator is not the sole voter.
         """
         return self.me == records.COORDINATOR or (self.record.is_site_run and bool(self.local_instances()))
 
-    def _rank(self) -> float:
+    def _round_delay_s(self) -> float:
         """Return how long this participant waits before it starts a Paxos round. The delay differs between
         participants, so that they do not keep interrupting each other's rounds.
         """
         servers = [contact.server for contact in self.record.settings.contacts]
         return 1.0 + servers.index(self.me) if self.me in servers else 0.0
 
-    def _count(self, now: float) -> None:
+    def _learn_if_accepted(self, now: float) -> None:
         """Act as the Paxos learner: adopt a proposal when a majority has accepted it."""
         vote = self.vote
         if vote.proposal is not None:
-            accepting = [server for server, theirs in self._votes() if theirs.accepted == vote.accepted]
+            accepting = [server for server, peer_vote in self._votes() if peer_vote.accepted == vote.accepted]
             if self._is_majority(accepting):
                 self._learn(vote.proposal, now)
 
     def _votes(self) -> Iterator[tuple[names.ServerName, records.Vote]]:
         yield self.me, self.vote
-        for server, heard in self._heard.items():
-            if heard.report.vote.record.version == self.record.version:
-                yield server, heard.report.vote
+        for server, received in self._heard.items():
+            if received.report.vote.record.version == self.record.version:
+                yield server, received.report.vote
 
     def _learn(self, new: records.Record, now: float) -> None:
         old, self.vote, self._ballot = self.record, records.Vote(new), records.NO_BALLOT
@@ -319,7 +335,9 @@ class Participant:
         self._bound_s = self._longest_end(now)
         # Other voters may have granted leases. After an override, only those that are reachable can be considered.
         if new.era != old.era:
-            if any(one.bound and one.vote.record.era != new.era for _server, one in self._fresh(now)):
+            if any(
+                one.bound and one.vote.record.era != new.era for _server, one in self._recent_reports(now)
+            ):
                 self._earlier_s = self._bound_s
         elif new.terms != old.terms:
             self._earlier_s = self._bound_s
@@ -327,8 +345,10 @@ class Participant:
 
     # --- the lease --------------------------------------------------------------------------------------------------
 
-    def _back(self, server: names.ServerName, stamp: records.Stamp, now: float) -> None:
-        """Grant the lease from the time `stamp` on, if the holder runs on `server`."""
+    def _grant_lease(self, server: names.ServerName, stamp: records.Stamp, now: float) -> None:
+        """Grant or renew the lease if the lease holder runs on `server`. The lease starts at `stamp`, which is a
+        time on that server's clock.
+        """
         vote, record = self.vote, self.record
         if record.holder is None or record.holder.server != server:
             return
@@ -342,17 +362,17 @@ class Participant:
         self._backs, self._bound_s = stamp, self._longest_end(now)
 
     def _extend_lease(self) -> None:
-        """Extend the lease if the holder runs on this server. The lease is measured from the latest start time
-        that a majority of the voters have granted.
+        """If the lease holder runs on this server, extend its lease. Each voter grants the lease from some start
+        time, and the lease is measured from the latest time that a majority of the voters have reached.
         """
         record = self.record
         if record.holder is None or record.holder.server != self.me:
             return
         moments = []
         for voter in record.settings.voters:
-            heard, backs = self._heard.get(voter), self._backs if voter == self.me else None
-            if heard is not None and heard.report.vote.record.tenure == record.tenure:
-                backs = heard.report.backs
+            received, backs = self._heard.get(voter), self._backs if voter == self.me else None
+            if received is not None and received.report.vote.record.tenure == record.tenure:
+                backs = received.report.backs
             if backs is not None and backs[0] == self._run:
                 moments.append(backs[1])
         needed = len(record.settings.voters) // 2 + 1
@@ -368,15 +388,20 @@ class Participant:
         voters = self.record.settings.voters
         return 2 * sum(voter in servers for voter in voters) > len(voters)
 
-    def _fresh(self, now: float) -> Iterator[tuple[names.ServerName, records.Report]]:
-        return ((server, heard.report) for server, heard in self._heard.items() if now - heard.at < FRESH_S)
+    def _recent_reports(self, now: float) -> Iterator[tuple[names.ServerName, records.Report]]:
+        return (
+            (server, received.report)
+            for server, received in self._heard.items()
+            if now - received.at < FRESH_S
+        )
 
-    def _behind(
+    def _lagging_standbys(
         self, seen: dict[standby.Instance, succession.Seen], now: float
     ) -> frozenset[standby.Instance]:
-        """Return the standbys that have been unsynced for longer than `succession.BEHIND_S`.
+        """Return the standbys that have been out of sync for longer than `succession.BEHIND_S`.
 
-        Time counts only while the holder is known to be active, because a standby cannot sync with a dead holder.
+        Only the time during which the lease holder is known to be active is counted, because a standby cannot sync
+        with a holder that is down.
         """
         holder = self.record.holder
         if holder is None or holder not in seen or seen[holder].told.mode != activity.ACTIVE:
@@ -393,7 +418,7 @@ class Participant:
             if active_at - max(self._active_since, self._synced_at.get(one, 0.0)) > succession.BEHIND_S
         )
 
-    def _unsteady(
+    def _flapping_instances(
         self, seen: dict[standby.Instance, succession.Seen], now: float
     ) -> frozenset[standby.Instance]:
         for instance in self.record.instances:
@@ -407,24 +432,24 @@ class Participant:
     def _is_cut_off(self, now: float) -> bool:
         """Return whether this participant has lost its connection to the lease holder's server.
 
-        During a handover, the connection counts as working only if a report has arrived that was sent after the
-        holder stopped.
+        During a switchover, the connection counts as working only if that server has sent a report since the holder
+        stopped.
         """
         record = self.record
-        heard = None if record.holder is None else self._heard.get(record.holder.server)
-        if heard is None or record.holder is None:
+        received = None if record.holder is None else self._heard.get(record.holder.server)
+        if received is None or record.holder is None:
             return False
         if record.successor is None:
-            return now - heard.at >= FRESH_S
-        report = heard.report
-        states = {told.role: told.mode for told in report.instances}
+            return now - received.at >= FRESH_S
+        report = received.report
+        states = {status.role: status.mode for status in report.instances}
         is_current = report.current and report.vote.record.version == record.version
         return not is_current or states.get(record.holder.role) != activity.STOPPED
 
     def _has_spare(self, now: float) -> bool:
         for instance in self.record.synced:
             report = self.heard(instance.server, now)
-            told = () if report is None else report.instances
-            if not any(one.role == instance.role and one.synced_ago_s < 0 for one in told):
+            statuses = () if report is None else report.instances
+            if not any(one.role == instance.role and one.synced_ago_s < 0 for one in statuses):
                 return True
         return False

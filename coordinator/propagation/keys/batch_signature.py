@@ -1,11 +1,12 @@
-"""Signs the heads of many sites with one signature. A head is the coordinator's statement of what one site's
-published keys are.
+"""Signs the published keys of many sites with one signature. For each site, the coordinator signs a *head*, which
+contains the revision and the digests of the site's keys.
 
-The signature covers the root of a Merkle tree of the heads. Each site receives its own head with the hashes that
-lead from that head to the root. Signing is the most expensive part of a change for the coordinator, and one
-shared signature makes that cost independent of the number of sites.
+The signature covers the root of a Merkle tree of the heads. Each site receives its own head, and the hashes that
+lead from that head to the root. Signing is the most expensive part of a change for the coordinator, and one shared
+signature makes that cost independent of the number of sites.
 
-Invariant: heads and inner nodes are hashed with different tags, so neither can be passed off as the other.
+Invariant: heads and inner nodes are hashed with different tags, so a head cannot be passed off as an inner node or
+vice versa.
 """
 
 import hashlib
@@ -21,7 +22,9 @@ _ENCODE = msgspec.msgpack.Encoder().encode
 
 
 def sign(heads: Sequence[messages.Head], signer: Callable[[str, bytes], bytes]) -> list[bytes]:
-    """Return an encoded `SignedHead` for each head. There must be at least one head."""
+    """Sign the key digests (heads) of several sites with one signature, and return an encoded `SignedHead` for each
+    site. `heads` must not be empty.
+    """
     payloads = [_ENCODE(head) for head in heads]
     level = [_leaf(payload) for payload in payloads]
     paths: list[list[bytes]] = [[] for _ in heads]
@@ -40,7 +43,9 @@ def sign(heads: Sequence[messages.Head], signer: Callable[[str, bytes], bytes]) 
 
 
 def verify(raw: bytes, keyring: signing.Keyring) -> messages.Head:
-    """Return the head if the coordinator signed it. Raises `SignatureError` or `ProtocolError`."""
+    """Verify the coordinator's signature on the digests of a site's published keys, and return the decoded `Head`.
+    Raises `SignatureError` if the signature is invalid, and `ProtocolError` if the data is malformed.
+    """
     try:
         signed = messages.SIGNED_HEAD.decode(raw)
         node = _leaf(signed.head)
@@ -56,8 +61,8 @@ def verify(raw: bytes, keyring: signing.Keyring) -> messages.Head:
 
 
 def unverified(raw: bytes) -> messages.Head:
-    """Decode a signed head without checking its signature, because it was verified before it was stored. Raises
-    `msgspec.DecodeError` or `UnicodeDecodeError`.
+    """Decode a `SignedHead` from the local disk without checking its signature, which was verified before it was
+    stored. Raises `msgspec.DecodeError` or `UnicodeDecodeError` if the data is malformed.
     """
     return messages.HEAD.decode(messages.SIGNED_HEAD.decode(raw).head)
 
@@ -67,5 +72,7 @@ def _leaf(payload: bytes) -> bytes:
 
 
 def _parent(one: bytes, other: bytes) -> bytes:
-    """Hash two nodes in sorted order, so that a path does not need to say on which side each node lies."""
+    """Return the hash of the parent of two Merkle tree nodes. The nodes are hashed in sorted order, so that a proof
+    does not need to say which node is on the left.
+    """
     return hashlib.sha256(b"\1" + one + other if one < other else b"\1" + other + one).digest()

@@ -1,6 +1,6 @@
-"""Decides how often a parent sends updates, and which updates a child must acknowledge.
+"""Decides how often a parent sends updates of the published keys, and which updates a child must acknowledge.
 
-Both decisions keep the cost of a change low: a parent combines changes that follow each other closely, and most
+Both decisions keep the cost of a change low. A parent combines changes that follow each other closely, and most
 updates need no response.
 """
 
@@ -13,14 +13,16 @@ INTERVAL_S = 0.05
 
 
 def is_confirmed(turn: int, heartbeat_s: int) -> bool:
-    """Return whether the coordinator confirms to a site in this round that the site's keys are current. A site
-    with a longer `heartbeat` skips rounds to save traffic.
+    """Return whether the coordinator tells a site, in the periodic confirmation round number `turn`, that the
+    site's published keys are still current. A site with a longer heartbeat interval skips rounds to save traffic.
     """
     return turn % max(1, int(heartbeat_s // limits.PUBLISHED_CONFIRM_S)) == 0
 
 
 class Window:
-    """Counts what a parent has sent to one child since the child's last ack."""
+    """Counts the key updates that a parent has sent to one child since the child's last ack, in order to decide
+    when to ask for the next ack.
+    """
 
     def __init__(self) -> None:
         self._updates = self._size_bytes = 0
@@ -28,7 +30,7 @@ class Window:
         """Whether the last update asked for an ack. The parent sends nothing more until the ack arrives."""
 
     def add(self, size_bytes: int, *, must_ack: bool) -> bool:
-        """Count an update, and return whether the update must ask for an ack."""
+        """Count an update that is about to be sent to the child, and return whether the update must ask for an ack."""
         self._updates += 1
         self._size_bytes += size_bytes
         self.awaits_ack = (
@@ -43,10 +45,10 @@ class Window:
 
 
 class Pace:
-    """Limits the rate at which updates are sent to one site.
+    """Limits the rate at which updates of the published keys are sent to one site.
 
-    A burst of up to `BURST_UPDATES` updates is sent without delay, and so is one update per `INTERVAL_S` after
-    that. If changes come faster, they are combined into one update every two intervals.
+    A burst of up to `BURST_UPDATES` updates is sent without delay. After a burst, one update per `INTERVAL_S` is
+    still sent without delay. If changes come faster, they are combined into one update every two intervals.
     """
 
     def __init__(self) -> None:
@@ -54,7 +56,9 @@ class Pace:
         """The time from which a whole burst is allowed again."""
 
     def reserve(self, now: float) -> float:
-        """Reserve the next update, and return the number of seconds until it may be sent."""
+        """Count one more update against the rate limit, and return the number of seconds until that update may be
+        sent.
+        """
         self._rested_at = max(self._rested_at, now) + INTERVAL_S
         delay_s = max(0.0, round(self._rested_at - BURST_UPDATES * INTERVAL_S - now, 3))
         if delay_s:

@@ -1,7 +1,11 @@
-"""An immutable Merkle tree of keys. Each key belongs to one of 4,096 buckets, which are the leaves.
+"""Implements an immutable Merkle tree of published keys. Each key belongs to one of 4,096 buckets, which are the
+leaves of the tree.
 
-Invariants: equal contents have equal digests, whatever the order of the changes. A change copies one path, and a
-comparison skips equal subtrees, so both cost about the same in a large tree as in a small one.
+Invariants:
+
+- Trees with equal contents have equal digests, whatever the order of the changes.
+- A change copies only one path, and a comparison skips equal subtrees. Both operations therefore cost about the
+  same in a large tree as in a small tree.
 """
 
 import hashlib
@@ -27,7 +31,9 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Node(msgspec.Struct, frozen=True, eq=False, gc=False):
-    """A subtree. An inner node has `children`, and a leaf has `entries` with their `hashes`."""
+    """A node of the Merkle tree of published keys. An inner node has `children`, and a leaf has `entries` with
+    their `hashes`.
+    """
 
     digest: bytes
     size_bytes: int
@@ -54,7 +60,7 @@ def size_of(entry: Entry) -> int:
 
 
 def leaf(root: Node, bucket: int) -> Node:
-    """Return the leaf of a bucket."""
+    """Return the leaf of the Merkle tree that holds the keys of this bucket."""
     node, width = root, BUCKETS
     while node.children:
         width //= FAN_OUT
@@ -67,7 +73,7 @@ def get(root: Node, key: bytes) -> Entry | None:
 
 
 def changed(root: Node, changes: Changes) -> Node:
-    """Return the tree with these changes."""
+    """Return a new Merkle tree in which these changes have been applied to the tree `root`."""
     by_bucket: dict[int, dict[bytes, Entry | None]] = {}
     for key, entry in changes.items():
         by_bucket.setdefault(bucket_of(key), {})[key] = entry
@@ -108,7 +114,9 @@ def _changed_leaf(node: Node, changes: Changes) -> Node:
 
 
 def differing_leaves(old: Node, new: Node) -> list[tuple[int, Node, Node]]:
-    """Return each bucket whose content differs, in order, with its old and its new leaf."""
+    """Compare two Merkle trees. Return (bucket number, old leaf, new leaf) for each bucket whose content differs,
+    in ascending order.
+    """
     level, width = [(0, old, new)] if old.digest != new.digest else [], 1
     while level and width < BUCKETS:
         level = [
@@ -126,7 +134,9 @@ def differing_leaves(old: Node, new: Node) -> list[tuple[int, Node, Node]]:
 
 
 def difference(old: Node, new: Node) -> Iterator[tuple[bytes, Entry | None]]:
-    """Yield the changes that turn `old` into `new`."""
+    """Yield the changes that turn the tree `old` into the tree `new`. Each change is a key with its new entry, or
+    with None if the key was deleted.
+    """
     for _, before, after in differing_leaves(old, new):
         for key, _ in after.hashes.items() - before.hashes.items():
             yield key, after.entries[key]

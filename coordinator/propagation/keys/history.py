@@ -1,5 +1,5 @@
-"""Keeps the recent snapshots of a site, so that a relay can serve etcd clients that paginate or that resume a
-watch.
+"""Keeps the recent snapshots of a site's published keys, so that a site relay can serve etcd clients that paginate
+or that resume a watch.
 """
 
 import collections
@@ -12,13 +12,13 @@ REPLACED_BYTES_KEPT = limits.PUBLISHED_BYTES
 
 
 def replaced_size(old: snapshot.Snapshot, changes: list[snapshot.Change]) -> int:
-    """Return the size of the entries of `old` that the changes replace or delete."""
+    """Return the total size in bytes of the entries in the snapshot `old` that the changes replace or delete."""
     return sum(hash_tree.size_of(entry) for key, _ in changes if (entry := old.get(key)) is not None)
 
 
 class History:
-    """The recent snapshots of a site's keys in one generation. The snapshots share the memory of their unchanged
-    keys.
+    """The recent snapshots of a site's published keys, all from the same generation of the store. The snapshots
+    share the memory of their unchanged keys.
     """
 
     def __init__(self) -> None:
@@ -27,8 +27,8 @@ class History:
         self._replaced_bytes = 0
 
     def add(self, new: snapshot.Snapshot | None, replaced_bytes: int | None = None) -> None:
-        """Add the next snapshot. If `new` is None, forget all snapshots. A caller that has already compared the
-        snapshots passes the size of the entries that `new` replaces.
+        """Add the next snapshot to the history, or clear the history if `new` is None. `replaced_bytes` is the size
+        of the entries that `new` replaces. It is computed here if the caller does not already know it.
         """
         last = self._recent[-1][0] if self._recent else None
         if new is None or last is None or new.generation != last.generation:
@@ -47,9 +47,13 @@ class History:
             self._replaced_bytes -= self._recent[0][1]
 
     def at_or_before(self, revision: int) -> snapshot.Snapshot | None:
-        return next((kept for kept, _ in reversed(self._recent) if kept.revision <= revision), None)
+        return next(
+            (candidate for candidate, _ in reversed(self._recent) if candidate.revision <= revision), None
+        )
 
     @property
     def oldest(self) -> int:
-        """Return the first revision from which a watch can start."""
+        """Return the oldest store revision from which a client can start a watch, given the snapshots that are
+        still kept.
+        """
         return self._recent[0][0].revision + 1 if self._recent else 1

@@ -1,6 +1,6 @@
-"""The messages of a connection for published keys.
+"""Defines the messages of a connection for published keys.
 
-The child sends `Hello`. From then on the parent sends updates. If an `Update` asks for an `Ack`, the parent waits for
+The child sends `Hello`, and the parent then sends updates. If an `Update` asks for an `Ack`, the parent waits for
 the ack before it sends the next update.
 """
 
@@ -28,7 +28,9 @@ Summary = Mapping[bytes, Mapping[Bucket, bytes]]
 
 
 class Head(msgspec.Struct, frozen=True, array_like=True):
-    """The coordinator's statement of what one site's keys were at one revision."""
+    """The digests of one site's published keys at one store revision. The coordinator signs this value, and
+    receivers verify their keys against it.
+    """
 
     position: Position
     site: names.SiteName
@@ -37,7 +39,9 @@ class Head(msgspec.Struct, frozen=True, array_like=True):
 
 
 class SignedHead(msgspec.Struct, frozen=True, array_like=True):
-    """An encoded `Head`, with the proof that the coordinator signed it. See `batch_signature`."""
+    """The encoded digests of a site's published keys (`Head`), with the proof that the coordinator signed them. See
+    `batch_signature`.
+    """
 
     head: bytes
     path: Annotated[
@@ -48,7 +52,9 @@ class SignedHead(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Patch(msgspec.Struct, frozen=True, array_like=True):
-    """Changes to one prefix. The buckets in `cleared` are emptied first."""
+    """Changes to the published keys under one prefix. The hash buckets listed in `cleared` are emptied before the
+    new entries are added.
+    """
 
     prefix: bytes
     puts: list[hash_tree.Entry]
@@ -65,13 +71,15 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Update(msgspec.Struct, frozen=True, array_like=True):
-    """One part of a change. The last part carries a `SignedHead`. An empty update serves as a keepalive."""
+    """A message with changes to the published keys. A large change is split into several updates, of which the last
+    carries the coordinator's signature (`SignedHead`). An empty update serves as a keepalive.
+    """
 
     patches: tuple[Patch, ...] = ()
     head: bytes = b""
     age_s: Annotated[float, msgspec.Meta(ge=0, le=1e12)] = 0.0
-    """The seconds since the coordinator last confirmed that these keys are current. The value is a duration, so
-    the clocks need not agree.
+    """The number of seconds since the coordinator last confirmed that these keys are current. The value is a
+    duration, so the clocks of sender and receiver need not agree.
     """
     wants_servers: bool = False
     refusal: str = ""

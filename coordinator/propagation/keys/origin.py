@@ -1,7 +1,11 @@
-"""Turns the store's changes into a signed snapshot for each site, on the active coordinator.
+"""Turns the store's changes into a signed snapshot of the published keys for each site. This module runs on the
+active coordinator.
 
-Invariants: a snapshot has exactly the store's keys under its prefixes at its revision. Sites that share a prefix share
-its tree. Heads are signed only when a connection needs one, and then all outdated heads are signed together.
+Invariants:
+
+- A snapshot contains exactly the keys that the store had under the site's prefixes at the snapshot's revision.
+- Sites that share a prefix also share the Merkle tree of that prefix.
+- A snapshot is signed only when a connection needs it. All outdated snapshots are then signed together.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -14,7 +18,9 @@ Sites = Mapping[names.SiteName, tuple[bytes, ...]]
 
 
 class Origin:
-    """The published keys of one leadership term, for one assignment of prefixes to sites."""
+    """The coordinator's copy of the published keys of all sites. An instance is valid for one leadership term and
+    one assignment of key prefixes to sites.
+    """
 
     def __init__(self, sites: Sites, entries: Iterable[hash_tree.Entry], revision: int) -> None:
         self.sites = sites
@@ -34,7 +40,9 @@ class Origin:
         self.apply(((entry.key, entry) for entry in entries), revision)
 
     def apply(self, changes: Iterable[snapshot.Change], revision: int) -> set[names.SiteName]:
-        """Apply the changes of whole transactions up to `revision`, and return the sites that they affect."""
+        """Apply the store's key changes up to `revision`, and return the sites that the changes affect. The changes
+        must consist of whole transactions.
+        """
         by_prefix: dict[bytes, dict[bytes, hash_tree.Entry | None]] = {}
         for key, entry in changes:
             for prefix in self._matcher.of(key):
@@ -47,22 +55,28 @@ class Origin:
         return affected
 
     def advance(self, sites: Iterable[names.SiteName]) -> None:
-        """Move the snapshots of these sites to the current revision."""
+        """Mark the published keys of these sites as being at the current store revision, so that new snapshots are
+        signed for them.
+        """
         for site in sites:
             self.revisions[site] = self.revision
             self._snapshots.pop(site, None)
 
     def includes(self, site: names.SiteName, stored: int, revision: int) -> bool:
-        """Return whether a site's snapshot at the revision `stored` includes the change at `revision`.
+        """Return whether a server of this site has the change that was made at the store revision `revision`, given
+        that the server has stored the revision `stored`.
 
-        A snapshot that is ahead of the site's current one comes from writes that the store has since lost.
+        If `stored` is ahead of the site's current snapshot, the result is False, because the server's keys come
+        from writes that the store has since lost.
         """
         return (
             site in self.revisions and min(revision, self.revisions[site]) <= stored <= self.revisions[site]
         )
 
     def confirm(self, sites: Iterable[names.SiteName]) -> None:
-        """Have the next snapshots of these sites signed again, which tells the sites that their keys are current."""
+        """Discard the signed snapshots of these sites, so that they are signed again. The new signature tells each
+        site that its published keys are still current.
+        """
         for site in sites:
             self._snapshots.pop(site, None)
 
@@ -81,7 +95,7 @@ class Origin:
 
 
 class Signer:
-    """Numbers and signs the coordinator's statements of each site's keys (heads) during one leadership term."""
+    """Numbers and signs the digests of each site's published keys (`Head`) during one leadership term."""
 
     def __init__(self, generation: int, term: int, sign: Callable[[str, bytes], bytes]) -> None:
         self.generation = generation

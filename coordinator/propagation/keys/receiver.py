@@ -1,9 +1,11 @@
-"""The child's end of a connection for published keys. It applies the updates to a draft copy of the keys, and
-verifies the draft against the coordinator's signed statement (the head).
+"""Implements the child's end of a connection for published keys. The receiver applies updates to a draft copy of
+the keys, and verifies the draft against the digests that the coordinator signed.
 
-Invariants: a snapshot is returned only if the coordinator signed exactly its keys for this site, and only if it
-is newer than the current one. The draft is kept when the connection closes, so an interrupted transfer continues
-where it stopped.
+Invariants:
+
+- A snapshot is returned only if the coordinator signed exactly those keys for this site, and only if the snapshot
+  is newer than the current snapshot.
+- The draft is kept when the connection closes, so an interrupted transfer resumes where it stopped.
 """
 
 from coordinator import errors, limits, names
@@ -32,9 +34,11 @@ class Receiver:
     def take(
         self, update: messages.Update, keyring: signing.Keyring, site: names.SiteName, now: float
     ) -> snapshot.Snapshot | None:
-        """Add an update, and return the snapshot if the update completes one.
+        """Apply an update from the parent. Return the verified snapshot of the published keys if the update
+        completes it, and otherwise None.
 
-        Raises `SignatureError` or `ProtocolError`, after which the connection must be closed.
+        Raises `SignatureError` or `ProtocolError` if the update is invalid. The caller must then close the
+        connection.
         """
         self._draft = snapshot.patched(self._draft, update.patches)
         if len(self._draft) > DRAFT_PREFIXES or snapshot.size_bytes(self._draft) > DRAFT_BYTES:

@@ -1,9 +1,12 @@
-"""Defines the format of the file that holds a copy of the published keys. The file is a sequence of records, each
-with one snapshot's changes.
+"""Defines the format of the file that holds a local copy of the published keys. The file is a sequence of records,
+and each record contains the changes of one snapshot.
 
-Invariants: if a power cut leaves the last record incomplete, that record is ignored, and the result is the last
-snapshot that any reader saw. Damage to an earlier record is an error, because falling back to an older snapshot
-would take readers back in time.
+Invariants:
+
+- If a power cut leaves the last record incomplete, that record is ignored. The result is then the last snapshot
+  that any reader saw.
+- Damage to an earlier record is an error, because falling back to an older snapshot would show readers older data
+  than they have already seen.
 """
 
 import struct
@@ -28,7 +31,9 @@ _RECORD = msgspec.msgpack.Decoder(Record)
 
 
 def encode(old: snapshot.Trees, new: snapshot.Snapshot, wall_offset: float) -> bytes:
-    """Return the record that turns `old` into `new`. `wall_offset` is the wall time minus the monotonic time."""
+    """Return the file record that stores the changes from the keys `old` to the snapshot `new`. `wall_offset` is
+    the wall-clock time minus the monotonic time.
+    """
     patches = []
     for prefix, tree in new.trees.items():
         if changes := list(hash_tree.difference(old.get(prefix, hash_tree.EMPTY), tree)):
@@ -46,9 +51,10 @@ def _header(size: int, checksum: int) -> bytes:
 def decode(
     data: bytes, wall_offset: float, past: history.History | None = None
 ) -> tuple[snapshot.Snapshot | None, bool]:
-    """Return the last snapshot in a file, and whether the file ends with a complete record.
+    """Read a file of published keys. Return its last snapshot, and whether the file ends with a complete record.
 
-    Every snapshot is added to `past`. Raises `DamagedError` if an earlier record is corrupt.
+    If `past` is given, every snapshot in the file is added to that history. Raises `DamagedError` if a record
+    before the last is corrupt.
     """
     start, last = 0, None
     while (body := _body(data, start)) is not None:
@@ -68,7 +74,9 @@ def decode(
 
 
 def _body(data: bytes, start: int) -> memoryview | None:
-    """Return the record at `start`, or None at the end of the file and for an incomplete last record."""
+    """Return the body of the file record at offset `start`. Return None at the end of the file, or if the record is
+    the last and is incomplete.
+    """
     header = data[start : start + HEADER_BYTES]
     if len(header) < HEADER_BYTES:
         return None

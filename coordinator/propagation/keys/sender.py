@@ -1,7 +1,8 @@
-"""The parent's end of a connection: works out the updates that bring one child to a snapshot.
+"""Implements the parent's end of a connection for published keys. The sender computes the updates that bring one
+child up to date.
 
-The sender keeps only a reference to the last snapshot that it sent. A slow child therefore costs no queue; its next
-update simply skips the snapshots in between.
+The sender keeps only a reference to the last snapshot that it sent. A slow child therefore needs no queue, because
+its next update simply skips the intermediate snapshots.
 """
 
 from collections.abc import Iterator, Mapping
@@ -14,8 +15,8 @@ _Step = hash_tree.Entry | bytes | int
 
 
 class Shared:
-    """A cache of the single-part updates that lead to one snapshot. Children that have the same keys reuse the
-    same update.
+    """A cache of the updates that bring children to the newest snapshot of the published keys. Children that have
+    the same keys reuse the same update. Only changes that fit into a single message are cached.
     """
 
     def __init__(self) -> None:
@@ -23,7 +24,9 @@ class Shared:
         self._updates: dict[messages.Position, messages.Update] = {}
 
     def towards(self, target: snapshot.Snapshot) -> dict[messages.Position, messages.Update]:
-        """Return the cached updates that lead to `target`, keyed by the position from which each starts."""
+        """Return the cached updates that bring a child to the snapshot `target`, keyed by the position of the
+        snapshot that the child has.
+        """
         if target is not self._target:
             self._target, self._updates = target, {}
         return self._updates
@@ -42,10 +45,11 @@ class Sender:
         return self.position < target.head.position
 
     def skip_to(self, target: snapshot.Snapshot) -> bool:
-        """Record that the child is being brought to the snapshot `target` by the update that all up-to-date
-        children share (`Shared`).
+        """Record that the child is being sent a cached update (see `Shared`) that brings it to the snapshot
+        `target`.
 
-        Return False if the child cannot use shared updates yet.
+        If the child has only just connected, its keys are not known exactly. In that case, record nothing and
+        return False.
         """
         # A child that has just connected may have a draft, so its position does not determine its keys.
         if not self._trees:
@@ -59,8 +63,8 @@ class Sender:
         part_bytes: int = limits.PUBLISHED_PART_BYTES,
         shared: Shared | None = None,
     ) -> Iterator[messages.Update]:
-        """Yield the updates that bring the child to `target`. The last update carries the signed head, and the
-        caller adds the age to that update.
+        """Yield the updates that bring the child to the snapshot `target`. The last update carries the
+        coordinator's signature, and the caller must set the age of the keys (`age_s`) in that update.
         """
         known = shared.towards(target) if shared is not None and self._trees else {}
         start = self.position
@@ -98,7 +102,9 @@ def _replaced_buckets(marks: Mapping[int, bytes], tree: hash_tree.Node) -> Itera
 
 
 def _add(patch: messages.Patch, step: _Step) -> int:
-    """Add a step to a patch, and return its approximate size."""
+    """Add one operation (a put, a delete, or the clearing of a bucket) to a patch, and return the operation's
+    approximate size in bytes.
+    """
     if isinstance(step, hash_tree.Entry):
         patch.puts.append(step)
         return hash_tree.size_of(step)

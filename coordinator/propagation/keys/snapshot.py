@@ -14,8 +14,8 @@ _SORT_RUN = 10_000
 
 
 class Snapshot(msgspec.Struct, frozen=True, eq=False):
-    """The published keys of a site at one revision, together with the coordinator's signed statement (head) that
-    they match.
+    """The published keys of a site at one store revision, together with the digests of those keys that the
+    coordinator signed.
     """
 
     head: messages.Head
@@ -48,13 +48,15 @@ def size_bytes(trees: Trees) -> int:
 
 
 def matching(trees: Trees, head: messages.Head) -> Trees | None:
-    """Return the trees that a signed head lists, or None if their digests differ from those in the head."""
+    """Check key trees against the digests that the coordinator signed (`head`). Return the trees of the prefixes
+    that `head` lists, or None if any digest differs.
+    """
     listed = {prefix: trees.get(prefix, hash_tree.EMPTY) for prefix in head.digests}
     return listed if all(tree.digest == head.digests[prefix] for prefix, tree in listed.items()) else None
 
 
 def patched(trees: Trees, patches: Iterable[messages.Patch]) -> Trees:
-    """Return the trees with these patches."""
+    """Return a copy of the key trees in which these patches have been applied."""
     result = dict(trees)
     for patch in patches:
         tree = result.pop(patch.prefix, hash_tree.EMPTY)
@@ -68,21 +70,25 @@ def patched(trees: Trees, patches: Iterable[messages.Patch]) -> Trees:
 
 
 def changes(old: Trees, new: Trees) -> list[Change]:
-    """Return every key that differs, in order, with its new entry or None."""
-    found: dict[bytes, hash_tree.Entry | None] = {}
+    """Compare two versions of the published keys. Return every key that differs, in sorted order, with its new
+    entry or with None if the key was deleted.
+    """
+    differences: dict[bytes, hash_tree.Entry | None] = {}
     for prefix in old.keys() - new.keys():
-        found.update(hash_tree.difference(old[prefix], hash_tree.EMPTY))
+        differences.update(hash_tree.difference(old[prefix], hash_tree.EMPTY))
     for prefix, tree in new.items():
         for key, entry in hash_tree.difference(old.get(prefix, hash_tree.EMPTY), tree):
-            if key in found and entry == _get(old, key):  # the key has only moved to another prefix
-                del found[key]
+            if key in differences and entry == _get(old, key):  # the key has only moved to another prefix
+                del differences[key]
             else:
-                found[key] = entry
-    return [(key, found[key]) for key in _in_order(list(found))]
+                differences[key] = entry
+    return [(key, differences[key]) for key in _in_order(list(differences))]
 
 
 def _in_order(keys: list[bytes]) -> Iterable[bytes]:
-    """Sort keys. Many keys are sorted in short runs, because no other thread can run during one call of `sorted`."""
+    """Sort keys without blocking other threads for long. One call of `sorted` holds the interpreter lock
+    throughout, so a long list is sorted in short pieces that are then merged.
+    """
     if len(keys) <= _SORT_RUN:
         return sorted(keys)
     return heapq.merge(*[sorted(keys[start : start + _SORT_RUN]) for start in range(0, len(keys), _SORT_RUN)])
@@ -96,7 +102,9 @@ def _get(trees: Trees, key: bytes) -> hash_tree.Entry | None:
 
 
 def summary(trees: Trees) -> messages.Summary:
-    """Describe the trees to a parent, which then sends only the buckets that differ."""
+    """Return a short digest of each bucket of the local published keys. A child sends this summary to its parent,
+    which then sends only the buckets that differ.
+    """
     return {
         prefix: {
             bucket: leaf.digest[: messages.MARK_BYTES]

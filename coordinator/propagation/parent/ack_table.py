@@ -1,11 +1,16 @@
-"""Collects the acks of a site relay's servers and reports them to the coordinator in batches (roll-ups).
+"""Collects the acks of a site relay's servers, and reports them to the coordinator in batches (roll-ups).
 
-`Table` has one row for each server that is or was connected to the relay, with the server's latest ack by (boot,
-seq). The rows are state, not events. The table is kept only in memory: after a restart the children's hellos
-refill it, and a new parent receives the whole table.
+`Table` has one row for each server that is or was connected to the relay. A row holds the server's latest ack,
+which is the ack with the highest (boot, seq). The rows describe states, not events. The table is kept only in
+memory. After the relay restarts, the children's hellos refill the table, and a new parent receives the whole table.
 
-Invariants: the parent's copy, built from any prefix of the roll-ups since the last full one, never contains an
-ack that the table did not contain. When no change is waiting to be flushed, the copy equals the table.
+The parent builds its copy of the table from the last full roll-up and the roll-ups that follow it.
+
+Invariants:
+
+- However many of those roll-ups the parent has received, its copy never contains an ack that the table did not
+  contain.
+- When no change is waiting to be sent, the parent's copy equals the table.
 """
 
 from collections.abc import Iterable, Mapping
@@ -27,7 +32,9 @@ compact form (`split_acks`). For any other server, it is a full row.
 
 
 class Table:
-    """The row of each server, and the changes that have not been reported yet."""
+    """A site relay's table of the connection state and latest ack of each server. It also tracks which changes have
+    not been reported to the coordinator yet.
+    """
 
     def __init__(self) -> None:
         self._entries: dict[names.ServerId, _Entry] = {}
@@ -51,7 +58,9 @@ class Table:
         return None if entry is None else _whole(server, entry)
 
     def note(self, remark: str, now: float) -> None:
-        """Set the relay's own problem, which is reported with each of its servers. An empty string clears it."""
+        """Set a warning about the site relay itself, which is attached to the report of each connected server. An
+        empty string clears the warning.
+        """
         if remark != self._remark:
             self._remark = remark
             self.tell_all(now)
@@ -65,11 +74,13 @@ class Table:
     def linked(
         self, server: names.ServerId, ack: messages.AckState | None, now: float, remark: str = ""
     ) -> None:
-        """Record that the server has connected. The `ack` from its hello replaces the previous one."""
+        """Record that a server has connected. `ack` comes from the server's hello, and replaces the server's
+        previous ack.
+        """
         self._put(messages.Row(server, True, ack, remark), now)
 
     def remarked(self, server: names.ServerId, remark: str, now: float) -> None:
-        """Update the warning about the server's connection."""
+        """Update the warning that the relay reports about a server's connection, such as an expired certificate."""
         previous = self.row(server)
         if previous is not None and previous.linked:
             self._put(messages.Row(server, True, previous.ack, remark), now)
@@ -83,10 +94,11 @@ class Table:
     def take_acks(
         self, acks: Iterable[tuple[names.ServerId, messages.AckState]], since: float, awaited: int = 0
     ) -> None:
-        """Record newer acks and schedule a flush. `since` is when the first of them arrived.
+        """Record the servers' new acks, and schedule a report to the coordinator. `since` is the arrival time of
+        the first ack, and `awaited` is the number of servers that have not finished the rollout.
 
-        If many servers are still `awaited`, acks that only report progress are batched for longer. Acks that
-        report a problem never get this extra delay.
+        If many servers have not finished, acks that report only progress are batched for longer. Acks that report a
+        problem never get this extra delay.
         """
         rows, changed, row, any_changed = self._entries, self._changed, messages.Row, False
         progress_only = awaited >= limits.ROLLUP_MANY
@@ -113,8 +125,8 @@ class Table:
         since: float,
         awaited: int = 0,
     ) -> None:
-        """Record healthy acks that have the same shared part, as `take_acks` does. The caller has checked that
-        each ack is newer.
+        """Record the acks of healthy servers that report the same progress (`shared`), and schedule a report as
+        `take_acks` does. The caller must have checked that each ack is newer than the server's previous ack.
         """
         progress_only = awaited >= limits.ROLLUP_MANY and (
             shared.level >= _READY or all(_is_progress(self._entries.get(server), shared) for server in acks)
@@ -145,17 +157,21 @@ class Table:
             self.deadline = due
 
     def tell_all(self, now: float) -> None:
-        """Report the whole table with the next flush, to a new parent or one that has missed something."""
+        """Schedule an immediate report of the whole table. This is needed for a new parent, or for a parent that
+        has missed a report.
+        """
         self._full = True
         self.deadline = now
 
     def wait(self) -> None:
-        """Cancel the pending flush while there is no parent. The next parent receives the whole table."""
+        """Cancel the scheduled report, because the relay is not connected to the coordinator. The whole table is
+        sent after the relay has reconnected.
+        """
         self.deadline = None
 
     def is_due(self, now: float, *, answered: bool) -> bool:
-        """Return whether a flush is due. Pending changes are due immediately if every connected child has
-        `answered`.
+        """Return whether it is time to report to the coordinator. If `answered` is set, every connected server has
+        finished with the newest revision, and pending changes are reported without waiting.
         """
         return self.deadline is not None and (answered or now >= self.deadline)
 
@@ -165,16 +181,18 @@ class Table:
             return ()
         entries = self._entries if self._full else self._changed
         if self._remark:
-            entries = {server: self._remarked(_whole(server, entry)) for server, entry in entries.items()}
+            entries = {
+                server: self._with_relay_warning(_whole(server, entry)) for server, entry in entries.items()
+            }
         rollups = []
-        for number, piece in enumerate(_pieces(entries)):
+        for number, piece in enumerate(_split_into_reports(entries)):
             self.seq += 1
             rollups.append(messages.Rollup(self.seq, self._full and number == 0, *piece))
         self._changed.clear()
         self._full, self.deadline = False, None
         return tuple(rollups)
 
-    def _remarked(self, row: messages.Row) -> messages.Row:
+    def _with_relay_warning(self, row: messages.Row) -> messages.Row:
         if not row.linked:
             return row
         remark = "; ".join(part for part in (row.remark, self._remark) if part)
@@ -195,8 +213,10 @@ def _is_progress(previous: _Entry | None, ack: messages.AckState) -> bool:
     return before is None or ack.version != before.version or ack.level > before.level
 
 
-def _pieces(entries: Mapping[names.ServerId, _Entry]) -> list[_Piece]:
-    """Split the entries into one or more batches. Each fits in a frame even if every row has the longest detail."""
+def _split_into_reports(entries: Mapping[names.ServerId, _Entry]) -> list[_Piece]:
+    """Split the table's entries into one or more reports. Each report fits into one frame, even if every server's
+    ack has a detail text of the maximum length.
+    """
     rows, groups = _grouped(entries.items())
     long, budget_bytes = (
         {row.server for row in rows if row.ack is not None and row.ack.roles},
@@ -221,8 +241,8 @@ def _size(ack: messages.AckState) -> int:
 
 
 def _grouped(entries: Iterable[tuple[names.ServerId, _Entry]]) -> _Piece:
-    """Return the content of a report to the coordinator: rows for individual servers, and groups of servers whose
-    acks have the same shared part.
+    """Return the content of a report to the coordinator: rows for individual servers, and groups for servers that
+    report the same progress.
 
     Ready servers come last, so that the coordinator learns about regressions before it can conclude that the
     rollout is complete.

@@ -1,8 +1,8 @@
-"""Decides which kinds of child may connect to which kinds of parent. Anything that is not in the tables is
-denied.
+"""Decides which kinds of child may connect to which kinds of parent. This module contains all authorization rules
+for children, and denies every combination that its tables do not list.
 
-TLS has already authenticated the server id. The decision is a pure function of the mirrored content, the active
-document and the hello. All authorization rules for children are in this module.
+TLS has already authenticated the child's server id. The decision is a pure function of the parent's signed objects,
+the active document and the child's hello.
 """
 
 from collections import OrderedDict
@@ -30,14 +30,15 @@ _expanded: OrderedDict[names.Digest, expansion.Expanded] = OrderedDict()
 
 
 class Reader:
-    """A process-wide cache of expanded documents by digest. All roles in a worker process read the same two
-    documents.
+    """A process-wide cache of expanded documents by digest. The cache is shared because all roles in a worker
+    process read the same two documents: the active document and the next document.
 
-    The cache is thread-safe without a lock; at worst, a document is expanded twice.
+    The cache is thread-safe without a lock. At worst, a document is expanded twice.
     """
 
     def read(self, digest: names.Digest, body: bytes | None) -> expansion.Expanded | None:
-        """Return the expanded document, or None if `body` is None. `digest` must be the digest of `body`.
+        """Decode and expand the document `body`, or return the cached result. `digest` must be the digest of
+        `body`. Return None if `body` is None.
 
         Raises the same exceptions as `config.model.decode`.
         """
@@ -64,7 +65,7 @@ def unreadable(body: bytes) -> events.Refusal | None:
 
 
 class Situation(msgspec.Struct, frozen=True):
-    """The information on which an authorization decision is based."""
+    """The state of a parent on which it bases the decision to admit a child."""
 
     content: mirror.Content
     keyring: signing.Keyring
@@ -84,20 +85,22 @@ Table = dict[messages.ChildKind, Callable[[Situation, objects.Admission, message
 def admission_of(
     situation: Situation, peer: names.ServerId, hello: messages.Hello
 ) -> objects.Admission | None:
-    """Return the newest verified membership record of `peer`, from the mirror or from its hello, or None."""
-    held = situation.content.admissions.get(peer)
-    best = None if held is None else held.content
-    if hello.admission and (held is None or hello.admission != held.raw):
+    """Return the newest verified membership record of the server `peer`, or None if there is none. The record comes
+    either from the parent's own copy or from the server's hello.
+    """
+    stored = situation.content.admissions.get(peer)
+    best = None if stored is None else stored.content
+    if hello.admission and (stored is None or hello.admission != stored.raw):
         try:
-            shown = mirror.verify(hello.admission, situation.keyring)
+            presented = mirror.verify(hello.admission, situation.keyring)
         except errors.SignatureError:
             return best
         if (
-            isinstance(shown, mirror.SignedAdmission)
-            and shown.content.server_id == peer
-            and (best is None or shown.content.serial > best.serial)
+            isinstance(presented, mirror.SignedAdmission)
+            and presented.content.server_id == peer
+            and (best is None or presented.content.serial > best.serial)
         ):
-            best = shown.content
+            best = presented.content
     return best
 
 
@@ -108,7 +111,9 @@ def judge(
     hello: messages.Hello,
     proof: events.Proof = events.NO_PROOF,
 ) -> Verdict:
-    """Decide whether to admit a child, using the table for this kind of parent."""
+    """Decide whether a parent admits a connecting child. `table` contains the authorization rules for this kind of
+    parent.
+    """
     if peer in situation.keyring.revoked:
         return publisher.Refuse(REVOKED, 30.0)
     admission = admission_of(situation, peer, hello)

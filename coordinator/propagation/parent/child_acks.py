@@ -1,8 +1,8 @@
-"""Decides which of a child's acks are accepted, and stores the latest one in the child's `Child` object. This
+"""Decides which of a child's acks are accepted, and stores the latest ack in the child's `Child` object. This
 module does no I/O.
 
-Invariant: an ack results in the same `Child.ack` and `Child.holds` whether it arrives whole or split (see
-`split_acks`).
+Invariant: an ack results in the same `Child.ack` and `Child.holds` whether it arrives whole or in the compact form
+that `split_acks` defines.
 """
 
 from collections.abc import Mapping, Sequence
@@ -21,8 +21,8 @@ _ACCEPTED, _REFUSED = messages.Level.ACCEPTED, messages.Outcome.REFUSED
 
 
 def claimed(scope: permissions.Scope, ack: messages.AckState) -> messages.AckState | None:
-    """Return the ack truncated to the limits for a child with this `scope`. Return None if such a child may not
-    send acks, or if the ack is invalid.
+    """Return a child's ack, truncated to the size limits that apply to the child's permission `scope`. Return None
+    if that scope does not allow acks, or if the ack is invalid.
     """
     if scope not in permissions.ACKS:
         return None
@@ -30,7 +30,9 @@ def claimed(scope: permissions.Scope, ack: messages.AckState) -> messages.AckSta
 
 
 def take(child: children.Child, ack: messages.AckState, now: float) -> messages.AckState | None:
-    """Record a child's ack and return the accepted form of it, or None if it is not allowed or not newer."""
+    """Record a child's ack, and return the ack truncated to the size limits. Return None if the child may not send
+    acks, or if the ack is not newer than the child's previous ack.
+    """
     child.heard = now
     known = child.epoch
     state = ack_bounds.fitting(ack) if child.placed else claimed(child.admit.scope, ack)
@@ -50,8 +52,9 @@ def take_group(
 ) -> tuple[Counted, Parts]:
     """Record a group of acks in one pass, if they report that healthy servers have accepted the document `digest`.
 
-    The acks have `shared` in common, and `parts` holds what differs for each server. Return the recorded acks by
-    server, and the parts that were not recorded, which the caller must pass to `take`.
+    `shared` is the content that the acks have in common, and `parts` holds the bytes that differ for each server.
+    Return the recorded acks by server, and the parts that were not recorded. The caller must pass the acks of those
+    remaining parts to `take`.
     """
     usual = split_acks.is_healthy(shared) and shared.level >= _ACCEPTED and shared.digest == digest
     if not usual or ack_bounds.fitting(shared) is not shared:

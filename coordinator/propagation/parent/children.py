@@ -1,7 +1,8 @@
-"""Values that describe a parent's connected children, and the outputs about them. `publisher` creates and updates
-them.
+"""Defines the state that a parent keeps for each connected child, and the outputs that report changes to that
+state. The module `publisher` creates and updates these values.
 
-Invariant: a child's permissions come from its `Admit`, never from what the child claims.
+Invariant: a child's permissions come from the parent's authorization decision (`Admit`), never from what the child
+claims.
 """
 
 import dataclasses
@@ -41,8 +42,8 @@ Authorize = Callable[[names.ServerId, messages.Hello, events.Proof], Admit | Ref
 
 @dataclasses.dataclass(slots=True)
 class Child:
-    """A connected child. This is a dataclass because every offer and ack updates it, and a `Struct` is four times
-    slower to update.
+    """The state that a parent keeps for a connected child. This class is a dataclass because every offer and ack
+    updates it, and a `msgspec.Struct` is four times slower to update.
     """
 
     link: names.LinkId
@@ -82,21 +83,27 @@ class Child:
 
     @property
     def ack(self) -> messages.AckState | None:
-        """Return the child's latest ack. A split ack is reassembled on every call."""
-        told = self.told
-        return split_acks.joined(told) if isinstance(told, messages.SplitAck) else told
+        """Return the child's latest ack. If the ack arrived in the compact form of `split_acks`, it is reassembled
+        on every call.
+        """
+        latest = self.told
+        return split_acks.joined(latest) if isinstance(latest, messages.SplitAck) else latest
 
     @property
     def epoch(self) -> names.Epoch | None:
-        """Return the epoch of the child's latest ack."""
-        told = self.told
-        if isinstance(told, messages.SplitAck):
-            return split_acks.epoch_of(told.own)
-        return None if told is None else told.epoch
+        """Return the boot counter and sequence number of the child's latest ack, or None if the child has sent no
+        ack.
+        """
+        latest = self.told
+        if isinstance(latest, messages.SplitAck):
+            return split_acks.epoch_of(latest.own)
+        return None if latest is None else latest.epoch
 
     @property
     def remark(self) -> str:
-        """Return the warning about this connection that is reported to the coordinator."""
+        """Return the warning about this connection for the coordinator: an expired certificate, a duplicate
+        identity, or both. Return an empty string if there is no warning.
+        """
         result = [EXPIRED] if self.admit.expired else []
         return "; ".join([*result, TWINS] if self.doubled else result)
 
@@ -108,7 +115,9 @@ class ChildUp(msgspec.Struct, frozen=True):
 
 
 class ChildRemarked(msgspec.Struct, frozen=True):
-    """Tells the caller that the warning about a connected child has changed."""
+    """Tells the caller that the warning about a child's connection, such as an expired certificate or a duplicate
+    identity, has changed.
+    """
 
     link: names.LinkId
 
@@ -136,15 +145,15 @@ class ChildAck(msgspec.Struct, frozen=True):
 
 
 class ChildRollup(msgspec.Struct, frozen=True):
-    """An output that carries a site relay's report of the state of its servers."""
+    """Tells the caller that a site relay has reported the state of its servers."""
 
     link: names.LinkId
     rollup: messages.Rollup
 
 
 class ChildSign(msgspec.Struct, frozen=True):
-    """An output that carries a freshness object, which a child has received from the coordinator and reported
-    back.
+    """Tells the caller that a child has reported a signed coordinator heartbeat that it received earlier. The
+    coordinator uses such reports to detect a store that has lost data.
     """
 
     raw: bytes
@@ -158,7 +167,9 @@ class UpwardOffer(msgspec.Struct, frozen=True):
 
 
 class UpwardChunk(msgspec.Struct, frozen=True):
-    """An output that carries a chunk of a document from a child that has newer objects than this parent."""
+    """Tells the caller that a child which has a newer configuration than this parent has sent a chunk of its
+    document.
+    """
 
     link: names.LinkId
     chunk: messages.Chunk

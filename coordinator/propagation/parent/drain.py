@@ -10,27 +10,31 @@ from coordinator.propagation.protocol import messages
 
 
 class Drain:
-    """The state of one drain, which ends no later than `limits.DRAIN_S` after `start`."""
+    """Tracks the wait for children to accept the newest configuration before a parent stops. The wait ends at most
+    `limits.DRAIN_S` after `start`.
+    """
 
     def __init__(self) -> None:
         self.deadline: float | None = None
 
     def start(self, now: float) -> None:
-        """Start draining."""
+        """Start waiting for the children to accept the newest configuration. A call during the wait has no effect."""
         if self.deadline is None:
             self.deadline = now + limits.DRAIN_S
 
     def over(self, children: Iterable[publisher.Child], version: names.Version, now: float) -> bool:
-        """Return whether the parent may stop now. At most one call per drain returns True."""
+        """Return whether the parent may stop now, because all connected servers are finished with the newest
+        version or the wait has timed out. Only one call per drain returns True.
+        """
         if self.deadline is None:
             return False
-        if now < self.deadline and not all(_taken(child, version) for child in children):
+        if now < self.deadline and not all(_is_finished(child, version) for child in children):
             return False
         self.deadline = None
         return True
 
 
-def _taken(child: publisher.Child, version: names.Version) -> bool:
+def _is_finished(child: publisher.Child, version: names.Version) -> bool:
     if child.admit.scope is not publisher.Scope.SERVER:
         return True
     ack = child.ack

@@ -1,10 +1,9 @@
-"""Detects two machines that share one identity, because their connections keep replacing each other. This module
-does no I/O.
+"""Detects two machines that share one identity. The sign of such a duplicate is that new connections keep replacing
+live connections of the same child. This module does no I/O.
 
-A child that reconnects after a network failure is not counted, because its previous connection was already
-silent.
+A child that reconnects after a network failure is not counted, because its previous connection was already silent.
 
-Invariant: each child is reported at most once per `WINDOW_S` and is forgotten after that time.
+Invariant: each child is reported at most once per `WINDOW_S`, and is forgotten after `WINDOW_S`.
 """
 
 from coordinator import limits, names
@@ -18,7 +17,9 @@ Key = tuple[names.ServerId, messages.ChildKind, str]
 
 
 class Twins:
-    """Tracks the connections that were recently replaced by another one with the same identity."""
+    """Tracks how often each child's live connection was recently replaced by a new connection with the same
+    identity.
+    """
 
     def __init__(self) -> None:
         self._taken: dict[Key, tuple[float, ...]] = {}
@@ -41,7 +42,9 @@ class Twins:
         return True
 
     def doubled(self, key: Key, now: float) -> bool:
-        """Return whether this child's connections have replaced each other too often recently."""
+        """Return whether this child's connection has recently been replaced so often that two machines probably
+        share its identity.
+        """
         self._forget(now)
         return len(self._taken.get(key, ())) > TAKEN_OVER
 

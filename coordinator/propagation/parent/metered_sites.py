@@ -1,11 +1,14 @@
-"""Schedules the coordinator's heartbeats to the relays of metered sites. This module does no I/O.
+"""Schedules the coordinator's heartbeats to the relays of metered sites. A metered site uses a longer heartbeat
+interval to save traffic. This module does no I/O.
 
-Each such heartbeat announces the time until the next one, and the relay uses the same interval for its own
-heartbeats. After any change, the usual interval applies for `ACTIVE_S`, so that a rollout notices an
-offline site as quickly as it would without the setting.
+Each heartbeat to such a relay announces the time until the next heartbeat, and the relay uses the same interval for
+its own heartbeats. After any change to the signed objects, the default interval applies for `ACTIVE_S`. A rollout
+therefore notices an offline site as quickly as it would with the default interval.
 
-Invariants: a relay of an earlier release never gets a longer interval. A silent relay is disconnected at most the
-announced interval plus `limits.SILENT_S` after it was last heard.
+Invariants:
+
+- A relay of an earlier release never gets a longer interval.
+- A silent relay is disconnected after at most the announced interval plus `limits.SILENT_S`.
 """
 
 from collections.abc import Iterable, Mapping
@@ -22,14 +25,18 @@ PROTOCOL = 4
 
 
 class _Announced(msgspec.Struct, frozen=True):
-    """The last heartbeat that announced a longer interval."""
+    """The longer heartbeat interval that the coordinator last announced to a site relay, and the time of the
+    announcement.
+    """
 
     interval_s: int
     sent_at: float
 
 
 class Schedule:
-    """The heartbeat intervals that the relays of metered sites should have, and those that they were told."""
+    """Tracks the configured heartbeat interval of each metered site's relay, and the interval that was last
+    announced to that relay.
+    """
 
     def __init__(self) -> None:
         self.intervals_s: Mapping[names.ServerName, int] = {}
@@ -43,8 +50,11 @@ class Schedule:
     def due(
         self, connected: Iterable[children.Child], numbers: objects.Numbers, now: float
     ) -> list[tuple[children.Child, int]]:
-        """Return the relays that need a heartbeat now, each with the interval to announce (0 for the default).
-        `numbers` are the serial numbers of the published objects.
+        """Return the relays of metered sites that need a heartbeat now, each with the interval to announce (0 for
+        the default interval).
+
+        `numbers` are the serial numbers of the newest signed objects. When they change, the default interval
+        applies for a while.
         """
         if numbers != self._numbers:
             self._numbers, self._active_until = numbers, now + ACTIVE_S
@@ -70,7 +80,7 @@ class Schedule:
         return self.intervals_s.get(child.admit.server, 0) if follows and is_idle else 0
 
     def others(self, connected: Iterable[children.Child]) -> Iterable[children.Child]:
-        """Return the children that currently get the usual heartbeats."""
+        """Return the children that currently get heartbeats at the default interval."""
         return (
             [child for child in connected if child.link not in self._announced]
             if self._announced

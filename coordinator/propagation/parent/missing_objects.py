@@ -1,7 +1,11 @@
-"""Computes which objects a child lacks, and builds the frames that send them. This module does no I/O.
+"""Computes which signed objects a child lacks, and builds the frames that send those objects. This module does no
+I/O.
 
-Invariants: an offer contains only objects that are newer than the child's serial numbers. Applied in order, the
-frames bring the child up to `due`, and no membership record is skipped.
+Invariants:
+
+- An offer contains only objects with higher serial numbers than the child has.
+- A child that applies the frames in order reaches the serial numbers that `due` returns, and skips no membership
+  record.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -22,8 +26,8 @@ _NOTHING = names.Digest("")
 
 
 def sent_at_first(content: mirror.Content, hello: messages.Hello) -> objects.Numbers:
-    """Return the serial numbers that count as already sent to a new child: those in its hello, and the current
-    target if the child has rejected it.
+    """Return the serial numbers of the objects that need not be sent to a newly connected child. These are the
+    numbers in the child's hello. If the child has rejected the current target, that target counts as sent too.
     """
     numbers, ack, target = hello.numbers, hello.ack, content.target
     refused = (
@@ -53,10 +57,11 @@ class Lack(msgspec.Struct, frozen=True):
 def grouped(
     content: mirror.Content, below: Iterable[children.Child], *, same_admissions: bool = False
 ) -> Mapping[Lack, Sequence[names.LinkId]]:
-    """Group the children by the objects that they lack, and mark those objects as sent.
+    """Group the children by the signed objects that they lack, so that each group can be sent one offer. Also mark
+    those objects as sent.
 
-    Most servers differ only in their own membership record. `same_admissions` means that no membership record has
-    changed since the last offer to these children.
+    Most servers differ only in their own membership record. The caller sets `same_admissions` to skip that
+    comparison if no membership record has changed since the last offer to these children.
     """
     groups: dict[Lack, list[names.LinkId]] = {}
     alike: dict[_Kind, tuple[objects.Numbers, Lack | None]] = {}
@@ -91,8 +96,8 @@ def _has_admission(content: mirror.Content, child: children.Child) -> bool:
 
 
 def _lack(content: mirror.Content, child: children.Child) -> tuple[objects.Numbers, Lack | None]:
-    """Return the child's serial numbers after the offer, and the objects that it lacks (None if it lacks
-    nothing).
+    """Work out the next offer to a child. Return the serial numbers that the child will have after the offer, and
+    the objects to send, or None instead of the objects if the child is up to date.
     """
     wanted, sent = due(content, child), child.sent
     raws = lacking(content, child, wanted)
@@ -106,14 +111,14 @@ def _lack(content: mirror.Content, child: children.Child) -> tuple[objects.Numbe
 
 
 def is_local(child: children.Child) -> bool:
-    """Return whether the child is on this machine. A relay always counts as remote, because it forwards the
-    encoded document.
+    """Return whether a child is on this machine, in which case its documents need less compression. A site relay
+    always counts as remote, because it forwards the compressed document to its own children.
     """
     return child.local and child.admit.scope is not Scope.EVERYTHING
 
 
 def due(content: mirror.Content, child: children.Child) -> objects.Numbers:
-    """Return the serial numbers that this child should have, given its scope."""
+    """Return the serial numbers of the newest signed objects that this child is permitted to receive."""
     scope = child.admit.scope
     if scope is _EVERYTHING:
         return content.numbers
@@ -129,9 +134,9 @@ def announced(
 ) -> Mapping[objects.Numbers, Sequence[names.LinkId]]:
     """Group the children by the serial numbers that the parent announces in its heartbeat to them.
 
-    Assigned servers that lacked nothing at their last heartbeat all get the same frame, which omits the serial
-    number of the membership record. If such a server loses its membership record, its own next heartbeat reveals
-    the loss.
+    All assigned servers that were up to date at their last heartbeat share one frame. To make that possible, the
+    frame omits the serial number of each server's membership record. If such a server loses its membership record,
+    the parent notices the loss in the server's next heartbeat.
     """
     groups: dict[objects.Numbers, list[names.LinkId]] = {}
     most: list[names.LinkId] = []
@@ -170,19 +175,21 @@ def _admissions(content: mirror.Content, child: children.Child) -> list[bytes]:
 def frames(
     content: mirror.Content, raws: tuple[bytes, ...], body: messages.Chunk | None, after: names.Serial
 ) -> list[messages.Offer]:
-    """Build one offer, or several if the objects do not fit in one frame. The last offer carries the document."""
+    """Build the offer that sends signed objects to a child, or several offers if the objects do not fit into one
+    frame. The last offer carries the document chunk `body`.
+    """
     *before, last = chunks.parts(raws)
-    made = []
+    offers = []
     serials = {a.raw: a.content.serial for a in content.admissions.values()} if before else {}
     for piece in before:
-        made.append(messages.Offer(piece, None, after))
+        offers.append(messages.Offer(piece, None, after))
         after = max((serials[raw] for raw in piece if raw in serials), default=after)
     runs = "" if content.runs is None else content.runs.digest
-    return [*made, messages.Offer(last, body, after, runs)]
+    return [*offers, messages.Offer(last, body, after, runs)]
 
 
 def furthest(numbers: objects.Numbers, other: objects.Numbers) -> objects.Numbers:
-    """Return the higher of the two serial numbers for each kind of object."""
+    """Merge two sets of serial numbers by taking the higher number for each kind of signed object."""
     return objects.Numbers(
         max(numbers.target, other.target),
         max(numbers.trust, other.trust),

@@ -1,11 +1,11 @@
-"""Tracks the unassigned (`parked`) servers that site relays report: how to reach each one, and its ack. This
-module does no I/O.
+"""Tracks the unassigned (`parked`) servers that site relays report. For each server, this module records the relay
+through which it can be reached, and its last ack. The module does no I/O.
 
-An unassigned server belongs to no site, so a relay's report about it is trusted less than a report about the
-relay's own servers. The report never affects a rollout, is kept only in this process, and is never compared with
-what the coordinator received from the server itself.
+An unassigned server belongs to no site, so the coordinator trusts a relay's report about it less than a report
+about the relay's own servers. Such a report never affects a rollout, is kept only in memory, and is never compared
+with what the coordinator received from the server itself.
 
-Invariant: a server is shown as connected only while its relay is connected and reports it.
+Invariant: a server is shown as connected only while its relay is connected and reports the server.
 """
 
 from collections.abc import Iterable
@@ -52,8 +52,8 @@ class Sightings:
         """Return the relay's warning about the server's connection, or an empty string if the server is
         disconnected.
         """
-        way = self.way(server)
-        return "" if way is None else self._rows[server][way].remark
+        link = self.way(server)
+        return "" if link is None else self._rows[server][link].remark
 
     def keep(self, parked: Iterable[names.ServerId]) -> None:
         """Forget the servers that are no longer unassigned."""

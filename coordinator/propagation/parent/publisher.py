@@ -1,15 +1,17 @@
-"""The parent's side of a hop: tracks the connected children, what each has been offered, and what each has
-reported.
+"""Implements the parent's side of a hop. The publisher tracks the connected children, the objects that each child
+has been offered, and the state that each child has reported.
 
-There is one `Child` per connection. `Authorize` decides what each child may see. The decision is repeated
-whenever the content changes, so a server that a revision adds or removes is notified without reconnecting.
+There is one `Child` per connection. The `Authorize` callback decides what each child may see. The decision is
+repeated whenever the signed objects change, so a server that a revision adds or removes is notified without
+reconnecting.
 
 The publisher follows these rules:
 
-- An offer contains only objects that are newer than the child's. It is encoded once for all children that need it.
-- A target that a child has rejected is not sent to that child again.
-- At most `limits.SENDS_UNDER_WAY` chunks are in flight, and a slow child does not affect the others.
-- A child that is silent for `limits.SILENT_S` is disconnected. `metered_sites` extends that time for the relays
+- An offer contains only objects that are newer than those of the child. Each offer is encoded once for all children
+  that need it.
+- If a child has rejected a target, that target is not sent to the child again.
+- At most `limits.SENDS_UNDER_WAY` chunks are in flight, and a slow child does not affect the other children.
+- A child that is silent for `limits.SILENT_S` is disconnected. `metered_sites` extends that timeout for the relays
   of metered sites.
 """
 
@@ -79,7 +81,9 @@ SILENT = "silent"
 
 
 class Publisher:
-    """The parent's state machine. Only `publish` changes `content`."""
+    """The state machine with which a parent distributes signed objects to its children. The attribute `content`
+    holds those objects, and only `publish` changes it.
+    """
 
     def __init__(
         self,
@@ -115,9 +119,10 @@ class Publisher:
     # --- called by the owner ---------------------------------------------------------------------------------------
 
     def publish(self, content: mirror.Content, *, same_rights: bool = False) -> tuple[Output, ...]:
-        """Publish changed content: authorize every child again, then offer each child what it lacks.
+        """Distribute new signed objects. Every child is authorized again, and is then offered the objects that it
+        lacks.
 
-        `same_rights` skips the authorization. Set it if nothing that the authorization depends on has changed.
+        Set `same_rights` to skip the authorization if none of its inputs has changed.
         """
         runs_changed, self.content = content.runs != self.content.runs, content
         if runs_changed:
@@ -129,8 +134,8 @@ class Publisher:
         return (*outputs, *self._offer(tuple(self.children.values()), same_admissions=same_rights))
 
     def _resend_target(self, child: Child) -> bool:
-        """Mark the target as unsent if a worker runs a different revision than its server, and return whether it
-        did so.
+        """If a worker process runs a different revision than its server, mark the signed target as not sent, so
+        that the worker is offered it again. Return whether the target was marked.
         """
         if child.admit.scope is not Scope.NODE or self.content.target is None:
             return False
@@ -140,16 +145,19 @@ class Publisher:
         return True
 
     def remember(self, server: names.ServerId, epoch: names.Epoch) -> None:
-        """Record the epoch of a server's ack, which may have been sent to another parent."""
+        """Record the highest known epoch (boot counter and sequence number) of a server's acks. The server may have
+        sent that ack to another parent.
+        """
         known = self._epochs.get(server)
         if known is None or epoch > known:
             self._epochs[server] = epoch
 
     def _known_boot(self, peer: names.ServerId, hello: messages.Hello) -> int:
-        """Return the boot counter to send in the `Welcome` frame. It exceeds the child's own counter if the child
-        is reusing ack numbers.
+        """Return the boot counter to send to a child in the `Welcome` frame.
 
-        A child reuses numbers after its disk was lost or restored, and its acks would then be ignored.
+        After its disk was lost or restored, a child may reuse old ack sequence numbers, and its acks would then be
+        ignored. In that case the result exceeds the child's own boot counter, which makes the child raise its
+        counter.
         """
         known = self._epochs.get(peer)
         if known is None:
@@ -158,12 +166,14 @@ class Publisher:
         return known.boot + 1 if claimed < known and hello.boot == known.boot else known.boot
 
     def freshen(self, raw: bytes) -> None:
-        """Set the coordinator's newer freshness object, which the next heartbeat sends."""
+        """Set the newest signed coordinator heartbeat, which is sent to the children with the next heartbeat frame."""
         self.fresh = raw
 
     def refer(self, addresses: tuple[objects.ParentAddress, ...]) -> tuple[Output, ...]:
-        """Set the referrals to send in each welcome. If the referrals have changed, unassigned children are
-        disconnected with a `Bye` that carries the new ones, because an offer cannot carry referrals.
+        """Set the addresses of other parents (referrals) that are sent to each child when it connects.
+
+        If the addresses have changed, unassigned children are disconnected with a `Bye` frame that carries the new
+        addresses. The disconnect is needed because an offer cannot carry referrals.
         """
         if addresses == self._referrals:
             return ()
@@ -174,14 +184,16 @@ class Publisher:
         )
 
     def by_peer(self, peer: names.ServerId, kind: messages.ChildKind) -> Child | None:
-        """Return the most recently connected child of this server and kind, if any."""
+        """Return the most recently connected child of this `kind` on the server `peer`, or None."""
         if kind is messages.ChildKind.SHELL:  # a server agent has no name, so it has only one connection
             return self._by_identity.get((peer, kind, ""))
         result = [c for c in self.children.values() if c.peer == peer and c.hello.kind is kind]
         return result[-1] if result else None
 
     def say_bye(self, reason: str, retry_after_s: float) -> tuple[Output, ...]:
-        """Send a `Bye` on every connection and close it."""
+        """Disconnect all children, after sending each a `Bye` frame with the reason and the time to wait before
+        reconnecting.
+        """
         return self._dismiss(tuple(self.children), messages.Bye(reason, retry_after_s))
 
     def _dismiss(self, links: tuple[names.LinkId, ...], bye: messages.Bye) -> tuple[Output, ...]:
@@ -200,8 +212,8 @@ class Publisher:
             case events.Heard():
                 child = self.children.get(event.link)
                 if child is not None:
-                    return self._heard(child, event.frame, now)
-                return self._greet(event.link, event.frame, now) if event.link in self._waiting else ()
+                    return self._on_frame(child, event.frame, now)
+                return self._on_hello(event.link, event.frame, now) if event.link in self._waiting else ()
             case events.Tick():
                 return self._tick(now)
             case events.Arrived():
@@ -258,7 +270,7 @@ class Publisher:
 
     # --- hello -----------------------------------------------------------------------------------------------------
 
-    def _greet(self, link: names.LinkId, frame: messages.AnyFrame, now: float) -> tuple[Output, ...]:
+    def _on_hello(self, link: names.LinkId, frame: messages.AnyFrame, now: float) -> tuple[Output, ...]:
         if not isinstance(frame, messages.Hello):
             return self._drop(link, f"received a {type(frame).__name__.lower()} frame before the hello")
         peer, proof = self._peers[link].peer, self._peers[link].proof
@@ -271,7 +283,7 @@ class Publisher:
             return (note, child_refused, events.Send((link,), bye), *self._drop(link, verdict.reason))
         outputs: list[Output] = []
         if (older := self._by_identity.get(_identity(peer, frame))) is not None:
-            outputs += self._displaced(older, frame, now)
+            outputs += self._replace_connection(older, frame, now)
         del self._waiting[link]
         ack = None if frame.ack is None else child_acks.claimed(verdict.scope, frame.ack)
         child = Child(link, peer, frame, verdict, frame.numbers, now, ack, holds=frame.base, proof=proof)
@@ -294,7 +306,7 @@ class Publisher:
         outputs += [authenticated, events.Send((link,), welcome), ChildUp(link)]
         return (*outputs, *self._offer((child,)))
 
-    def _displaced(self, older: Child, hello: messages.Hello, now: float) -> tuple[Output, ...]:
+    def _replace_connection(self, older: Child, hello: messages.Hello, now: float) -> tuple[Output, ...]:
         dropped = self._drop(older.link, "replaced by a new connection from the same child")
         if not self._duplicates.taken_over(_key(older), older.heard, now):
             return dropped
@@ -327,7 +339,7 @@ class Publisher:
     # --- offers ----------------------------------------------------------------------------------------------------
 
     def _offer(self, recipients: tuple[Child, ...], *, same_admissions: bool = False) -> tuple[Output, ...]:
-        """Offer each child what it lacks. Each distinct frame is built and encoded only once."""
+        """Offer each child the signed objects that it lacks. Each distinct frame is built and encoded only once."""
         outputs: list[Output] = []
         groups = missing_objects.grouped(self.content, recipients, same_admissions=same_admissions)
         for lack, links in groups.items():
@@ -338,7 +350,7 @@ class Publisher:
 
     # --- frames ----------------------------------------------------------------------------------------------------
 
-    def _heard(self, child: Child, frame: messages.AnyFrame, now: float) -> tuple[Output, ...]:
+    def _on_frame(self, child: Child, frame: messages.AnyFrame, now: float) -> tuple[Output, ...]:
         match frame:  # acks are the most frequent frames, so test for them first
             case messages.Ack():
                 state = child_acks.take(child, frame.state, now)
@@ -385,7 +397,7 @@ class Publisher:
         return self._bodies.drained(link, now)
 
     def take_acks(self, acks: Acks) -> list[tuple[names.ServerId, messages.AckState]]:
-        """Record the acks of many children, and return the accepted ones with their servers."""
+        """Record the acks of many children. Return the accepted acks, each with the id of its server."""
         counted: list[tuple[names.ServerId, messages.AckState]] = []
         for link, ack, now in acks:
             child = self.children.get(link)
@@ -394,11 +406,13 @@ class Publisher:
         return counted
 
     def take_group(self, shared: messages.AckState, parts: Parts) -> tuple[child_acks.Counted, Parts]:
-        """Record split acks as `child_acks.take_group` does. Pass the remaining parts to `take_acks`."""
+        """Record, in one pass, the acks of healthy servers that report the same progress (`shared`). Return the
+        recorded acks and the remaining parts. The caller must pass the acks of the remaining parts to `take_acks`.
+        """
         return child_acks.take_group(self.children, self.content.digest, shared, parts)
 
     def take_beats(self, beats: Beats) -> list[Output]:
-        """Handle a batch of heartbeats that carry no freshness object."""
+        """Handle a batch of plain heartbeats from children, which do not carry a signed coordinator heartbeat."""
         outputs: list[Output] = []
         digest = self.content.digest
         for link, beat, now in beats:
@@ -433,8 +447,8 @@ class Publisher:
         return (ChildRollup(child.link, rollup),)
 
     def _on_heartbeat(self, child: Child, beat: messages.Heartbeat) -> tuple[Output, ...]:
-        """Handle a heartbeat. If two in a row show that something was lost, offer the objects or request the ack
-        again.
+        """Handle a child's heartbeat. If two consecutive heartbeats show that the child lacks objects, offer the
+        objects again. If they show that an ack was lost, ask the child to resend the ack.
         """
         if beat.numbers.target == self.content.numbers.target:
             child.holds = (
@@ -485,8 +499,8 @@ def _key(child: Child) -> duplicate_identity.Key:
 
 
 def _identity(peer: names.ServerId, hello: messages.Hello) -> duplicate_identity.Key:
-    """Return the key that identifies a child. A worker is a local process and is identified by its unique name
-    alone.
+    """Return the key by which the parent recognises a child across connections. A worker process is always local
+    and has a unique name, so its key omits the server id.
     """
     return names.ServerId("") if hello.kind is messages.ChildKind.NODE else peer, hello.kind, hello.name
 

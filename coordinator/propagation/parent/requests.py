@@ -1,10 +1,14 @@
-"""Carries requests and responses over an open connection in both directions: splits, reassembles, relays and
-times them out.
+"""Carries requests and responses in both directions over the connection between a parent and a child. This module
+splits large messages into parts, reassembles them, relays requests, and enforces timeouts.
 
-Invariants: every request sent by `ask` produces exactly one `Answered` for its owner, if necessary with the code
-`unreachable`, `lost` or `timed_out`. The number of pending requests is limited per connection and direction. At
-most `limits.ASKS_UNDER_WAY` of them may be large. The caller limits the total size of incomplete requests per
-connection, and each request limits the size of its response.
+Invariants:
+
+- Every request that `ask` sends produces exactly one `Answered` for its owner. If no response arrives, the code is
+  `unreachable`, `lost` or `timed_out`.
+- The number of pending requests is limited for each connection and direction. At most `limits.ASKS_UNDER_WAY` of
+  those requests may be large.
+- The caller limits the total size of the incomplete requests on each connection, and each request has a size limit
+  for its response.
 """
 
 import msgspec
@@ -84,8 +88,9 @@ BUSY = "busy"
 
 
 class Owner(msgspec.Struct, frozen=True):
-    """The origin of a request. If `link` is None, this process sent it as number `id`. Otherwise it is being
-    relayed for request `id` of that connection.
+    """Identifies who is waiting for the response to a request. If `link` is None, this process made the request
+    itself under the number `id`. Otherwise this process is relaying the request that arrived with the number `id`
+    on the connection `link`.
     """
 
     link: names.LinkId | None
@@ -93,8 +98,8 @@ class Owner(msgspec.Struct, frozen=True):
 
 
 class Asked(msgspec.Struct, frozen=True):
-    """Tells the caller that a complete request has arrived. The caller responds with `answer`, or forwards the
-    request with `ask` as `Owner(link, id)`.
+    """Tells the caller that a complete request has arrived. The caller either responds with `Asks.answer`, or
+    forwards the request by calling `Asks.ask` with `Owner(link, id)`.
     """
 
     link: names.LinkId
@@ -129,14 +134,16 @@ class _Incoming(msgspec.Struct):
     data: bytearray
 
 
-class _UnderWay:
+class _PendingRequests:
     """Tracks each connection's pending requests for one direction, and records which of those requests are large."""
 
     def __init__(self) -> None:
         self._of: dict[names.LinkId, dict[int, bool]] = {}
 
     def begins(self, link: names.LinkId, number: int, most: int, *, large: bool) -> bool:
-        """Register a request. Return False if its number is in use or too many requests are pending."""
+        """Register a pending request. Return False, and register nothing, if the request's number is already in use
+        or the connection has too many pending requests.
+        """
         known = self._of.setdefault(link, {})
         if number in known or len(known) >= most:
             return False
@@ -153,20 +160,20 @@ class _UnderWay:
 
 
 class Asks:
-    """The pending requests on all connections."""
+    """Tracks the pending requests, both sent and received, on all connections of one process."""
 
     def __init__(self) -> None:
         self._pending: dict[int, _Pending] = {}
         self._incoming: dict[names.LinkId, dict[int, _Incoming]] = {}
-        self._sent, self._open = _UnderWay(), _UnderWay()
+        self._sent, self._open = _PendingRequests(), _PendingRequests()
         self._ids = 0
         self.accepted = limits.ASKS_UNDER_WAY
         """The number of concurrent requests that the peer accepts."""
 
     @property
     def deadline(self) -> float | None:
-        """Return when the oldest pending request expires. All requests have the same timeout, so it expires
-        first.
+        """Return when the next pending request times out, or None if no request is pending. All requests have the
+        same timeout, so the oldest request times out first.
         """
         return next(iter(self._pending.values())).expires if self._pending else None
 
@@ -189,7 +196,7 @@ class Asks:
         )
 
     def answer(self, link: names.LinkId, ask_id: int, code: str, data: bytes) -> tuple[Output, ...]:
-        """Send the response to an `Asked` request."""
+        """Send the response to a received request, which was reported earlier as an `Asked` output."""
         self._open.ended(link, ask_id)
         if len(data) > limits.ASK_BYTES:
             code, data = TOO_LARGE, b""
@@ -207,8 +214,8 @@ class Asks:
     ) -> tuple[Output, ...]:
         """Handle one part of an incoming request.
 
-        The connection may have at most `most` pending requests, and its incomplete requests may total at most
-        `most_bytes`.
+        `most` is the maximum number of pending requests on the connection. `most_bytes` is the maximum total size
+        of the connection's incomplete requests.
         """
         of_link = self._incoming.setdefault(link, {})
         incoming = of_link.get(frame.id)
@@ -236,10 +243,10 @@ class Asks:
             return ()
         pending.data += frame.data
         if len(pending.data) > pending.most_bytes:
-            return self._finish(self._ended(frame.id), TOO_LARGE, b"")
+            return self._finish(self._pop_pending(frame.id), TOO_LARGE, b"")
         if not frame.last:
             return ()
-        return self._finish(self._ended(frame.id), frame.code[:WORD_CHARACTERS], bytes(pending.data))
+        return self._finish(self._pop_pending(frame.id), frame.code[:WORD_CHARACTERS], bytes(pending.data))
 
     def gone(self, link: names.LinkId) -> tuple[Output, ...]:
         """Fail the requests that were sent on a closed connection, and discard those that were received on it."""
@@ -247,7 +254,7 @@ class Asks:
         self._open.gone(link)
         outputs: list[Output] = []
         for number in [n for n, p in self._pending.items() if p.link == link]:
-            outputs += self._finish(self._ended(number), LOST, b"")
+            outputs += self._finish(self._pop_pending(number), LOST, b"")
         self._sent.gone(link)
         return tuple(outputs)
 
@@ -255,10 +262,10 @@ class Asks:
         """Fail the requests that have timed out."""
         outputs: list[Output] = []
         for number in [n for n, p in self._pending.items() if p.expires <= now]:
-            outputs += self._finish(self._ended(number), TIMED_OUT, b"")
+            outputs += self._finish(self._pop_pending(number), TIMED_OUT, b"")
         return tuple(outputs)
 
-    def _ended(self, number: int) -> Owner:
+    def _pop_pending(self, number: int) -> Owner:
         pending = self._pending.pop(number)
         self._sent.ended(pending.link, number)
         return pending.owner
@@ -270,7 +277,9 @@ class Asks:
 
 
 def refusal(link: names.LinkId, ask: messages.Ask) -> events.Send:
-    """Return the `not_allowed` response for a child that may not send this request. The request is not kept."""
+    """Return the `not_allowed` response to a request that the child is not permitted to send. No state is kept for
+    the denied request.
+    """
     return events.Send((link,), messages.Answer(ask.id, "not_allowed", True, b""))
 
 

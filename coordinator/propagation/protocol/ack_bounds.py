@@ -1,9 +1,12 @@
 """Truncates incoming acks to the system's size limits. This module does no I/O.
 
-Later steps that relay, roll up or commit an ack can then rely on its size, so a server that sends oversized acks
-cannot affect other servers.
+The code that later relays, aggregates or stores an ack can then rely on the ack's size, so a server that sends
+oversized acks cannot affect other servers.
 
-Invariants: an ack within the limits is unchanged, and `fitting(fitting(x)) == fitting(x)`.
+Invariants:
+
+- An ack that is within the limits is returned unchanged.
+- `fitting(fitting(x)) == fitting(x)`.
 """
 
 import msgspec
@@ -24,7 +27,9 @@ LARGEST = 2**63 - 1  # the largest number that every machine can increment and e
 
 
 def fitting(state: messages.AckState) -> messages.AckState | None:
-    """Return a server's ack truncated to the limits, or None if its epoch is out of range (see `limits.BOOTS`)."""
+    """Return a server's ack truncated to the size limits. Return None if the ack's boot counter or sequence number
+    is out of range (see `limits.BOOTS`).
+    """
     epoch = state.epoch
     if not 0 <= epoch.boot <= limits.BOOTS or not 0 <= epoch.seq <= LARGEST:
         return None
@@ -35,12 +40,14 @@ def fitting(state: messages.AckState) -> messages.AckState | None:
         and len(state.program) <= program.VERSION_CHARACTERS
     ):
         return state
-    return _cut(state, limits.ACK_ROLES)
+    return _truncate(state, limits.ACK_ROLES)
 
 
 def fitting_of_node(state: messages.AckState) -> messages.AckState:
-    """Return a worker's ack truncated to the limits. Unlike a server's ack, it may list all roles."""
-    return _cut(state, limits.ROLES)
+    """Return the ack of a worker process truncated to the size limits. Unlike a server's ack, a worker's ack may
+    list all roles.
+    """
+    return _truncate(state, limits.ROLES)
 
 
 def fitting_rows(rows: tuple[messages.Row, ...]) -> tuple[messages.Row, ...]:
@@ -53,12 +60,12 @@ def fitting_rows(rows: tuple[messages.Row, ...]) -> tuple[messages.Row, ...]:
 def fitting_rollup(rollup: messages.Rollup) -> messages.Rollup:
     """Return a site relay's report truncated to `limits.SERVERS` servers, without empty groups."""
     rows, groups = fitting_rows(rollup.rows), []
-    room = limits.SERVERS - len(rows)
+    remaining = limits.SERVERS - len(rows)
     for group in rollup.groups:
-        if servers := group.servers[:room]:
-            own = group.own[: room * messages.OWN_BYTES]
-            groups.append(messages.Group(servers, _cut(group.shared, limits.ACK_ROLES), own))
-            room -= len(servers)
+        if servers := group.servers[:remaining]:
+            own = group.own[: remaining * messages.OWN_BYTES]
+            groups.append(messages.Group(servers, _truncate(group.shared, limits.ACK_ROLES), own))
+            remaining -= len(servers)
     return messages.Rollup(rollup.seq, rollup.full, rows, tuple(groups))
 
 
@@ -70,13 +77,13 @@ def _fitting_row(row: messages.Row) -> messages.Row:
     return msgspec.structs.replace(row, ack=ack, remark=row.remark[: limits.DETAIL_CHARACTERS])
 
 
-def _cut(state: messages.AckState, roles: int) -> messages.AckState:
+def _truncate(state: messages.AckState, roles: int) -> messages.AckState:
     if (
         len(state.digest) <= DIGEST_CHARACTERS
         and len(state.code) <= CODE_CHARACTERS
         and len(state.detail) <= limits.DETAIL_CHARACTERS
         and len(state.roles) <= roles
-        and _is_signed_shortly(state)
+        and _issuer_and_version_fit(state)
         and (not state.roles or all(_fits(role) for role in state.roles))
     ):
         return state
@@ -85,13 +92,13 @@ def _cut(state: messages.AckState, roles: int) -> messages.AckState:
         digest=names.Digest(state.digest[:DIGEST_CHARACTERS]),
         code=state.code[:CODE_CHARACTERS],
         detail=state.detail[: limits.DETAIL_CHARACTERS],
-        roles=tuple(_cut_role(role) for role in state.roles[:roles]),
+        roles=tuple(_truncate_role(role) for role in state.roles[:roles]),
         issuer=state.issuer[:CODE_CHARACTERS],
         program=state.program[: program.VERSION_CHARACTERS],
     )
 
 
-def _is_signed_shortly(state: messages.AckState) -> bool:
+def _issuer_and_version_fit(state: messages.AckState) -> bool:
     """Return whether the ack's CA id and version string are within their length limits."""
     return len(state.issuer) <= CODE_CHARACTERS and len(state.program) <= program.VERSION_CHARACTERS
 
@@ -102,12 +109,12 @@ def _fits(role: messages.RoleAck) -> bool:
         and len(role.code) <= CODE_CHARACTERS
         and len(role.detail) <= limits.DETAIL_CHARACTERS
         and len(role.health) <= CODE_CHARACTERS
-        and role.artifacts == _cut_artifacts(role.artifacts)
-        and role.secrets == _cut_pins(role.secrets)
+        and role.artifacts == _truncate_artifacts(role.artifacts)
+        and role.secrets == _truncate_pins(role.secrets)
     )
 
 
-def _cut_role(role: messages.RoleAck) -> messages.RoleAck:
+def _truncate_role(role: messages.RoleAck) -> messages.RoleAck:
     return messages.RoleAck(
         names.RoleName(role.role[: limits.NAME_CHARACTERS]),
         role.level,
@@ -115,14 +122,14 @@ def _cut_role(role: messages.RoleAck) -> messages.RoleAck:
         role.code[:CODE_CHARACTERS],
         role.detail[: limits.DETAIL_CHARACTERS],
         role.health[:CODE_CHARACTERS],
-        _cut_artifacts(role.artifacts),
-        _cut_pins(role.secrets),
+        _truncate_artifacts(role.artifacts),
+        _truncate_pins(role.secrets),
     )
 
 
-def _cut_artifacts(artifacts: tuple[str, ...]) -> tuple[str, ...]:
+def _truncate_artifacts(artifacts: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(text[:ARTIFACT_CHARACTERS] for text in artifacts[: limits.ARTIFACTS_PER_ROLE])
 
 
-def _cut_pins(pins: tuple[str, ...]) -> tuple[str, ...]:
+def _truncate_pins(pins: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(pin[:PIN_CHARACTERS] for pin in pins[:PINS] if pin.isascii())

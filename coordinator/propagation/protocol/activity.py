@@ -1,10 +1,12 @@
-"""Defines the coordinator's signed message that tells one server which instances are active, and the server's
-response. This module does no I/O.
+"""Defines the signed message in which the coordinator tells one server which program instances are active, and the
+server's response. This module does no I/O.
 
-A message is valid for one run of a server agent. The agent accepts each message at most once, and only in
-ascending order of number. A message carries both the reports of `failover.voting` and, for agents of release
-0.2.0, plain decisions. The lease in such a decision counts from a time that the server itself has reported, so a
-delayed message shortens the lease and never extends it.
+A message is addressed to one server agent, and becomes invalid when that agent restarts. The agent accepts each
+message at most once, and only in ascending order of message number.
+
+A message carries the reports of `failover.voting`. For agents of release 0.2.0, it also carries plain decisions.
+The lease in a plain decision starts at a time that the server itself has reported, so a delayed message shortens
+the lease and never extends it.
 """
 
 import msgspec
@@ -22,7 +24,7 @@ UNKNOWN = "unknown"
 
 
 class Decision(msgspec.Struct, frozen=True, array_like=True):
-    """What one role of the server is to do."""
+    """The coordinator's decision that one role on a server must be active, be a standby or stop."""
 
     role: names.RoleName
     mode: str
@@ -38,7 +40,7 @@ class Decision(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Active(msgspec.Struct, frozen=True, array_like=True):
-    """The active instance of a failover set that the server's programs refer to."""
+    """Identifies the active instance of a failover set, for a server whose programs refer to that set."""
 
     set: str
     server: names.ServerName
@@ -47,7 +49,7 @@ class Active(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Decisions(msgspec.Struct, frozen=True, array_like=True):
-    """All decisions for one server."""
+    """The coordinator's signed failover message for one server."""
 
     server_id: names.ServerId
     boot: int
@@ -65,7 +67,7 @@ class Decisions(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Told(msgspec.Struct, frozen=True, array_like=True):
-    """The reported state of one instance."""
+    """The state of one program instance in a failover set, as its server reports it."""
 
     role: names.RoleName
     mode: str
@@ -88,8 +90,8 @@ class Told(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True):
-    """The server's response: the state of the roles in `Decisions`, read after the server has stored the
-    decisions.
+    """A server's response to the coordinator's failover message (`Decisions`). It contains the state of the roles
+    that the message lists, which the server reads after it has stored the message.
     """
 
     at_s: float
@@ -106,24 +108,26 @@ def signed(signer: signing.Signer, decisions: Decisions) -> bytes:
 
 
 class Sequence:
-    """Checks that one run of a server agent accepts each message once and in order."""
+    """Ensures that a server agent accepts each of the coordinator's failover messages at most once and in order.
+    The state lasts until the agent restarts.
+    """
 
     def __init__(self) -> None:
         self._last = orders.Number()
 
     def taken(self, raw: bytes, keyring: signing.Keyring, server_id: names.ServerId, boot: int) -> Decisions:
-        """Verify and decode a message. Raises `SignatureError` if it is invalid, and `ConflictError` if it is out
-        of date or meant for another server.
+        """Verify and decode a failover message from the coordinator. Raises `SignatureError` if the message is
+        invalid, and `ConflictError` if it is out of date or meant for another server.
         """
         payload = keyring.verify(raw, KIND)
         try:
             decisions = msgspec.msgpack.decode(payload, type=Decisions)
-        except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise errors.SignatureError(
-                f"the coordinator's failover message cannot be read: {redaction.reason(wrong)}"
-            ) from wrong
-        mine = (decisions.server_id, decisions.boot) == (server_id, boot)
-        if not mine or decisions.number <= self._last:
+                f"the coordinator's failover message cannot be read: {redaction.reason(error)}"
+            ) from error
+        is_for_this_agent = (decisions.server_id, decisions.boot) == (server_id, boot)
+        if not is_for_this_agent or decisions.number <= self._last:
             raise errors.ConflictError(
                 "the coordinator's failover message is out of date or was meant for another server"
             )

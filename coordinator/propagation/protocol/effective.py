@@ -1,14 +1,19 @@
-"""Decides which of a target's revisions a server runs. The coordinator, server agents and workers all use this
-pure logic.
+"""Decides which revision a server runs, given the signed target. The coordinator, the server agents and the worker
+processes all use this logic, which does no I/O.
 
-Every server runs the active revision, with two exceptions. During a staged rollout, the servers in `Target.early`
-run the prepared revision. With `Target.unconfirmed`, each server reverts to the previous revision when its
-confirmation timeout expires. With `Target.window`, a server may keep an earlier revision for a while; the server agent
-decides that.
+Every server runs the active revision, with these exceptions:
 
-Invariants: raising `Early.below` never moves a server back to the active revision. `share` returns the threshold
-that selects exactly the requested number of servers. If a target has neither field, every server runs its active
-revision.
+- During a staged rollout, the servers in `Target.early` run the prepared revision.
+- If `Target.unconfirmed` is set, each server reverts to the previous revision when its confirmation timeout
+  expires.
+- If `Target.window` is set, a server may keep an earlier revision until its maintenance window. The server agent
+  makes that decision.
+
+Invariants:
+
+- Raising `Early.below` never moves a server back to the active revision.
+- `share` returns the threshold that selects exactly the requested number of servers.
+- If a target has neither `early` nor `unconfirmed`, this module selects the active revision for every server.
 """
 
 import hashlib
@@ -30,7 +35,9 @@ POSITIONS = 1 << 32
 
 
 class Began(msgspec.Struct, frozen=True, array_like=True):
-    """When a server accepted an unconfirmed revision. The server stores this durably."""
+    """Records when a server accepted an unconfirmed revision, which starts the confirmation timeout. The server
+    stores this record durably.
+    """
 
     version: names.Version
     machine: str
@@ -40,12 +47,12 @@ class Began(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Kept(msgspec.Struct, frozen=True, array_like=True):
-    """The revision that a server runs under a target with a maintenance window. The server stores this durably, so
-    that a reboot does not start the newer revision early.
+    """Records which revision a server runs while its updates are restricted to a maintenance window. The server
+    stores this record durably, so that a reboot does not start the newer revision early.
     """
 
     under: names.Serial
-    """The newest target for which this record is valid."""
+    """The serial number of the newest target for which this record is valid."""
     signed: tuple[bytes, ...]
     """The signed target and revision record that the worker processes have."""
     runs: objects.Pointer | None
@@ -66,7 +73,9 @@ def running(
 
 
 def is_early(target: objects.Target, server: names.ServerId, site: names.SiteName) -> bool:
-    """Return whether the target lets this server run the prepared revision before its activation."""
+    """Return whether a staged rollout has reached this server, so that it runs the prepared revision before that
+    revision is activated.
+    """
     early = target.early
     if early is None or target.prepared is None:
         return False
@@ -76,34 +85,39 @@ def is_early(target: objects.Target, server: names.ServerId, site: names.SiteNam
 
 
 def others(target: objects.Target) -> tuple[objects.Pointer, ...]:
-    """Return the revisions other than the active one that a server may have to run."""
+    """Return the revisions besides the active revision that a server may have to run: the prepared revision, and
+    the revision to revert to if the active revision is not confirmed.
+    """
     previous = None if target.unconfirmed is None else target.unconfirmed.previous
     return tuple(pointer for pointer in (target.prepared, previous) if pointer is not None)
 
 
 def named(target: objects.Target, digest: str) -> objects.Pointer | None:
-    """Return the revision among `others(target)` that has this digest, if any."""
+    """Return the target's prepared revision or its revision to revert to, whichever has this digest. Return None if
+    neither has the digest.
+    """
     return next((pointer for pointer in others(target) if pointer.digest == digest), None)
 
 
 def version(target: objects.Target, pointer: objects.Pointer) -> names.Version:
-    """Return the version of one of the target's revisions."""
+    """Return the full version (generation and revision number) of a revision to which the target refers."""
     return names.Version(target.generation, pointer.revision)
 
 
 def position(generation: int, revision: int, server: names.ServerId) -> int:
-    """Return a server's rank in a staged rollout, from 0 to 2^32 - 1. Each prepared revision orders the servers
-    differently.
+    """Return the hash value, from 0 to 2^32 - 1, that determines how early a staged rollout reaches a server. Each
+    prepared revision orders the servers differently.
     """
     digest = hashlib.sha256(f"{generation}.{revision}/{server}".encode()).digest()
     return int.from_bytes(digest[:4], "big")
 
 
 def share(generation: int, revision: int, servers: Collection[names.ServerId], count: int) -> int:
-    """Return the value of `Early.below` with which exactly `count` of `servers` run the prepared revision.
+    """Return the threshold (`Early.below`) with which a staged rollout selects exactly `count` of `servers` to run
+    the prepared revision.
 
-    One extra server is selected if it has the same position as the last one. With 10,000 servers, that happens
-    about once in 400,000 times.
+    If another server has the same hash position as the last selected server, it is selected too. With 10,000
+    servers, such a collision happens about once in 400,000 calls.
     """
     if count <= 0:
         return 0

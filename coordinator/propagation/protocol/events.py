@@ -1,4 +1,6 @@
-"""Inputs and outputs of the state machines. The package docstring describes their order."""
+"""Defines the inputs and outputs of the state machines that distribute the configuration. The docstring of the
+`propagation` package describes the order in which a driver must handle them.
+"""
 
 import enum
 from collections.abc import Callable, Mapping
@@ -10,7 +12,9 @@ from coordinator.propagation.protocol import messages
 
 
 class Parent(msgspec.Struct, frozen=True):
-    """The address of a parent: the expected server at an address and port, or a Unix socket path (then `port` is 0)."""
+    """The address of a parent, and the name of the server that is expected there. If `port` is 0, `address` is the
+    path of a Unix socket.
+    """
 
     server: names.ServerName
     address: str
@@ -32,7 +36,7 @@ class Tick(msgspec.Struct, frozen=True):
 
 
 class Proof(msgspec.Struct, frozen=True):
-    """What the connection has established about the peer, apart from its id."""
+    """The facts about a peer, other than its id, that were established when the connection was authenticated."""
 
     key: str = ""
     """The digest of the peer's public key, in the form that membership records use. It is empty without TLS."""
@@ -92,8 +96,8 @@ class Gone(msgspec.Struct, frozen=True):
 
 
 class Stored(msgspec.Struct, frozen=True):
-    """The result of `Store`. Normally the batch is now durable. If `problem` is set, which is possible only with
-    `Store.spare`, nothing was stored.
+    """An input that reports the result of a `Store` output. If `problem` is empty, the data is now durable. If
+    `problem` is set, nothing was stored, which can happen only if `Store.spare` was set.
     """
 
     ticket: int
@@ -103,7 +107,9 @@ class Stored(msgspec.Struct, frozen=True):
 
 
 class Judged(msgspec.Struct, frozen=True):
-    """The result of `Judge`: the reason to reject the document, or None if it is valid."""
+    """An input that reports the result of validating a document in the background (`Judge`). `refusal` is the
+    reason to reject the document, or None if the document is valid.
+    """
 
     digest: names.Digest
     refusal: Refusal | None
@@ -113,7 +119,9 @@ class Judged(msgspec.Struct, frozen=True):
 
 
 class Dial(msgspec.Struct, frozen=True):
-    """Connect to `parent` after a random delay of at most `delay_s`; respond with `Opened` or `DialFailed`."""
+    """Tells the driver to connect to `parent` after a random delay of at most `delay_s`. The driver reports the
+    result as `Opened` or `DialFailed`.
+    """
 
     dial: int
     parent: Parent
@@ -121,7 +129,7 @@ class Dial(msgspec.Struct, frozen=True):
 
 
 class Send(msgspec.Struct, frozen=True):
-    """Send one frame on one or more connections, encoding it only once."""
+    """Tells the driver to send one frame on one or more connections. The frame is encoded only once."""
 
     links: tuple[names.LinkId, ...]
     frame: messages.AnyFrame
@@ -130,7 +138,7 @@ class Send(msgspec.Struct, frozen=True):
 
 
 class Authenticated(msgspec.Struct, frozen=True):
-    """The peer is authenticated: large frames are allowed from here on."""
+    """Tells the driver that the peer of a connection is authenticated, and may now send large frames."""
 
     link: names.LinkId
     documents: bool = False
@@ -142,14 +150,19 @@ class Authenticated(msgspec.Struct, frozen=True):
 
 
 class Close(msgspec.Struct, frozen=True):
-    """Close the connection. No `Gone` is expected afterwards, but a late one is harmless."""
+    """Tells the driver to close a connection. The state machine does not expect a `Gone` input for that connection
+    afterwards, but tolerates one.
+    """
 
     link: names.LinkId
     reason: str
 
 
 class Store(msgspec.Struct, frozen=True):
-    """Atomically replace the cached `objects` by key and add `body`. Respond with `Stored` once both are durable."""
+    """Tells the driver to atomically write signed objects and a document (`body`) to the local configuration cache.
+    Each object replaces the cached object with the same key. The driver responds with `Stored` once the data is
+    durable.
+    """
 
     ticket: int
     objects: Mapping[str, bytes]
@@ -167,7 +180,9 @@ class Store(msgspec.Struct, frozen=True):
 
 
 class Judge(msgspec.Struct, frozen=True):
-    """Validate a large prepared `body` in the background, and respond with `Judged`."""
+    """Tells the driver to validate the large document of a prepared revision in the background. The driver reports
+    the result as `Judged`.
+    """
 
     digest: names.Digest
     body: bytes
@@ -175,7 +190,9 @@ class Judge(msgspec.Struct, frozen=True):
 
 
 class Accepted(msgspec.Struct, frozen=True):
-    """Tells the caller that this version is stored durably and is active, so the caller must run it."""
+    """Tells the caller that this configuration version is active and has been stored durably. The caller must now
+    apply it.
+    """
 
     version: names.Version
     digest: names.Digest
@@ -183,7 +200,7 @@ class Accepted(msgspec.Struct, frozen=True):
 
 
 class Severity(enum.StrEnum):
-    """The log level of a note."""
+    """The level of a log entry (`Note`) that a state machine emits."""
 
     INFO = "info"
     WARNING = "warning"

@@ -27,7 +27,9 @@ HEADER_BYTES = 4
 
 
 class Greeting(msgspec.Struct, frozen=True, array_like=True):
-    """The server's first message."""
+    """The first message that a server sends to a joining machine. It contains the cluster's CA certificates and the
+    server's time.
+    """
 
     protocol: int
     roots: tuple[bytes, ...]
@@ -37,7 +39,7 @@ class Greeting(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True):
-    """The only message that the joining machine sends."""
+    """A machine's request to join the cluster, which is the only message that the machine sends."""
 
     line: str
     """The id of the join token."""
@@ -57,7 +59,9 @@ class Carried(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True):
-    """The response from the coordinator, or from a relay that cannot reach it. `code` is empty on success."""
+    """The response to a join request. It comes from the coordinator, or from a site relay that cannot reach the
+    coordinator. `code` is empty on success.
+    """
 
     code: str
     data: bytes
@@ -65,14 +69,16 @@ class Answer(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Sealed(msgspec.Struct, frozen=True):
-    """An encoded `Grant`, with proof that the sender can derive the join token's secret."""
+    """The coordinator's response to a successful join request: an encoded `Grant`, and an HMAC that proves that the
+    sender knows the join token's secret.
+    """
 
     grant: bytes
     proof: bytes
 
 
 class Grant(msgspec.Struct, frozen=True):
-    """The identity of a new server."""
+    """The certificate, membership record and other data that the coordinator issues to a newly joined server."""
 
     server_id: names.ServerId
     name: names.ServerName
@@ -86,7 +92,7 @@ class Grant(msgspec.Struct, frozen=True):
 
 
 class Leave(msgspec.Struct, frozen=True, array_like=True):
-    """A server's signed request to leave."""
+    """A server's signed request to leave the cluster permanently."""
 
     server_id: names.ServerId
     public: bytes
@@ -96,7 +102,7 @@ class Leave(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Left(msgspec.Struct, frozen=True):
-    """What the coordinator knows about the server that is leaving."""
+    """The coordinator's response to a server's request to leave the cluster."""
 
     name: str
     placed: bool
@@ -132,32 +138,34 @@ def encode(word: msgspec.Struct) -> bytes:
 
 
 def greeting(payload: bytes) -> Greeting:
-    """Decode a greeting. Like the other decoders, this raises `ProtocolError` if the payload is malformed."""
-    return _decoded(_GREETING, payload)
+    """Decode the server's greeting to a joining machine. Raises `ProtocolError` if the payload is malformed, as do
+    all decoders in this module.
+    """
+    return _decode(_GREETING, payload)
 
 
 def request(payload: bytes) -> Request:
-    return _decoded(_REQUEST, payload)
+    return _decode(_REQUEST, payload)
 
 
 def carried(payload: bytes) -> Carried:
-    return _decoded(_CARRIED, payload)
+    return _decode(_CARRIED, payload)
 
 
 def answer(payload: bytes) -> Answer:
-    return _decoded(_ANSWER, payload)
+    return _decode(_ANSWER, payload)
 
 
 def grant(payload: bytes) -> Grant:
-    return _decoded(_GRANT, payload)
+    return _decode(_GRANT, payload)
 
 
 def leave(payload: bytes) -> Leave:
-    return _decoded(_LEAVE, payload)
+    return _decode(_LEAVE, payload)
 
 
-def _decoded(decoder: "msgspec.msgpack.Decoder[_Word]", payload: bytes) -> _Word:
+def _decode(decoder: "msgspec.msgpack.Decoder[_Word]", payload: bytes) -> _Word:
     try:
         return decoder.decode(payload)
-    except _UNREADABLE as wrong:
-        raise errors.ProtocolError(f"received a malformed join message ({redaction.reason(wrong)})") from None
+    except _UNREADABLE as error:
+        raise errors.ProtocolError(f"received a malformed join message ({redaction.reason(error)})") from None

@@ -19,14 +19,14 @@ PROTOCOL = 4
 `versions` describes the differences.
 """
 GREETING = 1
-"""The value of the `protocol` field in every greeting. It stays fixed, because a peer with protocol 1 rejects
-values above 2.
+"""The value of the `protocol` field in every `Hello` and `Welcome`. The value stays fixed, because a peer with
+protocol 1 rejects values above 2.
 """
 
 
 class Level(enum.IntEnum):
-    """How far a server, worker or role has come with one revision. The level is lowered as soon as its condition
-    no longer holds.
+    """The progress of a server, worker process or role with one revision. The level can also decrease, as soon as
+    the condition for the higher level no longer holds.
     """
 
     NONE = 0
@@ -38,7 +38,7 @@ class Level(enum.IntEnum):
 
     @classmethod
     def _missing_(cls, value: object) -> "Level | None":
-        """Treat an unknown level from a newer version as no progress."""
+        """Treat an unknown level, which a newer version of Tiercast may send, as no progress."""
         return cls.NONE if isinstance(value, int) else None
 
     @property
@@ -57,13 +57,15 @@ class Outcome(enum.StrEnum):
 
     @classmethod
     def _missing_(cls, value: object) -> "Outcome | None":
-        """Treat an unknown outcome from a newer version as `ok`. The level still shows the progress."""
+        """Treat an unknown outcome, which a newer version of Tiercast may send, as `ok`. The level in the same ack
+        still shows the progress.
+        """
         return cls.OK if isinstance(value, str) else None
 
 
 STALE = "stale"
-"""The ack code of a connected server that has waited too long for a freshness object, or for the objects that a
-freshness object announced.
+"""The ack code of a connected server that has waited too long for a coordinator heartbeat, or for the objects that
+a coordinator heartbeat announced.
 """
 REFUSES = "objects_refused"
 """The ack code of a server whose parent sends objects that fail verification. The server keeps running the last
@@ -86,7 +88,9 @@ WINDOW_CLOSED = "window_closed"
 rest of the ack describes the revision that is still running.
 """
 TURN_PENDING = "turn_pending"
-"""Like `WINDOW_CLOSED`, but the window is open and the server waits for other replicas or for an operator."""
+"""The ack code of a server whose maintenance window is open, but which waits for other replicas or for an operator
+before it starts the newer revision. The rest of the ack describes the revision that is still running.
+"""
 REPLICAS_DOWN = "replicas_down"
 """Like `TURN_PENDING`, but the site relay has denied the restart because too few other replicas are up."""
 DEFERRING = frozenset({WINDOW_CLOSED, TURN_PENDING, REPLICAS_DOWN})
@@ -95,7 +99,7 @@ ARTIFACT_DAMAGED = "artifact_damaged"
 
 
 class ChildKind(enum.StrEnum):
-    """The kind of a child; determines what it may see and report."""
+    """The kind of process that connects to a parent. The kind determines what the child may read and report."""
 
     IC = "ic"
     SHELL = "shell"
@@ -135,8 +139,8 @@ class RoleAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The complete state of one server. An ack is state, not an event: it replaces every ack with a lower
-    `epoch`.
+    """The content of a server's acknowledgement, which is its complete state with respect to one revision. An ack
+    describes a state, not an event, so it replaces every ack with a lower `epoch`.
     """
 
     # MIC keeps one per server. They contain no cycles, so the garbage collector can skip them (`gc=False`).
@@ -175,7 +179,9 @@ OWN_BYTES = 16
 
 
 class Group(msgspec.Struct, frozen=True, array_like=True):
-    """Connected servers that have no warning and whose acks differ only in their per-server parts."""
+    """A compact part of a site relay's report. It lists connected servers that have no warning and that report the
+    same progress, and stores the common content of their acks only once.
+    """
 
     servers: tuple[names.ServerId, ...]
     shared: AckState
@@ -195,7 +201,9 @@ class Frame(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Hello(Frame, frozen=True, tag=1):
-    """The child's first frame."""
+    """The first frame that a child sends to a parent. It identifies the child and lists the serial numbers of the
+    objects that the child has.
+    """
 
     protocol: int
     cluster: names.ClusterId
@@ -255,7 +263,9 @@ class Chunk(Frame, frozen=True, tag=3):
 
 
 class Offer(Frame, frozen=True, tag=4):
-    """Signed objects that are newer than the peer's serial numbers. A small document may be included."""
+    """A frame with signed objects that are newer than those of the peer. It may also contain the document, if the
+    document is small.
+    """
 
     objects: tuple[bytes, ...]
     body: Chunk | None
@@ -272,8 +282,8 @@ class Offer(Frame, frozen=True, tag=4):
 
 
 class Pull(Frame, frozen=True, tag=5):
-    """Requests the chunk of the document `digest` at `offset`, as a delta against `base` if the parent can
-    provide one.
+    """Requests the chunk at `offset` of the document that has this `digest`. If the parent also has the document
+    `base`, it may respond with a delta against that document.
     """
 
     digest: names.Digest
@@ -288,8 +298,8 @@ class Ack(Frame, frozen=True, tag=6):
 
 
 class Rollup(Frame, frozen=True, tag=7):
-    """A site relay's report on the servers that are or were connected to it. If `full` is set, it replaces all
-    earlier reports.
+    """A site relay's report on the servers that are or were connected to the relay. If `full` is set, the report
+    replaces all earlier reports.
     """
 
     seq: int
@@ -303,10 +313,12 @@ class Rollup(Frame, frozen=True, tag=7):
 
 
 class Heartbeat(Frame, frozen=True, tag=8):
-    """Shows that the connection is alive. It also carries serial numbers, so that the peer notices lost frames."""
+    """A periodic frame that shows that the connection is alive. It also carries serial numbers, from which the peer
+    can detect lost frames.
+    """
 
     fresh: bytes
-    """The coordinator's signed freshness object, relayed unchanged, or empty if none is known. A child sets it
+    """The signed coordinator heartbeat, relayed unchanged, or empty bytes if none is known. A child sets this field
     only to report a store position (see `store_signs`).
     """
     numbers: objects.Numbers
@@ -320,8 +332,8 @@ class Heartbeat(Frame, frozen=True, tag=8):
 
 
 class Ask(Frame, frozen=True, tag=9):
-    """Part of a request. If `server` is set, the request is relayed to that server; otherwise the peer itself
-    responds.
+    """A frame that carries a request, or one part of a large request. If `server` is set, the receiver relays the
+    request to that server. Otherwise the receiver responds itself.
     """
 
     id: int
@@ -332,7 +344,7 @@ class Ask(Frame, frozen=True, tag=9):
 
 
 class Answer(Frame, frozen=True, tag=10):
-    """Part of a response. `code` is empty on success."""
+    """A frame that carries a response, or one part of a large response. `code` is empty on success."""
 
     id: int
     code: str
@@ -341,8 +353,8 @@ class Answer(Frame, frozen=True, tag=10):
 
 
 class Newest(Frame, frozen=True, tag=11):
-    """Requests a resynchronisation. A parent responds by offering everything newer than `numbers`. A child
-    responds with its ack or a full `Rollup` frame.
+    """Asks the peer to resend data that was lost. A parent responds by offering all objects that are newer than
+    `numbers`. A child responds with its ack or, if it is a site relay, with a full `Rollup`.
     """
 
     numbers: objects.Numbers
@@ -362,7 +374,9 @@ class Bye(Frame, frozen=True, tag=12):
 
 
 class SplitAck(Frame, frozen=True, gc=False, tag=13):
-    """An ack encoded so that only its last bytes differ between servers; see `split_acks`."""
+    """An ack in a compact form, in which only the last bytes differ between servers that report the same progress.
+    See `split_acks`.
+    """
 
     shared: AckState
     own: Annotated[bytes, msgspec.Meta(min_length=OWN_BYTES, max_length=OWN_BYTES)]

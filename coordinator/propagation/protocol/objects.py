@@ -1,10 +1,10 @@
 """Defines the payloads of the signed objects that are sent from tier to tier.
 
-Each payload is wrapped in a `trust.signing.Envelope`. The payload of the `trust` object is
+Each payload is wrapped in a `trust.signing.Envelope`. The payload of the trust bundle is defined elsewhere, as
 `trust.signing.TrustBody`.
 
-Invariant: objects of one kind are ordered only by their `Serial` (generation, seq). Two different objects with
-the same serial are a conflict.
+Invariant: objects of one kind are ordered only by their `Serial` (generation, seq). If two different objects have
+the same serial number, they are in conflict.
 """
 
 import enum
@@ -35,7 +35,9 @@ class Pointer(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Early(msgspec.Struct, frozen=True, array_like=True):
-    """The servers that run the prepared revision before it is active; `effective.running` reads it."""
+    """Selects the servers that a staged rollout has reached, which run the prepared revision before it becomes
+    active. `effective.running` evaluates the selection.
+    """
 
     sites: tuple[names.SiteName, ...] = ()
     servers: tuple[names.ServerId, ...] = ()
@@ -45,8 +47,8 @@ class Early(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Unconfirmed(msgspec.Struct, frozen=True, array_like=True):
-    """Marks the active revision as unconfirmed. A server that receives no confirmation automatically reverts to
-    `previous`.
+    """Marks the active revision as unconfirmed. If a server receives no confirmation in time, it automatically
+    reverts to the revision `previous`.
     """
 
     previous: Pointer
@@ -60,22 +62,26 @@ class Unconfirmed(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Hold(msgspec.Struct, frozen=True, array_like=True):
-    """The servers that must not start a waiting revision even though their maintenance window is open."""
+    """Selects the servers that must not start a pending revision yet, even if their maintenance window is open."""
 
     everyone: bool = False
     servers: tuple[names.ServerId, ...] = ()
-    """At most `limits.EARLY_SERVERS` servers."""
+    """The individual servers that must wait, at most `limits.EARLY_SERVERS`."""
 
 
 class Window(msgspec.Struct, frozen=True, array_like=True):
-    """Tells each server to keep its current revision until the maintenance window of its site is open. Servers
-    before protocol 4 ignore it.
+    """Tells each server to keep its current revision until the maintenance window of its site is open. Servers with
+    a protocol version below 4 ignore this setting.
     """
 
     period: str
-    """The daily window in local time, such as `22:00-05:00`. If it is empty, the servers only take turns."""
+    """The daily window in local time, such as `22:00-05:00`. If it is empty, there is no time restriction, but the
+    servers still restart in turn.
+    """
     keep: int = 0
-    """How many replicas stay up. `config.replica_sets.turns` derives the order of the restarts from it."""
+    """The number of replicas that must stay up. `config.replica_sets.turns` derives the order of the restarts from
+    this number.
+    """
     keep_per: str = ""
     hold: Hold = Hold()
     promoted: tuple[names.ServerName, ...] = ()
@@ -85,7 +91,9 @@ class Window(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Target(msgspec.Struct, frozen=True, array_like=True):
-    """Identifies the active revision and the prepared one. The active coordinator signs it."""
+    """The object that says which revision is active and which revision is prepared. The active coordinator signs
+    it.
+    """
 
     generation: int
     seq: int
@@ -109,8 +117,8 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def published_mode(self) -> bool | None:
-        """Return `compatible`, or None if release 0.1.0 issued the target. Only that release leaves `record`
-        empty.
+        """Return whether the system is in compatibility mode according to this target. Return None if release 0.1.0
+        issued the target. Such a target is recognised by its empty `record` field.
         """
         return self.compatible if self.record else None
 
@@ -119,8 +127,11 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
         return names.Version(self.generation, self.active.revision)
 
     def follows(self, other: "Target") -> bool:
-        """Return whether this target has the same generation as `other`, and both a higher serial and a higher
-        revision. If not, the caller must compare `serial` and `version` separately.
+        """Return whether this target is a plain successor of `other`, which means that it has the same generation,
+        a higher serial number and a higher revision.
+
+        A result of False does not mean that this target is older. To find that out, the caller must compare
+        `serial` and `version` separately.
         """
         return (
             self.generation == other.generation
@@ -161,12 +172,12 @@ class AdmissionState(enum.StrEnum):
 
     @classmethod
     def _missing_(cls, value: object) -> "AdmissionState | None":
-        """Treat an unknown state from a newer version as `parked`."""
+        """Treat an unknown membership state, which a newer version of Tiercast may send, as unassigned (`parked`)."""
         return cls.PARKED if isinstance(value, str) else None
 
 
 class ParentAddress(msgspec.Struct, frozen=True, array_like=True):
-    """An address for a server's first connection, before it has a document."""
+    """The address of a parent to which a server can connect before it has received a document."""
 
     server: names.ServerName
     address: str
@@ -174,8 +185,8 @@ class ParentAddress(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Admission(msgspec.Struct, frozen=True, array_like=True):
-    """A server's membership record. All records share one `seq` counter, so a single number serves as a cursor
-    over them.
+    """A server's membership record. The records of all servers are numbered from one `seq` counter, so a single
+    serial number tells a parent which records a child already has.
     """
 
     generation: int
@@ -194,8 +205,8 @@ class Admission(msgspec.Struct, frozen=True, array_like=True):
     """The digest of the server's former key, which stays valid until the server reports that it uses the new one."""
 
     def names_key(self, digest: str) -> bool:
-        """Return whether a peer with this public key is accepted as this server. If the record specifies no key,
-        the server id is enough.
+        """Return whether the public key with this digest may authenticate as this server. If the membership record
+        specifies no key, any key is accepted, and the server id alone identifies the server.
         """
         return not self.key_digest or digest in {self.key_digest, self.former or self.key_digest}
 
@@ -205,7 +216,7 @@ class Admission(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StorePoint(msgspec.Struct, frozen=True, array_like=True):
-    """The commit position of the store at the time when the coordinator signed a freshness object."""
+    """The commit position of the store at the time when the coordinator signed a heartbeat."""
 
     group: str
     """Identifies one history of the store. Positions from different histories cannot be compared."""
@@ -214,8 +225,8 @@ class StorePoint(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Fresh(msgspec.Struct, frozen=True, array_like=True):
-    """The coordinator's periodic signed heartbeat, also called the freshness object. A receiver ignores it unless
-    its (generation, term, count) is higher than that of the previous one.
+    """The coordinator's periodic signed heartbeat, which every tier relays. A receiver ignores the heartbeat unless
+    its (generation, term, count) is higher than that of the previous heartbeat.
     """
 
     generation: int
@@ -236,7 +247,9 @@ class Fresh(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Numbers(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The highest serial number held for each kind of object."""
+    """The highest serial number of each kind of signed object. A parent and a child exchange these numbers to find
+    out which objects the child lacks.
+    """
 
     target: names.Serial = names.NO_SERIAL
     trust: names.Serial = names.NO_SERIAL
@@ -244,7 +257,7 @@ class Numbers(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 def encode(content: msgspec.Struct) -> bytes:
-    """Return the payload to sign."""
+    """Encode the content of an object as msgpack, which gives the payload that the coordinator signs."""
     return msgspec.msgpack.encode(content)
 
 
@@ -268,5 +281,7 @@ def decode_admission(payload: bytes) -> Admission:
 
 
 def decode_fresh(payload: bytes) -> Fresh:
-    """Decode a freshness object. Raises `msgspec.ValidationError` or `DecodeError` if the payload is malformed."""
+    """Decode the payload of a coordinator heartbeat. Raises `msgspec.ValidationError` or `DecodeError` if the
+    payload is malformed.
+    """
     return _FRESH.decode(payload)

@@ -1,8 +1,10 @@
-"""Defines the commands (orders) that the coordinator sends to a single server. They are signed, so a relay cannot
-forge one.
+"""Defines the commands (orders) that the coordinator sends to a single server, such as the command to restart a
+role. The coordinator signs each command, so a relay cannot forge commands.
 
-Invariants: an order is valid for one server and one run of its server agent. It cannot be replayed, because its
-number must be higher than that of every earlier order.
+Invariants:
+
+- A command is valid for only one server, and becomes invalid when that server's agent restarts.
+- A command cannot be replayed, because its number must be higher than that of every earlier command.
 """
 
 from typing import TypeVar
@@ -20,7 +22,9 @@ KIND = "order"
 
 
 class Number(msgspec.Struct, frozen=True, array_like=True, order=True):
-    """The number of an order, which keeps increasing across leader changes."""
+    """The sequence number of a coordinator's command to a server. The numbers keep increasing across leader
+    changes.
+    """
 
     generation: int = 0
     term: int = 0
@@ -28,7 +32,7 @@ class Number(msgspec.Struct, frozen=True, array_like=True, order=True):
 
 
 class Order(msgspec.Struct, frozen=True, array_like=True):
-    """An order to restart a role."""
+    """The coordinator's command to a server to restart a role."""
 
     server_id: names.ServerId
     boot: int
@@ -42,7 +46,9 @@ STORE_KIND = "store-order"
 
 
 class StoreOrder(msgspec.Struct, frozen=True, array_like=True):
-    """An order to copy the coordinator's store, or to delete the coordinator data on this server."""
+    """The coordinator's command to a server to copy the coordinator's store, or to delete its local coordinator
+    data.
+    """
 
     server_id: names.ServerId
     boot: int
@@ -60,14 +66,14 @@ JOB_KIND = "job-order"
 
 
 class JobOrder(msgspec.Struct, frozen=True, array_like=True):
-    """An order to run a job once."""
+    """The coordinator's command to a server to run a job once."""
 
     server_id: names.ServerId
     boot: int
     number: Number
     role: names.RoleName
     run: str
-    """The id of the run. Several orders with the same id start only one run."""
+    """The id of the job run. If several commands have the same id, the job runs only once."""
 
 
 def signed(signer: signing.Signer, order: Order | StoreOrder | JobOrder) -> bytes:
@@ -76,7 +82,9 @@ def signed(signer: signing.Signer, order: Order | StoreOrder | JobOrder) -> byte
 
 
 class Orders:
-    """Verifies orders, and remembers the last one that this server agent has accepted since it started."""
+    """Verifies the coordinator's signed commands on a server. To prevent replays, it remembers the number of the
+    last command accepted since the server agent started.
+    """
 
     def __init__(self) -> None:
         self._last = Number()
@@ -84,26 +92,32 @@ class Orders:
     def taken(
         self, raw: bytes, keyring: signing.Keyring, server_id: names.ServerId, boot: int
     ) -> names.RoleName:
-        """Verify a restart order and return the role to restart. Raises `SignatureError` if the order is invalid,
-        and `ConflictError` if it is out of date or meant for another server.
+        """Verify a signed command to restart a role, and return the role's name. Raises `SignatureError` if the
+        command is invalid, and `ConflictError` if it is out of date or meant for another server.
         """
-        order = _decoded(keyring.verify(raw, KIND), Order)
-        self._follow(order, server_id, boot)
+        order = _decode(keyring.verify(raw, KIND), Order)
+        self._check_and_record(order, server_id, boot)
         return order.role
 
     def store(self, raw: bytes, keyring: signing.Keyring, server_id: names.ServerId, boot: int) -> StoreOrder:
-        """Verify and return an order about the store. Raises the same errors as `taken`."""
-        order = _decoded(keyring.verify(raw, STORE_KIND), StoreOrder)
-        self._follow(order, server_id, boot)
+        """Verify and return a signed command to copy or delete the coordinator's store. Raises `SignatureError` if
+        the command is invalid, and `ConflictError` if it is out of date or meant for another server.
+        """
+        order = _decode(keyring.verify(raw, STORE_KIND), StoreOrder)
+        self._check_and_record(order, server_id, boot)
         return order
 
     def job(self, raw: bytes, keyring: signing.Keyring, server_id: names.ServerId, boot: int) -> JobOrder:
-        """Verify and return an order to run a job. Raises the same errors as `taken`."""
-        order = _decoded(keyring.verify(raw, JOB_KIND), JobOrder)
-        self._follow(order, server_id, boot)
+        """Verify and return a signed command to run a job. Raises `SignatureError` if the command is invalid, and
+        `ConflictError` if it is out of date or meant for another server.
+        """
+        order = _decode(keyring.verify(raw, JOB_KIND), JobOrder)
+        self._check_and_record(order, server_id, boot)
         return order
 
-    def _follow(self, order: Order | StoreOrder | JobOrder, server_id: names.ServerId, boot: int) -> None:
+    def _check_and_record(
+        self, order: Order | StoreOrder | JobOrder, server_id: names.ServerId, boot: int
+    ) -> None:
         if (order.server_id, order.boot) != (server_id, boot) or order.number <= self._last:
             raise errors.ConflictError(
                 "the coordinator's command is out of date or was meant for another server"
@@ -111,10 +125,10 @@ class Orders:
         self._last = order.number
 
 
-def _decoded(payload: bytes, kind: type[_Kind]) -> _Kind:
+def _decode(payload: bytes, kind: type[_Kind]) -> _Kind:
     try:
         return msgspec.msgpack.decode(payload, type=kind)
-    except (msgspec.DecodeError, UnicodeDecodeError) as wrong:
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise errors.SignatureError(
-            f"the coordinator's command cannot be read: {redaction.reason(wrong)}"
-        ) from wrong
+            f"the coordinator's command cannot be read: {redaction.reason(error)}"
+        ) from error

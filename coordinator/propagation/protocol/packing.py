@@ -1,8 +1,11 @@
 """Compresses the frames between a site relay and a remote coordinator. This module does no I/O.
 
-Most of a roll-up is the IDs of the site's servers, and offers and heartbeats also repeat much of the previous
-ones. The packed frames in one direction of a connection therefore form one deflate stream. The payload of a packed
-frame is `MARK`, followed by the stream up to a flush. Only peers with protocol 4 or newer are sent such frames.
+A relay's report consists mostly of the IDs of the site's servers, which repeat in every report. Offers and
+heartbeats also repeat much of their predecessors. To exploit the repetition, all compressed (packed) frames in one
+direction of a connection form one deflate stream.
+
+The payload of a packed frame is the byte `MARK`, followed by the stream's output up to a flush. Packed frames are
+sent only to peers with protocol 4 or newer.
 """
 
 import zlib
@@ -17,7 +20,7 @@ SMALL_WINDOW_BITS = 12
 
 
 class Packer:
-    """The sending end of one connection's stream."""
+    """Compresses the outgoing frames of one connection as a single deflate stream."""
 
     def __init__(self, window_bits: int = zlib.MAX_WBITS) -> None:
         self._stream = zlib.compressobj(wbits=-window_bits, memLevel=window_bits - 7)
@@ -31,7 +34,7 @@ class Packer:
 
 
 class Unpacker:
-    """The receiving end of one connection's stream."""
+    """Decompresses the incoming frames of one connection, which form a single deflate stream."""
 
     def __init__(self) -> None:
         self._stream = zlib.decompressobj(wbits=-zlib.MAX_WBITS)

@@ -1,7 +1,7 @@
 """Defines which objects a child may read and which frames it may send. Anything that is not listed is denied.
 
-Every child may send a hello, heartbeats, requests and `Newest`. Each parent has its own table of allowed
-operations.
+Every child may send a hello, heartbeats, requests and the `Newest` frame. Each kind of parent has its own table of
+the operations that a request may invoke.
 """
 
 import enum

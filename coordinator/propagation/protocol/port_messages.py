@@ -7,7 +7,9 @@ PLACES = 100
 
 
 class Asked(msgspec.Struct, frozen=True):
-    """The addresses and ports on which roles are going to listen."""
+    """A request to check whether the addresses and ports on which roles are going to listen are available on a
+    server.
+    """
 
     places: tuple[tuple[str, int], ...]
 
@@ -22,6 +24,6 @@ class Place(msgspec.Struct, frozen=True):
 
 
 class Held(msgspec.Struct, frozen=True):
-    """The requested addresses and ports that are unavailable."""
+    """A server's response to a port check, which lists the requested addresses and ports that are unavailable."""
 
     places: tuple[Place, ...]

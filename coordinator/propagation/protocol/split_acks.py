@@ -1,11 +1,14 @@
-"""Splits a healthy server's ack into a part that all servers share and a per-server part. This module has no
-state.
+"""Splits a healthy server's ack into a part that all servers share and a per-server part. This module has no state.
 
-The acks for one revision differ only in their epoch and in the serial number of the server's membership record. A
-site relay therefore decodes, checks and reports the shared part only once.
+The acks of healthy servers for one revision differ only in their epoch (boot counter and sequence number) and in
+the serial number of the server's membership record. With split acks, a site relay decodes, checks and reports the
+shared part only once.
 
-Invariants: `joined(split(ack)) == ack`. Encoded epochs sort in the same order as the epochs. Every epoch that can
-be encoded is within the limits of `ack_bounds`.
+Invariants:
+
+- `joined(split(ack)) == ack`.
+- Encoded epochs sort in the same order as the epochs themselves.
+- Every epoch that can be encoded is within the limits of `ack_bounds`.
 """
 
 import struct
@@ -29,7 +32,9 @@ def is_healthy(ack: messages.AckState) -> bool:
 
 
 def split(ack: messages.AckState) -> messages.SplitAck | messages.Ack:
-    """Return the frame for an ack. The ack is not split if it reports a problem or if a number exceeds 32 bits."""
+    """Return the frame in which to send an ack, which is normally a compact `SplitAck`. A plain `Ack` is returned
+    if the ack reports a problem, or if one of its numbers exceeds 32 bits.
+    """
     if not is_healthy(ack):
         return messages.Ack(ack)
     epoch, holds = ack.epoch, ack.holds
@@ -42,7 +47,7 @@ def split(ack: messages.AckState) -> messages.SplitAck | messages.Ack:
 
 
 def joined(ack: messages.SplitAck) -> messages.AckState:
-    """Reassemble a split ack."""
+    """Rebuild a complete ack from its shared part and its per-server part."""
     return states(ack.shared, ack.own)[0]
 
 
@@ -52,7 +57,7 @@ def epoch_of(own: bytes) -> names.Epoch:
 
 
 def rows(groups: Iterable[messages.Group]) -> list[messages.Row]:
-    """Expand groups of split acks into one row per server."""
+    """Expand the compact server groups of a site relay's report into one row per server, each with a complete ack."""
     row = messages.Row
     return [
         row(server, True, ack)
@@ -62,7 +67,7 @@ def rows(groups: Iterable[messages.Group]) -> list[messages.Row]:
 
 
 def whole(frame: messages.AnyFrame) -> messages.AnyFrame:
-    """Return the same frame with its split acks reassembled."""
+    """Return an equivalent frame in which every compact (split) ack is replaced by a complete ack."""
     if isinstance(frame, messages.SplitAck):
         return messages.Ack(joined(frame))
     if isinstance(frame, messages.Rollup) and frame.groups:
@@ -71,7 +76,9 @@ def whole(frame: messages.AnyFrame) -> messages.AnyFrame:
 
 
 def states(shared: messages.AckState, own: bytes) -> list[messages.AckState]:
-    """Reassemble one ack for each per-server part in `own`."""
+    """Rebuild the complete acks of a group of servers. `shared` is the content that the acks have in common, and
+    `own` contains the concatenated per-server parts.
+    """
     state, epoch, numbers, serial = messages.AckState, names.Epoch, objects.Numbers, names.Serial
     version, digest, level, outcome, _, code, detail, roles, holds, issuer, program, speaks = (
         msgspec.structs.astuple(shared)

@@ -1,11 +1,13 @@
 """Records which protocol version introduced each frame, enum value and kind of object, and translates frames for
 older peers.
 
-A connection uses the lower protocol of its two ends. Anything that is missing from the table counts as part of
-the newest protocol, so it is never sent to an older peer.
+A connection uses the lower of the protocol versions that its two ends support. Anything that the table `SINCE` does
+not list counts as part of the newest protocol, so it is never sent to an older peer.
 
-Invariants: `spoken(frame, n)` contains nothing newer than protocol n. A frame without newer parts is returned
-unchanged.
+Invariants:
+
+- `spoken(frame, n)` contains nothing newer than protocol n.
+- A frame without newer parts is returned unchanged.
 """
 
 import enum
@@ -67,8 +69,8 @@ def requests_accepted(protocol: int) -> int:
 def refusal(greeting: messages.Hello | messages.Welcome) -> str:
     """Return why the peer that sent this greeting is incompatible, or an empty string if it is compatible."""
     if abs(greeting.protocol - messages.GREETING) > 1 or not agreed(greeting.speaks):
-        got = max(greeting.protocol, greeting.speaks)
-        return f"incompatible protocol version {got} (supported: {OLDEST} to {messages.PROTOCOL})"
+        peer_protocol = max(greeting.protocol, greeting.speaks)
+        return f"incompatible protocol version {peer_protocol} (supported: {OLDEST} to {messages.PROTOCOL})"
     return ""
 
 
@@ -103,15 +105,19 @@ def stated(state: messages.AckState, protocol: int) -> messages.AckState:
 
 
 def restates(protocol: int) -> bool:
-    """Return whether acks may have to be translated (by `stated`) for a peer with this protocol."""
+    """Return whether an ack can contain values that this protocol version lacks, so that `stated` must translate
+    the ack.
+    """
     return protocol < messages.PROTOCOL and _NEWER[protocol].words
 
 
 def addressed(
     links: tuple[names.LinkId, ...], frame: messages.AnyFrame, older: Mapping[names.LinkId, int]
 ) -> Iterator[tuple[tuple[names.LinkId, ...], messages.AnyFrame]]:
-    """Yield each translation of the frame, with the connections that need it. `older` maps the connections that
-    use an older protocol to that protocol.
+    """Translate a frame for each protocol version that the connections in `links` use. Yield each group of
+    connections together with its translated frame.
+
+    `older` gives the protocol version of each connection that does not use the newest protocol.
     """
     if isinstance(frame, messages.Ack):
         frame = split_acks.split(frame.state)
@@ -129,45 +135,45 @@ def addressed(
 
 
 class _Newer(msgspec.Struct, frozen=True):
-    """Which parts of the current protocol a given older protocol lacks."""
+    """Describes which features of the current protocol one older protocol version lacks."""
 
     words: bool
     """Whether acks can contain enum values that the older protocol lacks."""
     kinds: bool
 
 
-def _beyond(protocol: int) -> _Newer:
-    words = (*_words(messages.Level), *_words(messages.Outcome))
+def _missing_features(protocol: int) -> _Newer:
+    words = (*_enum_names(messages.Level), *_enum_names(messages.Outcome))
     return _Newer(
         any(since(*word) > protocol for word in words),
-        any(since(*kind) > protocol for kind in _words(objects.Kind)),
+        any(since(*kind) > protocol for kind in _enum_names(objects.Kind)),
     )
 
 
-def _words(enumeration: type[enum.Enum]) -> list[tuple[str, str]]:
+def _enum_names(enumeration: type[enum.Enum]) -> list[tuple[str, str]]:
     return [(enumeration.__name__, member.name.lower()) for member in enumeration]
 
 
-_NEWER: Final = {protocol: _beyond(protocol) for protocol in range(OLDEST, messages.PROTOCOL)}
+_NEWER: Final = {protocol: _missing_features(protocol) for protocol in range(OLDEST, messages.PROTOCOL)}
 
 
 def _ack(state: messages.AckState, protocol: int) -> messages.AckState:
     roles = tuple(
         msgspec.structs.replace(
             role,
-            level=_word(role.level, messages.Level.NONE, protocol),
-            outcome=_word(role.outcome, messages.Outcome.OK, protocol),
+            level=_translate_enum(role.level, messages.Level.NONE, protocol),
+            outcome=_translate_enum(role.outcome, messages.Outcome.OK, protocol),
         )
         for role in state.roles
     )
-    level = _word(state.level, messages.Level.NONE, protocol)
-    outcome = _word(state.outcome, messages.Outcome.OK, protocol)
+    level = _translate_enum(state.level, messages.Level.NONE, protocol)
+    outcome = _translate_enum(state.outcome, messages.Outcome.OK, protocol)
     return msgspec.structs.replace(state, level=level, outcome=outcome, roles=roles)
 
 
-def _word(word: _Word, otherwise: _Word, protocol: int) -> _Word:
-    """Return `word` if the protocol knows that value. If not, return `otherwise`, the value that the enum's
-    `_missing_` would substitute.
+def _translate_enum(word: _Word, otherwise: _Word, protocol: int) -> _Word:
+    """Translate an enum value for an older protocol. Return `word` if that protocol knows the value. If it does
+    not, return `otherwise`, which must be the enum's fallback for unknown values.
     """
     return word if since(type(word).__name__, word.name.lower()) <= protocol else otherwise
 
@@ -177,10 +183,10 @@ def _row(row: messages.Row, protocol: int) -> messages.Row:
 
 
 def _offer(offer: messages.Offer, protocol: int) -> messages.Offer | None:
-    kept = tuple(raw for raw in offer.objects if _is_known(raw, protocol))
-    if not kept and offer.objects and offer.body is None:
+    known_objects = tuple(raw for raw in offer.objects if _is_known(raw, protocol))
+    if not known_objects and offer.objects and offer.body is None:
         return None
-    return msgspec.structs.replace(offer, objects=kept)
+    return msgspec.structs.replace(offer, objects=known_objects)
 
 
 def _is_known(raw: bytes, protocol: int) -> bool:

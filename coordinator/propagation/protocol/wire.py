@@ -1,8 +1,11 @@
 """Encodes and decodes frames. A frame is a four-byte big-endian length followed by msgpack.
 
-Invariants: `decode(encode(frame)[4:]) == frame`, and any other input raises `errors.ProtocolError`. An unknown
-frame from a newer version raises the subclass `UnknownFrameError`, and the connection stays open. An unreadable
-entry in a site relay's report affects only the servers that it describes.
+Invariants:
+
+- `decode(encode(frame)[4:]) == frame`, and decoding any other input raises `errors.ProtocolError`.
+- An unknown frame from a newer version of Tiercast raises the subclass `UnknownFrameError`, and the connection
+  stays open.
+- If an entry in a site relay's report is unreadable, only the servers in that entry are affected.
 """
 
 import struct
@@ -43,8 +46,8 @@ SMALL_BYTES = 1024
 
 
 def _starts(payload: bytes) -> tuple[bytes, ...]:
-    """Return a table that gives, for each frame size, the first bytes of a frame whose payload starts with
-    `payload`.
+    """Return a lookup table for recognising one type of small frame without decoding it. For each total frame size,
+    the table has the length prefix followed by `payload`, the bytes with which that type of frame starts.
     """
     return tuple(
         max(0, size - HEADER_BYTES).to_bytes(HEADER_BYTES, "big") + payload for size in range(SMALL_BYTES)
@@ -54,7 +57,9 @@ def _starts(payload: bytes) -> tuple[bytes, ...]:
 ACK_STARTS: Final = _starts(_ACK_TAG)
 SPLIT_STARTS: Final = _starts(_SPLIT_TAG)
 BEAT_STARTS: Final = _starts(_ENCODER.encode((messages.Heartbeat.__struct_config__.tag, b"", None, 0))[:4])
-"""The first bytes of a heartbeat without a freshness object, as children send it, indexed by frame size."""
+"""The first bytes of a child's plain heartbeat, which carries no signed coordinator heartbeat, indexed by frame
+size.
+"""
 decode_ack: Callable[[bytes], messages.AckState] = _ACK.decode
 """Decode an ack from the bytes after `ACK_START_BYTES`. Raises `msgspec.DecodeError`, `ValueError` or
 `RecursionError`.
@@ -64,7 +69,7 @@ decode_beat: Callable[[bytes], messages.Heartbeat] = msgspec.msgpack.Decoder(mes
 
 
 class UnknownFrameError(errors.ProtocolError):
-    """The frame is of a kind that only newer versions know. The caller skips the frame."""
+    """The frame is of a type that only newer versions of Tiercast know. The caller should skip the frame."""
 
 
 def encode(frame: messages.AnyFrame) -> bytes:
@@ -78,8 +83,8 @@ def encode(frame: messages.AnyFrame) -> bytes:
 
 
 def alone(data: bytes, limit_bytes: int) -> bytes | memoryview:
-    """Return the payload if `data` is exactly one frame within the limit, as it usually is. Otherwise return
-    empty bytes.
+    """Return the payload of the frame in `data`, if `data` is exactly one complete frame of at most `limit_bytes`.
+    Otherwise return empty bytes. This is the fast path for the usual socket read.
     """
     size = len(data) - HEADER_BYTES
     if not 0 < size <= limit_bytes or _LENGTH.unpack_from(data)[0] != size:
@@ -100,17 +105,19 @@ def acks_in(data: bytes) -> list[bytes]:
 
 
 def ack_of(data: bytes) -> messages.AckState:
-    """Decode a whole or split ack from a complete frame. Raises the same exceptions as `decode_ack`."""
+    """Decode the ack in a complete `Ack` or `SplitAck` frame. Raises `msgspec.DecodeError`, `ValueError` or
+    `RecursionError` if the frame is malformed.
+    """
     if data.startswith(_ACK_TAG, HEADER_BYTES):
         return decode_ack(data[ACK_START_BYTES:])
     return split_acks.joined(_SPLIT.decode(data[HEADER_BYTES:]))
 
 
 def shared_of(start: bytes) -> messages.AckState | None:
-    """Return the shared part of the split acks that start with `start`.
+    """Decode the content that a group of compact acks (`SplitAck`) have in common. `start` is the encoded frame
+    without its last `messages.OWN_BYTES` bytes, which are the per-server part.
 
-    Return None unless `start` is an encoded `SplitAck` without its last `messages.OWN_BYTES`, the per-server
-    part.
+    Return None if `start` is not the beginning of a valid `SplitAck`.
     """
     data = start + bytes(messages.OWN_BYTES)
     try:
@@ -127,21 +134,24 @@ def decode(payload: bytes | memoryview) -> messages.AnyFrame:
     try:
         return _DECODER.decode(payload)
     except (msgspec.DecodeError, ValueError, RecursionError) as problem:
-        wrong = errors.ProtocolError(f"received a malformed frame ({redaction.reason(problem)})")
+        error = errors.ProtocolError(f"received a malformed frame ({redaction.reason(problem)})")
     try:
-        return _newer(bytes(payload), wrong)
+        return _decode_partially(bytes(payload), error)
     except (msgspec.DecodeError, ValueError, RecursionError):
-        raise wrong from None
+        raise error from None
 
 
-def _newer(payload: bytes, wrong: errors.ProtocolError) -> messages.AnyFrame:
-    """Decode the readable part of a frame from a newer version."""
+def _decode_partially(payload: bytes, error: errors.ProtocolError) -> messages.AnyFrame:
+    """Recover the readable parts of a site relay's report that failed to decode, as can happen if it comes from a
+    newer version of Tiercast. Raises `UnknownFrameError` for an unknown frame type, and the original decoding error
+    for any other frame.
+    """
     parts = _PARTS.decode(payload)
     tag = msgspec.msgpack.decode(parts[0], type=int) if parts else 0
     if tag > _NEWEST_TAG:
         raise UnknownFrameError(f"received a frame of unknown type {tag} (highest known type: {_NEWEST_TAG})")
     if tag != messages.Rollup.__struct_config__.tag or len(parts) < _ROLLUP_PARTS:
-        raise wrong
+        raise error
     seq = msgspec.msgpack.decode(parts[1], type=int)
     full = msgspec.msgpack.decode(parts[2], type=bool)
     rows, groups = [_row(raw) for raw in _PARTS.decode(parts[3])[: limits.SERVERS]], []
@@ -149,11 +159,11 @@ def _newer(payload: bytes, wrong: errors.ProtocolError) -> messages.AnyFrame:
         try:
             groups.append(_GROUP.decode(raw))
         except (msgspec.DecodeError, ValueError, RecursionError):
-            rows += _unreadable(raw, limits.SERVERS - len(rows))
+            rows += _placeholder_rows(raw, limits.SERVERS - len(rows))
     return messages.Rollup(seq, full, tuple(row for row in rows if row is not None), tuple(groups))
 
 
-def _unreadable(group: msgspec.Raw, most: int) -> list[messages.Row]:
+def _placeholder_rows(group: msgspec.Raw, most: int) -> list[messages.Row]:
     """Return placeholder rows for a group of servers whose acks are unreadable. Return no rows if the server ids
     are unreadable too.
     """
@@ -166,8 +176,8 @@ def _unreadable(group: msgspec.Raw, most: int) -> list[messages.Row]:
 
 
 def _row(raw: msgspec.Raw) -> messages.Row | None:
-    """Decode one server's row of a site relay's report. If only the server id and the connection state are
-    readable, return those. If not even those are, return None.
+    """Decode one server's row of a site relay's report. If the ack is unreadable, return a row with only the server
+    id and the connection state. If those two fields are unreadable too, return None.
     """
     try:
         return _ROW.decode(raw)

@@ -1,7 +1,10 @@
 """Sends documents and offers that are too large for one frame, and chooses which child gets the next chunk.
 
-Invariants: at most `limits.SENDS_UNDER_WAY` chunks are in flight. Each connection has at most one chunk in flight
-and one pull waiting. A child that pulls endlessly or stops reading therefore cannot affect the others.
+Invariants:
+
+- At most `limits.SENDS_UNDER_WAY` chunks are in flight.
+- Each connection has at most one chunk in flight and one request (pull) waiting. A child that pulls endlessly or
+  stops reading therefore cannot affect the other children.
 """
 
 from collections import OrderedDict, deque
@@ -25,7 +28,7 @@ class _Pull(msgspec.Struct, frozen=True):
 
 
 class Pieces:
-    """The pending pulls, and the chunks that are being sent."""
+    """Queues the children's requests for document chunks, and tracks the chunks that are being sent."""
 
     def __init__(self, shelf: encoding.BodyCache) -> None:
         self._shelf = shelf
@@ -68,7 +71,7 @@ class Pieces:
         return self.serve(now)
 
     def serve(self, now: float) -> tuple[events.Send, ...]:
-        """Return the chunks that may be sent now."""
+        """Return `Send` outputs for as many queued chunk requests as the limit on chunks in flight allows."""
         outputs: list[events.Send] = []
         early: list[tuple[names.LinkId, _Pull]] = []
         while self._queue and len(self._sending) < limits.SENDS_UNDER_WAY:
@@ -76,11 +79,11 @@ class Pieces:
             if link in self._sending:
                 early.append((link, pull))  # its last chunk has not been sent yet
                 continue
-            made = self._encoded.get(pull) or self._encode(pull)
-            if made is None:
+            encoded_chunk = self._encoded.get(pull) or self._encode(pull)
+            if encoded_chunk is None:
                 continue
             self._sending[link] = now
-            outputs.append(events.Send((link,), *made))
+            outputs.append(events.Send((link,), *encoded_chunk))
         self._queue.extendleft(reversed(early))
         return tuple(outputs)
 
@@ -89,15 +92,15 @@ class Pieces:
         chunk = self._shelf.chunk(pull.digest, pull.base, pull.offset, local=pull.local)
         if chunk is None:
             return None
-        made = self._encoded[pull] = (chunk, wire.encode(chunk))
+        encoded_chunk = self._encoded[pull] = (chunk, wire.encode(chunk))
         if len(self._encoded) > _ENCODED_KEPT:
             self._encoded.popitem(last=False)
-        return made
+        return encoded_chunk
 
 
 def parts(raws: tuple[bytes, ...]) -> list[tuple[bytes, ...]]:
-    """Split objects into ordered groups that each fit in a frame. Groups are filled from the end, so that a
-    target stays with its record.
+    """Split signed objects into ordered groups that each fit into one frame. The groups are filled starting from
+    the last object, so that the target and its revision record, which come last, stay in the same frame.
     """
     parts: list[list[bytes]] = [[]]
     size = 0

@@ -1,14 +1,17 @@
-"""Encodes documents in chunks for children, and reassembles them.
+"""Compresses documents and splits them into chunks for children, and reassembles received chunks.
 
-An encoding is one zstd frame. If the parent also has the child's current document, it uses that document as a
-prefix, so that a change to one server out of a thousand takes about 130 bytes. `window_log` covers both prefix
-and document, and long-distance matching is enabled; otherwise the gain silently disappears above 2 MiB.
+An encoded document is one zstd frame. If the parent also has the child's current document, the parent uses that
+document as the zstd prefix, which produces a delta. A change to one server out of a thousand then takes about 130
+bytes. `window_log` covers both the prefix and the document, and long-distance matching is enabled. Without these
+two settings, a delta would silently stop saving space for documents above 2 MiB.
 
 If compression saves nothing, the plain document is sent, because it is cheaper to read. Between processes on one
-machine, the plain document is sent unless compression at least halves it.
+machine, the plain document is sent unless compression at least halves its size.
 
-Invariants: an `Assembly` that receives every chunk of `encode(body, base)` returns `body` or raises
-`errors.ProtocolError`. Its memory use is limited by the size in the signed record.
+Invariants:
+
+- An `Assembly` that receives every chunk of `encode(body, base)` returns `body` or raises `errors.ProtocolError`.
+- The memory use of an `Assembly` is limited by the document size in the signed revision record.
 """
 
 import hashlib
@@ -35,7 +38,7 @@ _WINDOW_LOG_MAX = 27  # 128 MiB covers prefix and body at the bound of a documen
 
 
 def digest_of(body: bytes) -> names.Digest:
-    """Return the sha256 of exactly these bytes."""
+    """Return the hexadecimal sha256 digest of a document's bytes."""
     return names.Digest(hashlib.sha256(body).hexdigest())
 
 
@@ -44,8 +47,8 @@ def _window_log(size_bytes: int) -> int:
 
 
 def encode(body: bytes, base: bytes | None) -> bytes:
-    """Encode the document as one zstd frame, with `base` as the prefix if given. Without a base, a tiny or
-    incompressible document is returned as it is.
+    """Compress a document into one zstd frame. If `base` is given, the result is a delta against that document.
+    Without a base, a tiny or incompressible document is returned uncompressed.
     """
     if base is None and len(body) <= _PLAIN_BYTES:
         return body or zstd.compress(body)
@@ -90,7 +93,7 @@ def decode(data: bytes, base: bytes | None, size_bytes: int) -> bytes:
 
 
 class BodyCache:
-    """The documents in memory by digest, with their latest encodings."""
+    """An in-memory cache of documents by digest, and of their most recently used compressed forms."""
 
     def __init__(self) -> None:
         self._bodies: dict[str, bytes] = {}
@@ -127,8 +130,8 @@ class BodyCache:
             for pair in [p for p in self._encodings if p[0] not in self._bodies]:
                 del self._encodings[pair]
         if self._trails:
-            for gone in self._trails.keys() - self._bodies.keys():
-                del self._trails[gone]
+            for evicted in self._trails.keys() - self._bodies.keys():
+                del self._trails[evicted]
         if self._chosen:
             self._chosen = {pair: used for pair, used in self._chosen.items() if digests.issuperset(pair)}
 
@@ -137,25 +140,26 @@ class BodyCache:
         if pair in self._encodings:
             self._encodings.move_to_end(pair)
             return self._encodings[pair]
-        made = encode(self._bodies[digest], self.get(base) if base else None)
-        self._keep_encoding(pair, made)
-        return made
+        encoded = encode(self._bodies[digest], self.get(base) if base else None)
+        self._keep_encoding(pair, encoded)
+        return encoded
 
-    def _keep_encoding(self, pair: tuple[str, str], made: bytes) -> None:
-        self._encodings[pair] = made
+    def _keep_encoding(self, pair: tuple[str, str], encoded: bytes) -> None:
+        self._encodings[pair] = encoded
         while len(self._encodings) > _ENCODINGS_KEPT:
             self._encodings.popitem(last=False)
 
     def chunk(
         self, digest: names.Digest, base: str, offset: int, *, local: bool = False
     ) -> messages.Chunk | None:
-        """Return the chunk at `offset`, or None if there is no such document or chunk.
+        """Return the chunk at `offset` of the compressed document, or None if there is no such document or chunk.
 
-        The chunk is part of a delta if `base` is cached too. `local` means that the child is on this machine.
+        If the document `base` is cached too and a delta is worthwhile, the chunk is part of a delta against `base`.
+        `local` means that the requesting child is on this machine.
         """
         if digest not in self._bodies:
             return None
-        used, body = self._used(digest, base), self._bodies[digest]
+        used, body = self._choose_base(digest, base), self._bodies[digest]
         encoding = self._encoding(digest, used)
         if local and not used and len(encoding) * _LOCAL_WORTH_IT > len(body):
             encoding = body
@@ -164,8 +168,10 @@ class BodyCache:
         data = encoding[offset : offset + limits.CHUNK_BYTES]
         return messages.Chunk(digest, used, offset, len(encoding), len(body), data)
 
-    def _used(self, digest: names.Digest, base: str) -> str:
-        """Return `base` if a delta against it is possible and worthwhile, and otherwise an empty string."""
+    def _choose_base(self, digest: names.Digest, base: str) -> str:
+        """Choose the delta base for sending a document. Return `base` if a delta against that document is possible
+        and worthwhile, and otherwise an empty string.
+        """
         if len(self._bodies.get(base, b"")) < _BASE_BYTES_MIN:
             return ""
         pair = (digest, names.Digest(base))
@@ -178,7 +184,9 @@ class BodyCache:
         return len(self._encoding(digest, base)) * _WORTH_IT <= len(self._bodies[digest])
 
     def put_together(self, assembly: "Assembly", chunk: messages.Chunk) -> bytes | None:
-        """Call `Assembly.add` with the base document from this cache."""
+        """Add a received chunk to `assembly`, taking the delta's base document from this cache. Return the document
+        once it is complete, and None until then.
+        """
         if not chunk.base:
             body = assembly.add(chunk, None)
         else:
@@ -188,7 +196,9 @@ class BodyCache:
         return body
 
     def unpack(self, chunk: messages.Chunk, digest: names.Digest, size_bytes: int) -> bytes | None:
-        """Return the document if this one chunk contains all of it and the digest matches. Otherwise return None."""
+        """Decode a document that arrived as a single chunk. Return None if the chunk does not contain the whole
+        document, or if the document does not have the expected digest and size.
+        """
         data = chunk.data
         if chunk.digest != digest or chunk.offset or chunk.total != len(data) or chunk.size != size_bytes:
             return None
@@ -200,24 +210,25 @@ class BodyCache:
             return None
 
     def learn(self, came: "Assembly", own: names.Digest) -> None:
-        """Cache a received encoding, so that it need not be computed again for the children.
+        """Cache a document in the compressed form in which it arrived, so that a relay need not compress it again
+        for its children. `came` is the finished download.
 
-        `own` is the digest of the previous document. If the parent sent the full document, a delta against `own`
-        is assumed not to be worthwhile.
+        `own` is the digest of the previous document. If the parent sent the full document instead of a delta
+        against `own`, such a delta is assumed not to be worthwhile for the children either.
         """
         self._keep_encoding((came.digest, came.base), came.encoding)
         if came.base in ("", own):
             self._chosen[came.digest, own] = came.base
 
     def inline(self, digest: names.Digest, base: str, *, local: bool = False) -> messages.Chunk | None:
-        """Return the whole encoding as one chunk if it is small enough to include in an offer."""
+        """Return the whole compressed document as one chunk, or None if it is too large to include in an offer."""
         local = local and len(self._bodies.get(digest, b"")) <= limits.INLINE_BYTES
         chunk = self.chunk(digest, base, 0, local=local)
         return chunk if chunk is not None and chunk.total <= limits.INLINE_BYTES else None
 
 
 class Assembly:
-    """One document being received, chunk by chunk, in order."""
+    """Reassembles one document from chunks that arrive in order."""
 
     def __init__(self, digest: names.Digest, size_bytes: int) -> None:
         self.digest = digest
@@ -232,23 +243,25 @@ class Assembly:
 
     @property
     def frame(self) -> bytes:
-        """Return the zstd frame in which the document arrived, or empty bytes if the document did not arrive as
-        one frame.
+        """Return the zstd frame in which the complete document arrived. Return empty bytes if the document arrived
+        uncompressed or as a delta.
         """
         return b"" if self.base or len(self.encoding) == self._size else self.encoding
 
     @property
     def came(self) -> tuple[names.Digest, str, bytes]:
-        """Return the document's digest, the digest of its delta base, and the zstd frame in which it arrived. The
-        last two are empty if they do not apply.
+        """Return the document's digest, the digest of its delta base, and the zstd frame in which the document
+        arrived. The base is empty if the document was not a delta, and the frame is empty if the document was not
+        compressed.
         """
         return (self.digest, self.base, self.encoding if self.base else self.frame)
 
     def add(self, chunk: messages.Chunk, base: bytes | None, trail: prefix_digest.Trail = ()) -> bytes | None:
         """Add a chunk. Return the document once it is complete and its digest matches, and None until then.
 
-        `base` is the document that `chunk.base` identifies, and `trail` has its hash states. Raises
-        `errors.ProtocolError` if the data is inconsistent, in which case the caller pulls the full document once.
+        For a delta, `base` is the document that `chunk.base` identifies, and `trail` has the saved hash states of
+        that document. Raises `errors.ProtocolError` if the data is inconsistent. The caller then requests the full
+        document once.
         """
         if chunk.digest != self.digest or chunk.offset != self.offset:
             return None  # repeated or out of order: the missing chunk is requested again

@@ -1,10 +1,11 @@
-"""Hashes a document faster by reusing the hash states of a similar document up to their first difference.
+"""Hashes a document faster by reusing the saved hash states of a similar document (the base), up to the first
+difference between the two documents.
 
-sha256 is sequential, so a common prefix need not be hashed again. Finding the first difference costs a twentieth
-of hashing up to it.
+sha256 is sequential, so a common prefix need not be hashed again. Finding the first difference takes a twentieth of
+the time that hashing the common prefix would take.
 
-Invariant: the result is the digest of the whole document, whichever base is given. The trail must have been
-computed by this module from exactly the bytes of that base.
+Invariant: the result is the digest of the whole document, whichever base is given. The saved hash states (the
+trail) must have been computed by this module from exactly the bytes of that base.
 """
 
 import hashlib
@@ -16,7 +17,7 @@ STEP_BYTES = 64 * 1024  # a state has 0.4 KiB: 6 KiB for a body of 1 MiB
 
 
 class State(Protocol):
-    """A sha256 state."""
+    """The intermediate state of a sha256 computation, which can be copied and resumed."""
 
     def copy(self) -> "State": ...
     def update(self, data: memoryview, /) -> None: ...
@@ -30,7 +31,10 @@ Trail = tuple[State, ...]
 def walk(
     body: bytes, base: bytes | None = None, trail: Trail = (), *, step: int = STEP_BYTES
 ) -> tuple[names.Digest, Trail]:
-    """Return the digest of `body` and its hash states. `trail` has the hash states of `base`."""
+    """Return the sha256 digest of the document `body`, and the intermediate hash states for reuse by a later call.
+    If `base` is a similar document and `trail` has its hash states, the prefix that both documents share is not
+    hashed again.
+    """
     same = _same_steps(body, base, trail, step) if base is not None else 0
     states = list(trail[:same])
     state: State = states[-1].copy() if states else hashlib.sha256()
