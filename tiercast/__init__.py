@@ -1,7 +1,7 @@
 """The Python client of Tiercast; see docs/reference/python-client.md.
 
-`Client` talks to the coordinator, and `Local` reads the published keys and the configuration of the server on which
-the program runs. `tiercast.aio` has both for asyncio.
+`Client` sends requests to the coordinator. `Local` reads the published keys and the configuration from the server
+on which the program runs. The module `tiercast.aio` provides both classes for asyncio.
 """
 
 from coordinator.apitypes.kv import Event, Item

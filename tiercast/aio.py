@@ -1,7 +1,7 @@
 """The clients for asyncio programs. They have the same methods as the blocking clients.
 
 Each request to the coordinator runs in a daemon thread, so a cancelled long poll never delays the program's exit.
-A cancelled change may still be made.
+If you cancel a call that makes a change, the coordinator may still make the change.
 """
 
 import asyncio
@@ -27,7 +27,9 @@ _LOST_CHECK_S = 0.05
 
 
 async def _in_thread(call: Callable[[], _T], undo: Callable[[_T], None] | None = None) -> _T:
-    """Run a blocking call. If the caller is cancelled and the call succeeds anyway, `undo` receives its result."""
+    """Run a blocking function in a thread, and return its result. If the awaiting task is cancelled but the
+    function still succeeds, pass the result to `undo`, which can release what the function acquired.
+    """
     future: concurrent.futures.Future[_T] = concurrent.futures.Future()
     future.set_running_or_notify_cancel()
 
@@ -104,7 +106,7 @@ class Client:
     async def watch(
         self, key: str, *, prefix: bool = False, revision: int = 0
     ) -> AsyncIterator[client.Changes]:
-        """See `tiercast.Client.watch`."""
+        """Yield the current keys and then their changes. This is the asyncio form of `tiercast.Client.watch`."""
         while True:
             changes = await self.poll(key, prefix=prefix, revision=revision)
             if changes is not None:
@@ -134,7 +136,7 @@ class Client:
     def campaign(
         self, election: str, value: str | bytes, *, ttl: float = 30.0, timeout: float | None = None
     ) -> contextlib.AbstractAsyncContextManager[leases.Lock]:
-        """Be the leader of an election for the duration of an `async with` block."""
+        """Wait to become the leader of an election, and stay the leader for the duration of an `async with` block."""
         return _holding(self.blocking.campaign(election, value, ttl=ttl, timeout=timeout))
 
 
@@ -149,7 +151,9 @@ class Local:
     view = _awaitable(local.Local.view)
 
     async def watch(self, key: str, *, prefix: bool = False) -> AsyncIterator[kv.LocalChanges]:
-        """See `tiercast.Local.watch`."""
+        """Yield the current published keys and then their changes. This is the asyncio form of
+        `tiercast.Local.watch`.
+        """
         transactions.check_key(key)
         place, has_responded = self.blocking.path, False
         while True:

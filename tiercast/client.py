@@ -18,16 +18,18 @@ _ALL_STEPS = -1
 
 
 class Changes(msgspec.Struct, frozen=True):
-    """The changes made by one or more complete transactions, up to `revision`."""
+    """A batch of key changes from a watch. The batch contains one or more complete transactions, up to and
+    including `revision`.
+    """
 
     revision: int
     events: tuple[kv.Event, ...]
     reset: bool = False
-    """If set, `events` lists every existing key, and replaces everything that the watcher knew."""
+    """If true, `events` lists every existing key, and the watcher must discard the keys that it knew before."""
 
 
 class Client:
-    """A client of one system. Every method raises `TiercastError` on failure."""
+    """A client for the API of one Tiercast system. Every method raises `TiercastError` on failure."""
 
     def __init__(
         self,
@@ -38,9 +40,10 @@ class Client:
         token: str = "",
         retry: float = 15.0,
     ) -> None:
-        """Select the system as the command line does. The arguments take precedence over the environment.
+        """Create a client. Like the command line, the client takes the system's addresses, CA and token from the
+        environment variables and the current context, unless the arguments specify them.
 
-        `ca` is the path of a PEM file. A request is retried for `retry` seconds while no coordinator responds.
+        `ca` is the path of a PEM file. If no coordinator responds, a request is retried for `retry` seconds.
         """
         given = {selection.CA: os.fspath(ca), selection.TOKEN: token}
         environment = {**os.environ, **{name: value for name, value in given.items() if value}}
@@ -55,7 +58,7 @@ class Client:
         return next(iter(self._read(key, prefix=False).items), None)
 
     def get_prefix(self, prefix: str) -> tuple[kv.Item, ...]:
-        """Return all keys with a prefix, in order and as of one revision."""
+        """Return all keys that start with a prefix, sorted by key. All keys are read at the same revision."""
         return self._read(prefix, prefix=True).items
 
     def _read(self, key: str, *, prefix: bool) -> kv.Ranged:
@@ -66,7 +69,8 @@ class Client:
         )
 
     def put(self, key: str, value: str | bytes, *, lease: int = 0) -> int:
-        """Set a key, and return the revision of the change."""
+        """Set a key, and return the revision of the change. Raises `TooLargeError` if the value exceeds 1.5 MiB."""
+        transactions.check_value_size(value)
         return self.txn(success=[transactions.Put(key, value, lease)]).revision
 
     def delete(self, key: str, *, prefix: bool = False) -> int:
@@ -79,16 +83,20 @@ class Client:
         success: Sequence[transactions.Operation] = (),
         failure: Sequence[transactions.Operation] = (),
     ) -> kv.Done:
-        """Run `success` atomically if all conditions hold, and `failure` otherwise."""
+        """Run a transaction atomically. If all conditions in `compare` are true, the operations in `success` run.
+        Otherwise, the operations in `failure` run.
+        """
         request = transactions.request(compare, success, failure)
         return self._api.post(f"{key_requests.KV}/txn", request).as_(kv.Done)
 
     def watch(self, key: str, *, prefix: bool = False, revision: int = 0) -> Iterator[Changes]:
-        """Yield all current keys in one batch that has `reset` set, and then every change. If `revision` is
-        given, yield only the changes from that revision on.
+        """Watch a key or a prefix, and yield batches of changes.
 
-        The watch resumes after any outage. If the missed changes are no longer stored, the watch again yields all
-        current keys with `reset` set.
+        The first batch contains all current keys and has `reset` set. If `revision` is given, that batch is
+        skipped, and the watch starts with the changes at `revision`.
+
+        The watch resumes after any outage. If the changes that it missed are no longer stored, the watch again
+        yields all current keys with `reset` set.
         """
         while True:
             changes = self.poll(key, prefix=prefix, revision=revision)
@@ -98,7 +106,9 @@ class Client:
                     yield changes
 
     def poll(self, key: str, *, prefix: bool = False, revision: int = 0) -> Changes | None:
-        """Make a single long-poll request for `watch`. If no coordinator responds, pause and return None."""
+        """Wait for one batch of changes with a single long poll. `watch` calls this method in a loop. If no
+        coordinator responds, pause briefly and return None.
+        """
         transactions.check_key(key)
         try:
             batch = key_requests.poll(self._api.once(), key, revision, prefix=prefix) if revision else None
@@ -127,13 +137,17 @@ class Client:
         return leases.Lease(self._api, ttl)
 
     def lock(self, name: str, *, ttl: float = 30.0, timeout: float | None = None) -> leases.Lock:
-        """Return a lock, which a `with` statement acquires."""
+        """Return the lock with this name, without acquiring it. Use the lock in a `with` statement to acquire and
+        release it.
+        """
         return leases.Lock(self._api, name, "", ttl, timeout)
 
     def campaign(
         self, election: str, value: str | bytes, *, ttl: float = 30.0, timeout: float | None = None
     ) -> leases.Lock:
-        """Return a lock whose holder is the leader of an election. `leader` shows the holder's `value`."""
+        """Return a lock for a leader election. The client that holds the lock is the leader, and other clients can
+        read its `value` with the method `leader`.
+        """
         return leases.Lock(self._api, election, value, ttl, timeout)
 
     def leader(self, election: str) -> kv.Item | None:
@@ -144,7 +158,9 @@ class Client:
     # --- the configuration --------------------------------------------------------------------------------------------
 
     def status(self) -> base.StatusView:
-        """Return the state of the system. Unlike the command line, this never returns cached data."""
+        """Return the current state of the system. If no coordinator responds, this method raises an error, whereas
+        `tiercast status` may show cached data.
+        """
         return self._api.call(api_client.Ask(path=f"{api_client.CFG}/status?details=true")).as_(
             base.StatusView
         )
@@ -159,9 +175,9 @@ class Client:
     ) -> base.Applied:
         """Apply the document in these files without asking for confirmation. Use `wait` to follow the rollout.
 
-        If the change needs a migration, the migration starts automatically, unless it would wait for an offline
-        server or cannot be undone. If `steps` is given, the migration starts in any case, and pauses after that
-        many steps.
+        If the change needs a migration, the migration normally starts automatically. However, if the migration
+        would wait for an offline server or cannot be undone, this method raises `RefusedError`. If you pass
+        `steps`, the migration always starts, and pauses after that number of steps.
         """
         source, path = base.Source(files=tuple(map(_file, paths))), f"{api_client.CFG}/apply"
         stages = tuple(stages.split(",") if isinstance(stages, str) and stages else stages)
@@ -182,16 +198,17 @@ class Client:
         return self._api.post(path, request).as_(base.Applied)
 
     def wait(self, applied: base.Applied, *, timeout: float = 300.0) -> outcome.Outcome:
-        """Follow a change through its migration steps and stages until it has ended or needs an operator, but for
-        at most `timeout` seconds. After a timeout, the returned `state` is still `running`.
+        """Wait until an applied change has finished or needs an operator, and return its outcome. The wait covers
+        all migration steps and rollout stages. If `timeout` seconds pass first, the outcome has the state
+        `running`.
         """
         from tiercast import rollouts  # noqa: PLC0415 it imports parts of the command line
 
         return rollouts.wait(applied, timeout, self._system, https.HttpsClient, self._add_address)
 
     def _add_address(self, url: str) -> None:
-        """Put a new address of the API first in the list of addresses, because a migration may remove the old
-        ones.
+        """Make a new address of the API the first address that this client tries. A migration that moves the API
+        may remove the old addresses.
         """
         system = self._system
         servers = (url, *(server for server in system.servers if server != url))
@@ -200,14 +217,20 @@ class Client:
 
 
 def _check_migration(planned: base.Planned) -> None:
-    """Raise `RefusedError` for a migration that `tiercast apply --yes` would not start either."""
+    """Raise `RefusedError` if a planned migration would wait for an offline server or cannot be undone. `tiercast
+    apply --yes` applies the same rule.
+    """
     offline = dict.fromkeys(server for step in planned.steps for server in step.waits_for)
     final = next((step.final for step in planned.steps if step.final), "")
     if offline or final:
-        risk = f"would wait for {wording.listing(offline)}" if offline else f"cannot be undone: {final}"
+        risk = (
+            f"would wait for {wording.listing(offline)} (offline)"
+            if offline
+            else f"cannot be undone: {final}"
+        )
         raise errors.RefusedError(
-            f"the change needs {len(planned.steps)} steps and {risk}",
-            hint=f"to start it anyway, pass steps={len(planned.steps)}",
+            f"the change was not started, because it needs a migration of {len(planned.steps)} steps that {risk}",
+            hint=f"to start the migration anyway, pass steps={len(planned.steps)}",
         )
 
 

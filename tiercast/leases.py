@@ -1,7 +1,7 @@
-"""Leases that renew themselves, and the locks and elections that are built on them.
+"""Leases that renew themselves, and the locks and elections that are built on these leases.
 
-Invariant: `Lease.alive` turns false no later than the coordinator may let the lease expire, because the time to live is
-counted from the moment at which the last successful renewal was sent.
+`Lease.alive` always becomes false before, or at the moment when, the lease can expire at the coordinator. To
+guarantee this, the client counts the time to live from the moment at which it sent the last successful renewal.
 """
 
 import contextlib
@@ -19,7 +19,7 @@ RENEWALS = 3  # per time to live
 
 
 def _now() -> float:
-    """Return a time that also advances while the machine is suspended."""
+    """Return the seconds of a monotonic clock that keeps advancing while the machine is suspended."""
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 
@@ -41,7 +41,9 @@ class Lease:
 
     @property
     def alive(self) -> bool:
-        """Whether the lease certainly still exists. A lease that was lost never becomes alive again."""
+        """Whether the lease is guaranteed to still exist at the coordinator. Once this property is false, it never
+        becomes true again.
+        """
         if _now() >= self._until:
             self._ended.set()
         return not self._ended.is_set()
@@ -54,7 +56,9 @@ class Lease:
         return not self.alive
 
     def guard(self, key: str, revision: int) -> None:
-        """Treat the lease as lost if the key that was created at `revision` is deleted."""
+        """Make each renewal check that `key`, which was created at `revision`, still exists. If the key has been
+        deleted, the lease counts as lost.
+        """
         self._guarded = key, revision
 
     def revoke(self) -> None:
@@ -96,7 +100,9 @@ def exists(api: transport.Transport, key: str, revision: int) -> bool:
 
 
 class Lock:
-    """A fair lock, which is shared with `tiercast kv lock` and `etcdctl lock`. It is not reentrant."""
+    """A distributed lock that clients acquire in the order in which they requested it. `tiercast kv lock` and
+    `etcdctl lock` use the same locks. The lock is not reentrant.
+    """
 
     def __init__(
         self, api: transport.Transport, name: str, value: str | bytes, ttl_s: float, timeout: float | None
@@ -114,8 +120,8 @@ class Lock:
 
     @property
     def held(self) -> bool:
-        """Whether this process holds the lock. If the lock's key is deleted, that is noticed at the next lease
-        renewal.
+        """Whether this process holds the lock. If someone deletes the lock's key, this property becomes false only
+        at the next renewal of the lease.
         """
         return self._is_first and self._lease is not None and self._lease.alive
 
@@ -132,21 +138,24 @@ class Lock:
         """Wait for the lock. Raises `TimedOutError` after the timeout or once `cancelled` is set."""
         if self._lease is not None:
             raise errors.UsageError(
-                f"this object is already using the lock {self._name}", hint="release it first"
+                f"this Lock object already holds or is waiting for the lock {self._name}",
+                hint="release the lock before you acquire it again",
             )
         deadline = math.inf if self._timeout is None else _now() + self._timeout
         try:
             while not self._advance(deadline):
                 if _now() >= deadline or (cancelled is not None and cancelled.is_set()):
-                    raise errors.TimedOutError(f"{self._name} is still locked")  # noqa: TRY301 leaves the queue
+                    raise errors.TimedOutError(f"gave up waiting, because {self._name} is still locked")  # noqa: TRY301 leaves the queue
         except BaseException:
             self.release()
             raise
         self._is_first = True
 
     def _advance(self, deadline: float) -> bool:
-        """Join the lock's queue if necessary, and return whether this client's key is the oldest. If it is not,
-        wait briefly before returning.
+        """Make one attempt to acquire the lock, and return whether it succeeded.
+
+        If this client is not yet in the lock's queue, it joins the queue first. If other clients are ahead in the
+        queue, wait briefly before returning False.
         """
         try:
             if self._lease is None or not self._lease.alive:
@@ -179,7 +188,7 @@ class Lock:
         self._lease = lease
 
     def release(self) -> None:
-        """Release the lock, or leave its queue."""
+        """Release the lock if this client holds it, or stop waiting for the lock otherwise."""
         lease, self._lease, self._is_first = self._lease, None, False
         if lease is not None:
             lease.revoke()
@@ -195,5 +204,5 @@ class Lock:
         if was_lost and kind is None:
             raise errors.ConflictError(
                 f"the lock {self._name} was lost before the work was finished",
-                hint="another process may have held the lock in the meantime",
+                hint="check the result of the work, because another process may have held the lock at the same time",
             )

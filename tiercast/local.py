@@ -12,10 +12,14 @@ from tiercast import transactions
 
 
 class Local:
-    """A client of the local socket. It keeps working while the server is offline."""
+    """Reads published keys and the configuration from the server agent on this machine. Reading works even while
+    the server cannot reach the coordinator.
+    """
 
     def __init__(self, directory: str | os.PathLike[str] | None = None) -> None:
-        """Use the server in `directory`, or else the one that `TIERCAST_SOCKET` or `TIERCAST_DIR` names."""
+        """Create a client for the server whose data is in `directory`. By default, the environment variable
+        `TIERCAST_SOCKET` or `TIERCAST_DIR` selects the server.
+        """
         self.path = local_socket.path(os.environ, None if directory is None else os.fspath(directory))
 
     def read(self, key: str, *, prefix: bool = False) -> kv.LocalKeys:
@@ -35,6 +39,8 @@ class Local:
         return local_socket.watch(self.path, key, prefix=prefix)
 
     def view(self, *, document: bool = False) -> dict[str, Any]:
-        """Return this server's view of the configuration, optionally with the whole document."""
+        """Return the configuration that this server has accepted. If `document` is set, the result includes the
+        whole document.
+        """
         line = local_socket.ask(self.path, {"get": "document" if document else "view"})
         return msgspec.json.decode(line, type=dict[str, Any])

@@ -6,7 +6,7 @@ from coordinator.apitypes import base
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """The state that a change had when the wait ended."""
+    """The state of a configuration change at the moment when `Client.wait` returned."""
 
     state: str
     """`converged` if all servers run the change, and `reached` if all reachable servers do. The other states are

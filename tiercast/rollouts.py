@@ -1,6 +1,7 @@
-"""Waits for a change with the command line's own code, so that a script and `tiercast apply` always agree.
+"""Implements `Client.wait` with the same code as the command line, so that a script and `tiercast apply` always
+report the same outcome.
 
-The client imports this module only when it waits, because the command line's modules take time to import.
+The client imports this module only when `wait` is called, because importing the command line's modules is slow.
 """
 
 import io
@@ -21,7 +22,9 @@ Connect = Callable[[contexts.Context], api_client.Client]
 
 
 class _Silent(session.Session):
-    """A session that prints nothing, and that reports a new address of the API instead of saving it."""
+    """A command-line session for the Python client, which prints nothing. If the API moves to a new address, the
+    session calls `on_move` instead of updating the contexts file.
+    """
 
     def __init__(self, system: contexts.Context, connect: Connect, on_move: Callable[[str], None]) -> None:
         super().__init__(
@@ -39,7 +42,7 @@ class _Silent(session.Session):
 
 
 def _no_catalogue(_report: Callable[[str], None]) -> role.Catalogue:
-    raise AssertionError("waiting needs no role types")
+    raise AssertionError("waiting for a rollout must not load the role types")
 
 
 def wait(
@@ -49,7 +52,9 @@ def wait(
     connect: Connect,
     on_move: Callable[[str], None],
 ) -> outcome.Outcome:
-    """Follow the steps or stages of a change, and then its rollout. Raises `TiercastError`."""
+    """Wait for the migration steps or rollout stages of an applied change, and then for the servers to become
+    ready. Return the outcome. Raises `TiercastError` for errors that are not temporary.
+    """
     console, timeout_s = _Silent(system, connect, on_move), max(timeout_s, _LEAST_S)
     client, deadline, rollout = console.client(), time.monotonic() + timeout_s, applied.rollout
     if applied.migration:

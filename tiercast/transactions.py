@@ -5,7 +5,7 @@ from typing import Literal, get_args
 
 import msgspec
 
-from coordinator import errors
+from coordinator import errors, limits
 from coordinator.apitypes import kv
 from coordinator.cli.http import key_requests
 
@@ -14,8 +14,8 @@ _Relation = Literal["=", "!=", "<", ">"]
 
 
 class Compare(msgspec.Struct, frozen=True):
-    """A condition, such as `Compare("app/x", "version", "=", 0)`. For a missing key, every numeric target
-    compares as 0.
+    """A condition of a transaction, such as `Compare("app/x", "version", "=", 0)`. If the key does not exist, its
+    `version`, `create`, `mod` and `lease` count as 0.
     """
 
     key: str
@@ -50,13 +50,24 @@ def check_key(key: object) -> None:
     _coded(key, "a key")
 
 
+def check_value_size(value: object) -> None:
+    """Raise `TooLargeError` if a value is larger than the store allows. The type of the value is checked later."""
+    if isinstance(value, str):
+        value = value.encode(errors="replace")
+    size_bytes = memoryview(value).nbytes if isinstance(value, bytes | bytearray | memoryview) else 0
+    if size_bytes > limits.STORE_VALUE_BYTES:
+        raise errors.TooLargeError(
+            f"the value is too large: {size_bytes} bytes (limit {limits.STORE_VALUE_BYTES})"
+        )
+
+
 def _coded(data: object, what: str) -> str:
     if isinstance(data, bytes | bytearray | memoryview):
         return key_requests.coded(bytes(data))
     if not isinstance(data, str):
         raise errors.UsageError(
             f"{what} must be a str or bytes, not {type(data).__name__}",
-            hint="convert it first, for example with str() or json.dumps()",
+            hint="convert the object first, for example with str() or json.dumps()",
         )
     try:
         return key_requests.coded(data.encode())

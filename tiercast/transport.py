@@ -1,6 +1,6 @@
-"""Adds retries and typed errors to the HTTPS client that the command line uses.
+"""Adds retries and specific error classes to the HTTPS client that the command line uses.
 
-Invariant: every attempt of a change has the same idempotency key, so the change is made at most once.
+Every attempt to send a change carries the same idempotency key, so the coordinator makes the change at most once.
 """
 
 import secrets
@@ -28,7 +28,7 @@ class InvalidDocumentError(errors.TiercastError):
 
 
 def is_temporary(error: errors.TiercastError) -> bool:
-    """Return whether the same request may succeed later."""
+    """Return whether a request that failed with this error may succeed if it is sent again later."""
     return exits.of_code(api_client.code_of(error)) in {exits.Exit.NO_COORDINATOR, exits.Exit.TIMED_OUT}
 
 
@@ -45,8 +45,8 @@ def _typed(error: errors.TiercastError) -> errors.TiercastError:
 
 
 def _current(answer: api_client.Answer) -> api_client.Answer:
-    """Reject a response that comes from the web role's cache, because a program would mistake it for the current
-    state.
+    """Return the response if it comes from the coordinator. If it comes from the web role's cache, raise
+    `NoCoordinatorError`, because a program would mistake cached data for the current state.
     """
     if answer.as_of:
         raise errors.NoCoordinatorError("no coordinator is responding", hint="try again shortly")
@@ -95,6 +95,6 @@ class Transport:
         return self._client.follow(ask)
 
     def post(self, path: str, body: Mapping[str, object] | msgspec.Struct | None = None) -> api_client.Answer:
-        """Send a change. Raises the same errors as `call`."""
+        """Send a POST request with a JSON body and a new idempotency key. Raises the same errors as `call`."""
         data = b"" if body is None else msgspec.json.encode(body)
         return self.call(api_client.post(path, data, secrets.token_hex(16)))

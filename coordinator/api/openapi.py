@@ -11,30 +11,30 @@ from coordinator.apitypes import routes
 
 _REFERENCES = "#/components/schemas/{name}"
 _ABOUT_QUERY = {
-    "name": "The file name to use in validation errors, if the body is the document itself.",
+    "name": "For an artifact, the artifact's name. For a request whose body is a configuration document, the file name to use in validation errors.",
     "message": "The reason for the change, which is recorded in the history.",
     "dry_run": "Validate the request without changing anything.",
     "if_revision": "Make the change only if this is the active revision.",
     "index": "Wait until the response's index is greater than this value.",
-    "by_site": "Include the counts of each site for the active rollout.",
-    "full": "List every item in the text instead of shortening long lists.",
+    "by_site": "Include the rollout's server counts for each site.",
+    "full": "List every item in the text of the plan, instead of shortening long lists.",
     "after": "Continue after this position: the `next` value of the previous page, or the id of an event.",
-    "server": "Return only results for this server. In the history, `*` adds a summary to every revision.",
+    "server": "Return only results for this server. In the list of revisions, the value `*` adds a summary of the changes to every revision.",
     "type": "Return only roles of this type.",
     "wait": "The maximum time to wait, such as 20s.",
     "site": "Return only results for this site.",
     "not_converged": "Return only servers that have not converged.",
     "details": "List the servers by name in addition to the counts.",
-    "before": "Return only entries before this number.",
+    "before": "Return only the entries whose number is lower than this value.",
     "limit": "The maximum number of entries to return.",
     "key": "The key. A key that does not start with / is relative to /kv/.",
-    "prefix": "Treat the key as a prefix.",
+    "prefix": "For keys, set to true to treat `key` as a prefix. For secrets, return only the secrets whose names start with this text.",
     "revision": "The store revision at which to read, or from which to watch.",
     "keys_only": "Return the keys without their values.",
     "encoding": "Set to base64 if keys or values are binary.",
     "domain": "Return only results for this domain.",
     "person": "Return only results for this account.",
-    "oldest_first": "Return the entries after `after`, oldest first. By default, the entries before `before` are returned, newest first.",
+    "oldest_first": "Return the entries oldest first, starting after the number in `after`. By default, the entries are returned newest first, starting before the number in `before`.",
     "with_params": "Include the role's parameters.",
     "since": "Return only entries from this time on, as Unix time in seconds.",
     "who": "Return only entries of this account, as it is named in the audit log.",
@@ -71,7 +71,7 @@ _Known = dict[type[msgspec.Struct], dict[str, Any]]
 
 
 def document() -> dict[str, Any]:
-    """Return the OpenAPI document as plain values."""
+    """Return the OpenAPI document as dictionaries and lists, ready to be encoded as JSON."""
     shapes = {shape for route in routes.ROUTES for shape in (_body(route), route.answer)}
     ordered = sorted(shapes | {problems.Document}, key=lambda shape: (shape.__name__, shape.__module__))
     references, components = msgspec.json.schema_components(ordered, ref_template=_REFERENCES)
@@ -103,21 +103,26 @@ def document() -> dict[str, Any]:
 
 
 def _public_name(name: str) -> str:
-    """Return a schema's name without its module path.
+    """Return the name that a schema has in the OpenAPI document.
 
-    msgspec qualifies classes that share a name, as in `coordinator.apitypes.kv.Done`. That example becomes `KvDone`.
+    If two classes share a name, msgspec prefixes each with its module path. This function shortens such a name: for
+    example, `coordinator.apitypes.kv.Done` becomes `KvDone`.
     """
     *modules, own = name.split(".")
     return "".join(word.title() for word in modules[-1].split("_")) + own if modules else own
 
 
 def _component(name: str, schema: dict[str, Any]) -> dict[str, Any]:
-    """Return a schema whose title is unique, because client generators name their classes after the title."""
+    """Prepare a schema for the `components` section, and give it a unique title. Client generators name their
+    classes after the title.
+    """
     return {**_plain(schema), "title": _public_name(name)}
 
 
 def _plain(schema: Any) -> Any:  # noqa: ANN401 a JSON value
-    """Rewrite a schema with the public names, in the subset of JSON Schema that client generators understand."""
+    """Rewrite a JSON schema so that client generators understand it. Constructs that generators reject are
+    replaced, and references use the names from `_public_name`.
+    """
     if isinstance(schema, list):
         return [_plain(item) for item in schema]
     if not isinstance(schema, dict):

@@ -1,5 +1,6 @@
-"""Uploads and downloads packed artifacts through the API, and resumes after interruptions. The size of each part
-adapts to the speed of the connection.
+"""Uploads and downloads packed artifacts through the API, and resumes a transfer after an interruption.
+
+An artifact is transferred in parts, whose size adapts to the speed of the connection.
 """
 
 import pathlib
@@ -27,7 +28,9 @@ _REDRAW_S, _LOG_S = 0.1, 5.0
 
 
 class Bar:
-    """A progress bar. Without a terminal, it prints a line every few seconds."""
+    """A progress bar for a transfer. If there is no terminal, the progress is printed as a new line every few
+    seconds.
+    """
 
     def __init__(self, console: session.Session, activity: str) -> None:
         self._console = console
@@ -50,7 +53,9 @@ class Bar:
 
 
 class _Line:
-    """Sends the requests of a transfer with retries, and adapts the chunk size to the speed of the connection."""
+    """Sends the requests of an artifact transfer, retries them, and adapts the size of each transferred part to the
+    speed of the connection.
+    """
 
     def __init__(self, console: session.Session, client: api_client.Client) -> None:
         self.part_bytes = PART_MIN_BYTES
@@ -91,8 +96,8 @@ def upload(
     name: str,
     scratch: pathlib.Path,
 ) -> api_client.Answer:
-    """Store an artifact, and return the final response. If the artifact has to be sent, it is first packed into
-    `scratch`.
+    """Upload an artifact unless the coordinator already has its content, and return the coordinator's final
+    response. `scratch` is the path of the temporary file into which the artifact is packed for the upload.
     """
     line, uploads, announced = _Line(console, client), 0, ""
     request = artifacts.Put(name=name, digest=manifest.digest(manifest.encode(source.entries)))
@@ -108,7 +113,8 @@ def upload(
             continue
         if uploads == UPLOADS:
             raise errors.NoCoordinatorError(
-                "the coordinator keeps losing the upload", hint="see `tiercast status`"
+                f"the artifact was uploaded {UPLOADS} times, but the coordinator lost the uploaded data each time",
+                hint="run `tiercast status` to check that the coordinator is stable, and then upload the artifact again",
             )
         if not uploads:
             _write_pack(console, source, scratch)
@@ -121,7 +127,8 @@ def _write_pack(console: session.Session, source: sources.Source, path: pathlib.
             pack.write(output, source, None, Bar(console, "compressing"))
     except errors.DamagedError as error:
         raise errors.UsageError(
-            f"{error.message} during the upload", hint="wait until the build has finished"
+            f"{error.message} during the upload",
+            hint="wait until the build has finished writing the files, and then upload them again",
         ) from error
 
 

@@ -1,5 +1,5 @@
-"""Completes the names of sites, servers, roles and revisions in a shell by asking the system with a short
-timeout.
+"""Provides shell completion for the names of sites, servers, roles and revisions. The names are fetched from the
+API with a short timeout.
 
 Completion never fails, never prompts, and prints nothing but names.
 """

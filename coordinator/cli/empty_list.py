@@ -1,6 +1,7 @@
-"""Explains on stderr why a list is empty if a filter names something that does not exist.
+"""Explains on stderr that a list is empty because a filter names a site, server or role type that does not exist.
 
-The output and the exit code do not change, because a script may filter by a name before that name exists.
+The explanation changes neither stdout nor the exit code, because a script may filter by a name before that name
+exists.
 """
 
 from coordinator.apitypes import views
@@ -10,13 +11,13 @@ from coordinator.config import findings, selection
 
 
 def explain(console: session.Session, client: api_client.Client, selector: selection.Selector) -> None:
-    """Report each site and server of the selector that does not exist."""
+    """Print a message for each site or server that the selector names but that does not exist."""
     for error in fleet.unknown_names(client, selector):
         console.message(f"{error.message}\n  hint: {error.hint}")
 
 
 def explain_type(console: session.Session, client: api_client.Client, kind: str) -> None:
-    """Suggest a role type if no role has the type `kind`."""
+    """If no role has the type `kind`, say so and suggest a similar type that is in use."""
     view = client.call(api_client.Ask(path=f"{api_client.CFG}/roles?limit=1")).as_(views.RolesView)
     if kind not in view.counts:
         hint = findings.near(kind, view.counts, f"the types in use are {', '.join(view.counts)}")

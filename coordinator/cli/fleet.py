@@ -1,7 +1,12 @@
-"""Selectors and offline handling for the commands that address several servers.
+"""Selects servers and roles for the commands that act on many servers, and keeps track of the servers that are
+offline.
 
-A command adds `@fleet.selectors`, finds its roles with `fleet.targets`, records the servers that it cannot reach in an
-`Offline`, acts on the others, and returns `Offline.finish()` as its exit code.
+A command uses this module as follows:
+
+- The decorator `@fleet.selectors` adds the selector options.
+- `fleet.targets` returns the selected roles.
+- The command acts on the reachable servers, and records the unreachable servers in an `Offline` object.
+- `Offline.finish()` lists the skipped servers and returns the exit code.
 """
 
 import fnmatch
@@ -25,13 +30,13 @@ PAGE = 1_000
 SERVERS_LISTED = 100  # offline servers that get their own line
 _OPTIONS = (
     click.option("--site", default="", metavar="SITE", shell_complete=completion.sites,
-                 help="Select sites by name or pattern, separated by commas."),
+                 help="Select sites by name or pattern. Separate several values with commas."),
     click.option("--on", default="", metavar="SERVER", shell_complete=completion.servers,
-                 help="Select servers by name or pattern, separated by commas."),
+                 help="Select servers by name or pattern. Separate several values with commas."),
     click.option("--label", multiple=True, metavar="KEY=VALUE",
-                 help="Select servers by their own or their site's label. KEY!=VALUE and KEY also work. Can be repeated."),
+                 help="Select the servers that have this label or whose site has it. You can also write KEY!=VALUE, or KEY alone for any value. Can be repeated."),
     click.option("--like", default="", metavar="TEMPLATE",
-                 help="Select the roles that are based on this template or, if there is none, whose name matches."),
+                 help="Select the roles that are based on this template. If there is no such template, select the roles whose names match the value."),
 )  # fmt: skip
 
 
@@ -46,7 +51,9 @@ class Target(msgspec.Struct, frozen=True):
 
 
 def selectors(command: Callable[..., int]) -> Callable[..., int]:
-    """Add `--site`, `--on`, `--label` and `--like` to a command, and pass them to it as `selector`."""
+    """Add the options `--site`, `--on`, `--label` and `--like` to a command. The command receives their values
+    together in the parameter `selector`.
+    """
 
     @functools.wraps(command)
     def with_selector(**options: Any) -> int:  # noqa: ANN401 click's options
@@ -59,7 +66,9 @@ def selectors(command: Callable[..., int]) -> Callable[..., int]:
 def pages(
     client: api_client.Client, kind: str, selector: selection.Selector, extra: Mapping[str, str] | None = None
 ) -> dict[str, Any]:
-    """Fetch all pages of the list of `servers`, `nodes`, `roles` or `jobs`, and return them merged into one response."""
+    """Fetch all pages of a list from the API, and merge them into one response. `kind` is `servers`, `nodes`,
+    `roles` or `jobs`.
+    """
     query = {**msgspec.structs.asdict(selector), **(extra or {}), "limit": str(PAGE)}
     entries: list[Any] = []
     while True:
@@ -94,11 +103,11 @@ def is_pattern(word: str) -> bool:
 def targets(
     client: api_client.Client, words: Sequence[str], selector: selection.Selector, role_type: str = ""
 ) -> list[Target]:
-    """Return the roles that match both the selector and one of the names or patterns in `words`. The roles are in
-    the order of `words`, and then sorted by site and server.
+    """Return the roles that match both the selector and one of the names or patterns in `words`.
 
-    A pattern never matches Tiercast's own roles, or roles whose type is not `role_type`. Raises `NotFoundError`
-    with a suggestion if nothing matches.
+    The result follows the order of `words`. Roles that match the same word are sorted by site and server. If
+    `role_type` is given, a pattern matches only roles of that type. Otherwise, a pattern matches every role except
+    Tiercast's own roles. If nothing matches, raises `NotFoundError` with a suggestion.
     """
     rows = _roles(client, selector)
     matched: dict[str, Target] = {}
@@ -127,18 +136,23 @@ def _is_candidate(row: views.RoleRow, role_type: str) -> bool:
 def nothing_selected(
     client: api_client.Client, selector: selection.Selector, words: Sequence[str] = (), role_type: str = ""
 ) -> errors.NotFoundError:
-    """Return the error for an empty selection, which names the mistyped site, server or role if there is one."""
+    """Return the error to raise when the selectors and names match nothing. If a site, server or role seems to be
+    mistyped, the error names it.
+    """
     if unknown := next(unknown_names(client, selector), None):
         return unknown
     if not words:
         return errors.NotFoundError(
-            "no server matches all the selectors", hint="try them one at a time with `tiercast servers`"
+            "no server matches all the selectors",
+            hint="run `tiercast servers` with one selector at a time to see what each selector matches",
         )
     known = [row.role for row in _roles(client, selector) if _is_candidate(row, role_type)]
     noun = role_type or "role"
     scope = "" if selector == selection.Selector() else " on the selected servers"
     otherwise = (
-        f"the {noun}s{scope} are {wording.listing(known)}" if known else "`tiercast roles` lists all roles"
+        f"the {noun}s{scope} are {wording.listing(known)}"
+        if known
+        else "run `tiercast roles` to list all roles"
     )
     return errors.NotFoundError(
         f"no {noun}{scope} matches {wording.listing(map(repr, words))}",
@@ -157,7 +171,7 @@ def unknown_names(client: api_client.Client, selector: selection.Selector) -> It
     ):
         for pattern in filter(None, patterns.split(",")):
             if not any(selection.matches(name, pattern) for name in known):
-                hint = findings.near(pattern, sorted(known), f"`tiercast {kind}s` lists the {kind}s")
+                hint = findings.near(pattern, sorted(known), f"run `tiercast {kind}s` to list the {kind}s")
                 yield errors.NotFoundError(f"there is no {kind} {pattern}", hint=hint)
 
 
@@ -180,7 +194,7 @@ class Offline:
     def reachable(
         self, client: api_client.Client, wanted: Sequence[Target], selector: selection.Selector
     ) -> list[Target]:
-        """Return the targets whose servers are connected, and record the others."""
+        """Return the roles in `wanted` whose servers are connected, and record the remaining roles as skipped."""
         # Coordinators of older releases accept only `site` for the list of servers.
         for server in servers(client, selection.Selector(site=selector.site)):
             if not server.linked:
@@ -206,7 +220,9 @@ class Offline:
         console.message(wording.listing(lines, SERVERS_LISTED, separator="\n"))
 
     def finish(self, console: session.Session, total: int) -> exits.Exit:
-        """Report the skipped roles, and return the exit code for a command that succeeded on all other roles."""
+        """Print the roles that were skipped, and return the exit code: 0 if no role was skipped, 8 if all `total`
+        roles were skipped, and 7 otherwise.
+        """
         self.report(console)
         skipped = sum(map(len, self._roles.values()))
         if not skipped:

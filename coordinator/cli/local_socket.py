@@ -28,7 +28,9 @@ class _Refusal(msgspec.Struct, frozen=True):
 
 
 def path(environment: Mapping[str, str], directory: str | None) -> str:
-    """Return the socket that this user can open. Raises `UsageError` if there is no such socket."""
+    """Return the path of the server agent's socket that the current user can open. Raises `UsageError` if there is
+    no such socket.
+    """
     if directory is None and (named := settings.variable(environment, VARIABLE)):
         return named
     layout = settings.Layout(settings.read(environment, {"dir": directory}).dir)
@@ -37,7 +39,9 @@ def path(environment: Mapping[str, str], directory: str | None) -> str:
 
 
 def checked(line: bytes) -> bytes:
-    """Return a line of a response. Raises `TiercastError` if the line is an error or is incomplete."""
+    """Check one line of the server agent's response, and return it unchanged. Raises `TiercastError` if the line
+    reports an error or is incomplete.
+    """
     if not line.endswith(b"\n"):
         raise errors.UnreachableError("the server agent closed the connection")
     if line.startswith(b'{"error"'):
@@ -47,15 +51,15 @@ def checked(line: bytes) -> bytes:
 
 
 def unreachable(place: str, error: OSError) -> errors.TiercastError:
-    """Explain why the socket cannot be used."""
+    """Convert a failure to connect to the server agent's socket into an error with a hint for the user."""
     if isinstance(error, PermissionError):
         return errors.NotAllowedError(
-            f"this user may not open {place}",
-            hint="run as root or as the server agent's user, or list prefixes in the `keys` parameter of the role",
+            f"this user may not open the server agent's socket {place}",
+            hint="run as root or as the server agent's user; to give a role's program access, list the key prefixes that it reads in the role's `keys` parameter",
         )
     return errors.UnreachableError(
         f"cannot reach the server agent at {place} ({redaction.reason(error)})",
-        hint="check --dir; if the server is not running, start it with `tiercast server run`",
+        hint="check that --dir names the server's directory; if the server is not running, start it with `tiercast server run`",
     )
 
 
@@ -94,8 +98,8 @@ def read(place: str, key: str, *, prefix: bool) -> kv.LocalKeys:
 def watch(
     place: str, key: str, *, prefix: bool, on_outage: Callable[[str], None] = lambda _reason: None
 ) -> Iterator[kv.LocalChanges]:
-    """Yield the changes of published keys. After the server agent's first response, the watch survives restarts
-    of the agent.
+    """Yield the changes of published keys that the server agent reports. Once the agent has responded for the first
+    time, the watch reconnects automatically whenever the agent restarts.
     """
     has_responded = False
     while True:

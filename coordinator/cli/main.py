@@ -1,8 +1,8 @@
 """Defines the `tiercast` command, which imports only the subcommand that is used and turns errors into exit codes.
 
-Other packages add click commands, such as `server` and `demo`, through the entry-point group `tiercast.commands`. Those
-commands may raise any `TiercastError`, and they return an exit code or None. A stack trace is printed only for an
-unexpected exception, and only if TIERCAST_TRACE is set.
+Other packages add click commands, such as `server` and `demo`, through the entry-point group `tiercast.commands`.
+An added command may raise any `TiercastError`, and returns an exit code or None. A stack trace is printed only for
+an unexpected exception, and only if TIERCAST_TRACE is set.
 """
 
 import errno
@@ -28,7 +28,9 @@ TRACE = "TIERCAST_TRACE"
 
 
 class Listed(msgspec.Struct, frozen=True):
-    """The entry of a command in the help, which is available without importing the command."""
+    """The description of a command in `tiercast --help`. It is stored separately from the command, so that printing
+    the help does not import every command.
+    """
 
     section: str
     place: str
@@ -50,7 +52,7 @@ COMMANDS: dict[str, Listed] = {
     "apply": Listed(
         "daily",
         f"{_COMMANDS}.configuration.apply:apply",
-        "Make a document the active revision and wait for it",
+        "Make a document the active revision and wait for its rollout",
     ),
     "rollback": Listed(
         "daily", f"{_COMMANDS}.configuration.apply:rollback", "Roll back to an earlier revision"
@@ -87,7 +89,7 @@ COMMANDS: dict[str, Listed] = {
     "fmt": Listed(
         "document", f"{_COMMANDS}.configuration.documents:fmt", "Print a document in the standard order"
     ),
-    "example": Listed("document", "", "Print an example document to start from"),
+    "example": Listed("document", "", "Print an example document as a starting point"),
     "schema": Listed(
         "document",
         f"{_COMMANDS}.configuration.documents:schema",
@@ -112,7 +114,9 @@ COMMANDS: dict[str, Listed] = {
         "undo", f"{_COMMANDS}.switchover:switchover", "Make a standby the active instance of its group"
     ),
     "server": Listed("server", "", "Set up, run, join and remove servers"),
-    "bundle": Listed("server", f"{_COMMANDS}.bundle:bundle", "Update an offline site by file"),
+    "bundle": Listed(
+        "server", f"{_COMMANDS}.bundle:bundle", "Update an offline site by carrying a file to it"
+    ),
     "token": Listed("server", f"{_COMMANDS}.join_tokens:token", "Create, list and revoke join tokens"),
     "store": Listed("server", "", "Check, back up and recover the coordinator's store"),
     "compat": Listed(
@@ -147,7 +151,7 @@ SECTIONS = {
     "undo": "Control changes",
     "server": "Manage servers",
     "people": "Manage access",
-    "keys": "Serve your own programs",
+    "keys": "Share data with your own programs",
     "try": "Other commands",
     "more": "Commands from other packages",
 }
@@ -205,7 +209,9 @@ class Commands(click.Group):
 
 
 def _names() -> list[str]:
-    """Return the names of all commands in the order of the table, followed by those of other packages."""
+    """Return the names of all commands: first those in `COMMANDS`, in order, and then those that other packages
+    add.
+    """
     entry_points = {entry.name for entry in _entry_points()}
     own = [name for name, listed in COMMANDS.items() if listed.place or name in entry_points]
     return own + sorted(entry_points - COMMANDS.keys())
@@ -227,7 +233,9 @@ def _entry_points() -> Iterable["importlib.metadata.EntryPoint"]:
 
 
 def contributed(name: str, entry_points: Iterable["importlib.metadata.EntryPoint"]) -> click.Command | None:
-    """Load a command of another package. Raises `UsageError` if its entry point cannot be imported."""
+    """Load the command that another package provides under this name, or return None if no package does. Raises
+    `UsageError` if the command's entry point cannot be imported.
+    """
     entry = next((entry_point for entry_point in entry_points if entry_point.name == name), None)
     if entry is None:
         return None
@@ -259,14 +267,16 @@ def _print_version(context: click.Context, _parameter: click.Parameter, wanted: 
     help="Print the version and exit.",
 )
 def root() -> None:
-    """Apply one configuration document to every site, server and program, and see what each of them runs.
+    """Apply one configuration document to every site, server and program, and see which revision each of them runs.
 
     Run `tiercast COMMAND --help` for the options of a command.
     """
 
 
 def main() -> NoReturn:
-    """Run the command. `start` calls this function after it has imported this module."""
+    """Run the command in `sys.argv`, and exit with its exit code. The entry point in the module `start` calls this
+    function.
+    """
     streams.mend()
     sys.exit(run(sys.argv[1:], session.here()))
 
@@ -338,7 +348,7 @@ def _usage(console: session.Session, error: click.ClickException, arguments: Seq
 
 
 def _report_os_error(console: session.Session, error: OSError) -> int:
-    """Report an operating-system error of a disk or stream."""
+    """Print an `OSError` from a file or a standard stream with a hint, and return the exit code."""
     streams.finish_output()
     console.message(f"error: {error.filename or 'input or output'}: {redaction.reason(error)}")
     if TRACE in console.environment:

@@ -1,7 +1,7 @@
-"""Waits for a migration, and then for the servers to converge on its last step.
+"""Waits until a migration has taken all its steps, and then until the servers run the revision of the last step.
 
-The migration continues even if the command stops waiting. A lost connection says nothing about the migration's
-outcome.
+The migration continues even if the command stops waiting. A lost connection does not mean that the migration has
+failed.
 """
 
 import msgspec
@@ -30,9 +30,9 @@ class Waited(msgspec.Struct, frozen=True):
     """The rollout of the last step."""
 
     def line(self, wall_s: float) -> str:
-        """Return the last known state in one line."""
+        """Describe the last known state of the migration in one line. `wall_s` is the current Unix time."""
         return (
-            "no answer about the migration in time"
+            "the coordinator did not report the state of the migration in time"
             if self.view is None
             else migrations.line(self.view, wall_s)
         )
@@ -60,7 +60,9 @@ class Waiter:
         self._reached: set[str] = set()
 
     def wait(self, level: rollout_wait.Level, timeout_s: float) -> Waited:
-        """Wait until the migration ends or halts. Raises `TiercastError` for errors that are not temporary."""
+        """Wait until the migration has finished, has been paused or stopped, or needs confirmation, but for at most
+        `timeout_s` seconds. Raises `TiercastError` for errors that are not temporary.
+        """
         clock = self._console.clock
         deadline = clock.monotonic() + timeout_s
         try:
@@ -123,8 +125,10 @@ class Waiter:
         self._poller.report(migrations.line(view, self._console.clock.wall()), state)
 
     def _switch_to(self, urls: tuple[str, ...]) -> None:
-        """Switch to the new addresses of the API. The migration's next step waits for this switch, because that
-        step may remove the current address.
+        """Start using the API's new addresses, for a migration that moves the API.
+
+        The migration's next step may remove the old address. The coordinator therefore delays that step until a
+        client has connected to the new address.
         """
         for url in urls:
             if url in self._reached:

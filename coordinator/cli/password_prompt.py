@@ -1,8 +1,8 @@
-"""Reads passwords from a prompt without echo or from the first line of stdin, never from an argument or a
-variable.
+"""Reads passwords from a prompt without echo, or from the first line of stdin. A password is never read from a
+command-line argument or an environment variable.
 
-An existing password can have two spellings, because version 0.1.0 stored a file's byte-order mark as part of the
-password.
+If stdin starts with a byte-order mark, an existing password is tried both without and with the mark, because
+version 0.1.0 stored the mark as part of the password.
 """
 
 import getpass
@@ -23,8 +23,8 @@ from_stdin = click.option(
 
 
 def present(console: session.Session, *, from_stdin: bool, question: str = "password: ") -> tuple[str, ...]:
-    """Read an existing password and return its spellings, in the order in which to try them. Raises `UsageError`
-    if there is no terminal and no password on stdin.
+    """Read an existing password, and return the variants of it to try, in order. There can be more than one variant
+    if stdin starts with a byte-order mark. Raises `UsageError` if there is no terminal and no password on stdin.
     """
     if from_stdin:
         return _readings(console, new=False)
@@ -33,7 +33,9 @@ def present(console: session.Session, *, from_stdin: bool, question: str = "pass
 
 
 def proven(readings: Sequence[str], ask: Callable[[str], api_client.Answer]) -> api_client.Answer:
-    """Try each spelling and return the first successful response. Raises the errors of `ask`."""
+    """Call `ask` with each variant of a password in `readings` until the API accepts one, and return that response.
+    If the API accepts no variant, raise the last error.
+    """
     *others, last = readings
     for password in others:
         try:
@@ -51,14 +53,14 @@ def chosen(console: session.Session, *, from_stdin: bool, whose: str) -> str:
     if from_stdin:
         password = _line(console)
         if odd := secret_input.oddity(password):
-            console.message(f"the password cannot be used: {odd}")
+            console.message(f"warning about the new password: {odd}")
         return password
     _somebody(console)
     first = _typed(console, f"new password for {whose}: ")
     if len(first) < limits.PASSWORD_CHARACTERS_MIN:  # checked here so that the user need not type it twice
         raise errors.UsageError(
             f"the password must have at least {limits.PASSWORD_CHARACTERS_MIN} characters",
-            hint="nothing was changed; a phrase of several words is easy to remember and hard to guess",
+            hint="try again with a longer password, such as a phrase of several words; nothing was changed",
         )
     if _typed(console, "again: ") != first:
         raise errors.UsageError("the two passwords do not match", hint="nothing was changed; try again")
@@ -66,7 +68,9 @@ def chosen(console: session.Session, *, from_stdin: bool, whose: str) -> str:
 
 
 def typed_twice(console: session.Session, question: str) -> bytes:
-    """Read a secret on a terminal. Raises `UsageError` if the two entries differ."""
+    """Prompt for a secret value twice, without echo, and return the value. Raises `UsageError` if the two entries
+    differ.
+    """
     first = _typed(console, question)
     if _typed(console, "again: ") != first:
         raise errors.UsageError("the two values do not match", hint="nothing was changed; try again")
@@ -74,7 +78,9 @@ def typed_twice(console: session.Session, question: str) -> bytes:
 
 
 def prompt(console: session.Session, question: str, otherwise: str = "") -> str:
-    """Read a line with echo. Raises `UsageError` if stdin is not a terminal."""
+    """Ask a question whose answer is not secret, and return the answer, or `otherwise` if the answer is empty.
+    Raises `UsageError` if stdin is not a terminal.
+    """
     _somebody(console)
     console.ask(f"{question} [{otherwise}]: " if otherwise else f"{question}: ")
     return _line(console) or otherwise

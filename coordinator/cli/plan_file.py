@@ -1,7 +1,8 @@
-"""Saves a plan and its document in a file, so that `apply` makes exactly these changes or none.
+"""Saves a plan together with its document in a file, so that `apply` can later make exactly the planned changes.
 
-The coordinator compares the digests of the active and the new document with those in the file. It never plans
-again silently.
+The file records the digests of the active document and of the new document. If either digest no longer matches when
+the plan is applied, the coordinator changes nothing. The coordinator never replaces a saved plan with a new one
+silently.
 """
 
 import pathlib
@@ -30,7 +31,9 @@ _OBJECT = re.compile(rb"(?:\xef\xbb\xbf|\xff\xfe|\xfe\xff)?\s*\{")
 
 
 class Saved(msgspec.Struct, frozen=True, kw_only=True):
-    """The content of a plan file. `tiercast_plan` is written first, but other tools may reorder the keys."""
+    """The content of a plan file. The field `tiercast_plan` identifies the file and is written first. A reader must
+    not rely on its position, because other tools may reorder the fields.
+    """
 
     tiercast_plan: int = FORMAT
     verdict: str
@@ -55,7 +58,9 @@ class Saved(msgspec.Struct, frozen=True, kw_only=True):
 def saved(
     planned: apitypes_base.Planned, named: sources.Named, rollout: dict[str, Any] | None = None
 ) -> Saved:
-    """Return the content of the file for a plan that was made with these rollout options."""
+    """Build the content of a plan file from the coordinator's plan, the document that was planned (`named`) and the
+    rollout options.
+    """
     return Saved(
         tiercast_plan=WITH_OPTIONS if rollout else FORMAT,
         rollout=rollout or {},
@@ -69,13 +74,15 @@ def saved(
 
 
 def verdict(planned: apitypes_base.Planned) -> str:
-    """Return the coordinator's verdict, or `STEPS` if a migration can make the change."""
+    """Return the verdict to save in a plan file: `STEPS` if the change needs a migration, and the coordinator's
+    verdict otherwise.
+    """
     return STEPS if planned.steps else planned.verdict
 
 
 def write(path: str, plan: Saved) -> None:
-    """Write the file so that only its owner can read it, because a document may contain confidential values.
-    Raises `UsageError` if the file cannot be written.
+    """Write a plan file. Only its owner can read the file, because the document in it may contain confidential
+    values. Raises `UsageError` if the file cannot be written.
     """
     place = pathlib.Path(path).absolute()
     if not place.parent.is_dir():
@@ -108,20 +115,20 @@ def read(words: Sequence[str]) -> Saved | None:
         raise errors.UsageError(f"cannot read {words[0]}: {redaction.reason(wrong)}") from wrong
     except (msgspec.DecodeError, decoding.NotTextError) as wrong:
         raise errors.UsageError(
-            f"the plan {words[0]} is damaged: {redaction.reason(wrong)}",
-            hint="run `tiercast plan --out` again",
+            f"the plan file {words[0]} is damaged: {redaction.reason(wrong)}",
+            hint="run `tiercast plan --out` again to create a new plan file",
         ) from None
     if plan.tiercast_plan not in {FORMAT, WITH_OPTIONS}:
         raise errors.UsageError(
-            f"the plan {words[0]} has format {plan.tiercast_plan}, but this version reads formats {FORMAT} and {WITH_OPTIONS}",
-            hint="run `tiercast plan --out` again",
+            f"the plan file {words[0]} has format {plan.tiercast_plan}, but this version of Tiercast reads formats {FORMAT} and {WITH_OPTIONS}",
+            hint="run `tiercast plan --out` again to create a new plan file",
         )
     return plan
 
 
 class NewerPlanError(errors.NewerError):
-    """A plan file was written by a newer version. The exit code is that of a usage error, as for every other plan
-    file that cannot be used.
+    """A plan file was written by a newer version of Tiercast. The command exits with the code of a usage error, as
+    it does for every other unusable plan file.
     """
 
     code = errors.UsageError.code
@@ -142,10 +149,11 @@ def check(plan: Saved, if_revision: int | None) -> None:
     """
     if plan.verdict == "refused":
         raise errors.RefusedError(
-            "this plan was rejected when it was created", hint="run `tiercast plan --out` again"
+            "the saved plan cannot be applied, because its change was rejected when the plan was created",
+            hint="run `tiercast plan --out` again to create a new plan file",
         )
     if if_revision is not None and if_revision != plan.base[1]:
         raise errors.ConflictError(
             f"the plan is based on revision {plan.base[1]}, but --if-revision is {if_revision}",
-            hint="omit --if-revision, or plan again",
+            hint="omit --if-revision, or create a new plan",
         )

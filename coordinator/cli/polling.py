@@ -1,4 +1,4 @@
-"""Polls the API while a change is in progress, and keeps going while the server that responds restarts."""
+"""Polls the API while a change is in progress. Polling continues even if the web role or the coordinator restarts."""
 
 from collections.abc import Callable, Iterator
 from typing import Protocol, TypeVar
@@ -13,7 +13,7 @@ PAUSE_MIN_S = 0.2
 PAUSE_MAX_S = 1.0  # a restart takes seconds, and a longer pause would add to them
 SLACK_S = 10.0  # the response to a long poll may arrive this much later than requested
 TEMPORARY = frozenset({"no_quorum", "no_coordinator", "busy", "timed_out", "unreachable", "lost", "slow"})
-"""The codes of errors that say nothing about the outcome of a rollout."""
+"""The codes of temporary errors, which do not mean that the rollout has failed."""
 
 
 class _Indexed(Protocol):
@@ -32,8 +32,8 @@ def retrying(client: api_client.Client, error: errors.TiercastError) -> str:
 
 
 class Poller:
-    """Sends long polls and prints progress. If the output goes to a log, a line is printed only when something
-    has changed.
+    """Sends long polls to the API and prints progress lines. If there is no terminal, a progress line is printed
+    only when the state has changed.
     """
 
     def __init__(self, console: session.Session, client: api_client.Client) -> None:
@@ -75,9 +75,10 @@ class Poller:
     def get(
         self, path: str, index: int | None = None, wait_s: float = 0.0, prefix: str = ""
     ) -> api_client.Answer | None:
-        """Return the response as soon as its index exceeds `index`, or None after a temporary error.
+        """Send a GET request and return the response, or None after a temporary error.
 
-        `prefix` is put before the progress line that reports the error.
+        If `index` is given, the server waits up to `wait_s` seconds for a state that is newer than `index`. A
+        temporary error is printed as a progress line that starts with `prefix`.
         """
         if index is not None:
             path += f"{'&' if '?' in path else '?'}index={index}&wait={wait_s:.3f}s"
@@ -90,7 +91,9 @@ class Poller:
             return None
 
     def report(self, line: str, state: str = "") -> None:
-        """Print a progress line. `state` is the part of it that does not change merely because time passes."""
+        """Print a progress line. If there is no terminal, the line is printed only if `state` has changed since the
+        last call. `state` must therefore not contain elapsed times. By default, the whole line is compared.
+        """
         if self._console.terminal or (state or line) != self._reported:
             self._console.progress(line)
         self._reported = state or line

@@ -1,7 +1,7 @@
 """Gives a command access to its streams, environment variables, clock and API client.
 
-Data goes to stdout and messages go to stderr. Control characters in text from other sources are never written to
-a terminal.
+Data goes to stdout and messages go to stderr. Text from the API or from a program may contain control characters,
+which are never written to a terminal.
 """
 
 import contextlib
@@ -66,7 +66,7 @@ class Session:
         """The value of `--server` if it could be either a server's name or the system's address."""
         self.context = ""
         self.compatible = False
-        """Whether to behave like release 0.1.0: the environment asks for it, or the system has responded in that mode."""
+        """Whether to behave like release 0.1.0. True if the environment or a response turns the compatibility mode on."""
         self._out = out
         self._talk = talk
         self._connect = connect
@@ -75,7 +75,9 @@ class Session:
 
     @property
     def colour(self) -> bool:
-        """Whether stdout is a terminal that may use colour. A NO_COLOR that is not empty turns colour off."""
+        """Whether output to stdout may use colour. Colour requires a terminal, and is turned off if NO_COLOR has a
+        non-empty value.
+        """
         return self._takes_colour(self._out)
 
     @property
@@ -90,7 +92,9 @@ class Session:
         return wanted and stream.isatty()
 
     def streaming(self) -> contextlib.AbstractContextManager[None]:
-        """Return a context in which the process exits as soon as the reader of stdout closes the pipe."""
+        """Return a context manager that makes the process exit as soon as the reader of stdout closes the pipe, as
+        `head` does.
+        """
         from coordinator.host import closed_pipe  # noqa: PLC0415 only streaming commands need it
 
         return closed_pipe.exit_when_closed(self._out)
@@ -109,13 +113,17 @@ class Session:
         stream.flush()
 
     def raw(self, text: str) -> None:
-        """Print data that must stay unchanged, such as a document; control characters are removed on a terminal only."""
+        """Print text exactly as given, for example a document. Control characters are removed only if stdout is a
+        terminal.
+        """
         self._out.write(clean(text) if self._out.isatty() else text)
         self._out.flush()
 
     def data(self, value: bytes, *, alone: bool = False) -> None:
-        """Write bytes unchanged, followed by a newline. With `alone`, the newline is omitted unless stdout is a
-        terminal. A terminal never receives control characters.
+        """Write a binary value to stdout, and add a newline if the value does not end with one.
+
+        If `alone` is set and stdout is not a terminal, no newline is added. Control characters are never written to
+        a terminal.
         """
         stream, person = getattr(self._out, "buffer", None), self._out.isatty()
         end = b"" if value.endswith(b"\n") or (alone and not person) else b"\n"
@@ -131,13 +139,13 @@ class Session:
         self._write(self._talk, text, paint)
 
     def tell(self, text: str) -> None:
-        """Print a message. This is the name that `message` had in 0.1.0, which commands of other packages may
-        use.
+        """Print a message to stderr. `tell` is the name that the method `message` had in release 0.1.0, and is kept
+        for commands from other packages.
         """
         self.message(text)
 
     def progress(self, text: str) -> None:
-        """Print a message that the next progress message replaces on a terminal."""
+        """Print a progress message to stderr. On a terminal, each progress message overwrites the previous one."""
         if not self._talk.isatty():
             self.message(text)
             return
@@ -153,13 +161,15 @@ class Session:
             self._line = 0
 
     def coloured(self, word: str) -> str:
-        """Return a state in its colour. The colour never carries information that the word does not."""
+        """Add the terminal colour of a state, such as green for `ready`, to the state's name. The colour only
+        repeats what the name says, so no information is lost without colour.
+        """
         code = _COLOURS.get(word.strip())
         return f"\x1b[{code}m{word}\x1b[0m" if code and self.colour else word
 
     def say_coloured(self, lines: list[str]) -> None:
-        """Print lines without removing their colour codes, which come from `coloured`. The lines must not contain
-        untrusted text.
+        """Print lines to stdout, and keep the colour codes that `coloured` has added. Control characters are not
+        removed, so the caller must already have cleaned any untrusted text.
         """
         self._clear()
         text = "".join(f"{line.rstrip()}\n" for line in lines)
@@ -196,7 +206,9 @@ class Session:
         return _Noting(self._connect(system or self.system()), self)
 
     def learn(self, url: str) -> None:
-        """Add the system's new address to the context."""
+        """Add a new address of the system to the context that is in use, and tell the user. Do nothing if the user
+        selected the system with `--server` or TIERCAST_SERVER.
+        """
         if self.server or settings.variable(self.environment, SERVER):
             return
 
@@ -225,8 +237,8 @@ class Session:
 
 
 class _Noting:
-    """Wraps a client to report that a response is outdated or that the system has moved. Each of these notices is
-    printed only one time.
+    """Wraps an API client to tell the user when a response comes from a cache, or when the system has moved to a
+    new address. Each of the two notices is printed at most once.
     """
 
     def __init__(self, client: api_client.Client, session: Session) -> None:
@@ -292,7 +304,7 @@ def _installed(report: Callable[[str], None]) -> role.Catalogue:
 
 
 def here() -> Session:
-    """Create the session of this process."""
+    """Create a session that uses the real streams, environment and clock of this process."""
     return Session(
         environment=os.environ,
         stdin=sys.stdin.buffer,

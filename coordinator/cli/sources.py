@@ -26,7 +26,7 @@ class File(msgspec.Struct, frozen=True):
 
 
 class Named(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The source in a request to the API; exactly one field is set."""
+    """The document that an API request refers to, given as files, a draft or a revision. Exactly one field is set."""
 
     files: tuple[File, ...] = ()
     draft: str = ""
@@ -34,19 +34,20 @@ class Named(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def texts(self) -> dict[str, str]:
-        """The texts by file name, from which validation errors quote their source lines."""
+        """The text of each file, by file name. Validation errors quote their source lines from these texts."""
         return {file.name: file.text for file in self.files}
 
 
 def named(words: Sequence[str], draft: str = "") -> Named:
-    """Return the document that a command's arguments refer to. An existing file takes precedence over a draft or
-    revision of that name. Raises `UsageError` unless the arguments specify exactly one document, and
-    `InvalidError` if a file is not text.
+    """Return the document that a command's arguments refer to.
+
+    If an argument is both the name of an existing file and a valid draft ID or revision number, the file is used.
+    Raises `UsageError` unless the arguments specify exactly one document, and `InvalidError` if a file is not text.
     """
     if bool(words) == bool(draft):
         raise errors.UsageError(
-            "specify exactly one document: files, a draft or a revision",
-            hint="for example system.yaml, d-7f3a or 42",
+            "the command needs exactly one document, given as files, a draft or a revision",
+            hint="name a file such as system.yaml, a draft such as d-7f3a, or a revision such as 42",
         )
     if draft:
         return Named(draft=draft)
@@ -59,7 +60,9 @@ def named(words: Sequence[str], draft: str = "") -> Named:
 
 
 def files(words: Sequence[str]) -> tuple[File, ...]:
-    """Return the decoded files. Raises `UsageError`, or `InvalidError` if a file is not text."""
+    """Read the files that a command's arguments name, and decode them as text. Raises `UsageError` if a file cannot
+    be read, and `InvalidError` if a file is not text.
+    """
     data = read(words)
     try:
         return tuple(File(source.name, decoding.document(source.data)) for source in data)
@@ -69,8 +72,9 @@ def files(words: Sequence[str]) -> tuple[File, ...]:
 
 
 def read(words: Sequence[str]) -> list[reading.Source]:
-    """Return the bytes of the files, and list the skipped files of a folder on stderr. Raises `UsageError` if no
-    file is given or a file cannot be read.
+    """Read the files and folders that a command's arguments name, and return the bytes of each file. Files in a
+    folder that have an unsupported extension are skipped and listed on stderr. Raises `UsageError` if no file is
+    given or a file cannot be read.
     """
     if not words:
         raise errors.UsageError(

@@ -1,8 +1,8 @@
-"""Implements the command line's login through the identity provider.
+"""Implements `tiercast login --sso`, which logs in through the identity provider.
 
 The provider redirects the user's browser to a port on the loopback interface (RFC 8252). If the browser runs on
-another machine, the redirect fails there, and the user pastes the redirect's URL into the terminal instead. The
-command accepts whichever of the two arrives first.
+another machine, it cannot reach that port, so the user pastes the redirect's URL into the terminal instead. The
+command waits for both the redirect and a pasted URL, and uses whichever arrives first.
 """
 
 import contextlib
@@ -37,7 +37,9 @@ def origin(port: int) -> str:
 
 
 def login(console: session.Session, ttl_s: float | None, port: int, *, browser: bool) -> api_client.Answer:
-    """Run one login, and return the response that contains the token. Raises `TiercastError` if the login fails."""
+    """Log in through the identity provider, and return the API response that contains the token. Raises
+    `TiercastError` if the login fails.
+    """
     client = console.client()
     start = msgspec.json.encode(sso.Start(origin(port)))
     started = client.call(api_client.post(f"{LOGIN}/start", start, console.random.token(16))).as_(sso.Started)
@@ -47,7 +49,7 @@ def login(console: session.Session, ttl_s: float | None, port: int, *, browser: 
         if browser and is_listening and _has_browser(console.environment):
             threading.Thread(target=_open, args=(started.url,), daemon=True).start()
         console.message(
-            f"If your browser runs on another machine, it ends at {origin(port)} and cannot load that page.\n"
+            f"If your browser runs on another machine, the login redirects it to {origin(port)}, which it cannot load.\n"
             "In that case, copy the address from the browser's address bar, paste it here and press Enter."
         )
         threading.Thread(target=_read_pasted, args=(console, redirects), daemon=True).start()
@@ -68,7 +70,9 @@ def login(console: session.Session, ttl_s: float | None, port: int, *, browser: 
 def _wait(
     console: session.Session, started: sso.Started, redirects: _Redirects, *, is_listening: bool
 ) -> str:
-    """Return the query of the redirect that belongs to this login."""
+    """Wait for the identity provider's redirect or for a pasted URL that belongs to this login, and return its
+    query string.
+    """
     deadline = console.clock.monotonic() + started.seconds
     while True:
         try:
@@ -81,12 +85,15 @@ def _wait(
         if query is None:
             if not is_listening:
                 raise errors.UsageError(
-                    "standard input ended before an address was pasted", hint="choose a free port with --port"
+                    "the login cannot finish: the port for the browser's redirect is unavailable, and standard input ended before an address was pasted",
+                    hint="choose a free port with --port",
                 )
         elif _belongs(query, started.state):
             return query
         else:
-            console.message("this is not the address at which this login ended; paste the whole address")
+            console.message(
+                "the pasted address does not belong to this login; paste the whole address from the browser's address bar"
+            )
 
 
 def _belongs(query: str, state: str) -> bool:
@@ -96,7 +103,9 @@ def _belongs(query: str, state: str) -> bool:
 
 @contextlib.contextmanager
 def _listening(console: session.Session, port: int, state: str, redirects: _Redirects) -> Iterator[bool]:
-    """Accept the provider's redirect in the background. The context's value is False if the port is unavailable."""
+    """Listen for the identity provider's redirect in a background thread during the `with` block. Yields False if
+    the port cannot be opened, and True otherwise.
+    """
     from coordinator.cli.http import redirect_listener  # noqa: PLC0415 a password login does not need a server
 
     def accept(query: str) -> bool:
@@ -106,7 +115,7 @@ def _listening(console: session.Session, port: int, state: str, redirects: _Redi
         listener = redirect_listener.Listener(port, accept, redirects.put)
     except OSError as problem:
         console.message(
-            f"cannot listen on port {port} ({redaction.reason(problem)}), so paste the address instead"
+            f"cannot listen on port {port} ({redaction.reason(problem)}), so after you log in, paste the address from the browser's address bar here"
         )
         listener = None
     with contextlib.nullcontext() if listener is None else listener.running():
@@ -126,7 +135,9 @@ def _read_pasted(console: session.Session, redirects: _Redirects) -> None:
 
 
 def _has_browser(environment: Mapping[str, str]) -> bool:
-    """Return whether the user would see a browser. Without a display, Python would start a text browser."""
+    """Return whether a graphical browser can be opened for the user. Without a display, Python's `webbrowser`
+    module would start a text browser in the terminal.
+    """
     if any(environment.get(name) for name in ("BROWSER", "DISPLAY", "WAYLAND_DISPLAY")):
         return True
     return sys.platform == "darwin" and not environment.get("SSH_CONNECTION")

@@ -1,4 +1,4 @@
-"""Waits until the coordinator has taken all steps of a rollout, or until the rollout needs an operator."""
+"""Waits until a rollout has passed through all its stages, or until the rollout needs an operator's attention."""
 
 from coordinator import errors
 from coordinator.apitypes import stages
@@ -12,7 +12,7 @@ _HALTED = {"stopped": exits.Exit.FAILED, "aborted": exits.Exit.FAILED, "paused":
 
 
 def current(client: api_client.Client) -> api_client.Answer:
-    """Return the current rollout. An older coordinator reports only staged rollouts."""
+    """Fetch the state of the current rollout. An older coordinator reports a rollout only if it is staged."""
     try:
         return client.call(api_client.Ask(path=f"{PATH}?any_kind=true"))
     except errors.TiercastError as error:
@@ -27,8 +27,8 @@ class Waiter:
     def __init__(
         self, console: session.Session, client: api_client.Client, revision: int, *, any_kind: bool
     ) -> None:
-        """Create the waiter. With `any_kind`, it also waits while the coordinator watches the active revision for
-        failures.
+        """Create a waiter for the rollout of `revision`. If `any_kind` is set, the waiter also follows a rollout
+        without stages, for as long as the coordinator monitors the new revision for failures.
         """
         self._console = console
         self._poller = polling.Poller(console, client)
@@ -38,11 +38,11 @@ class Waiter:
         self._path = f"{PATH}?any_kind=true" if any_kind else PATH
 
     def wait(self, timeout_s: float, *, for_window: bool) -> tuple[exits.Exit, str]:
-        """Wait, and return the exit code together with the id of the revision's rollout if the revision has
-        become active.
+        """Wait for the rollout, and return an exit code and the rollout's ID. The ID is empty unless the revision
+        has become active.
 
-        If `for_window` is not set, the wait ends when a closed maintenance window is the only thing that delays
-        the rollout.
+        If the rollout is waiting only for its maintenance window to open, keep waiting if `for_window` is set, and
+        return otherwise.
         """
         try:
             return self._until(self._console.clock.monotonic() + timeout_s, for_window=for_window)
@@ -58,7 +58,7 @@ class Waiter:
             if view.version.revision != self._revision:
                 raise errors.ConflictError(
                     f"revision {view.version.revision} has replaced revision {self._revision}",
-                    hint="tiercast rollout",
+                    hint="run `tiercast rollout` to see the current rollout",
                 )
             self.started = view.started
             if view.state == "done" or (

@@ -1,4 +1,5 @@
-"""The entry point of `tiercast`, which handles Ctrl-C without a traceback while the other modules are imported.
+"""The entry point of `tiercast`. This module makes sure that pressing Ctrl-C during start-up, while the other
+modules are being imported, prints no traceback.
 
 No module of this project may be imported before the signal handler is set.
 """

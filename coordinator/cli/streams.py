@@ -11,7 +11,9 @@ import sys
 
 
 def mend() -> None:
-    """Prepare the streams of this process, before any input or output."""
+    """Open any standard stream that is closed, and set the encoding of stdout and stderr. Call this function before
+    any input or output.
+    """
     for descriptor in range(3):
         try:
             os.fstat(descriptor)
@@ -38,7 +40,7 @@ def finish_output() -> None:
 
 
 def close_output() -> None:
-    """Discard all further output, because the reader has closed the pipe."""
+    """Redirect stdout to /dev/null. Call this function after the reader of stdout has closed the pipe."""
     nowhere = os.open(os.devnull, os.O_WRONLY)
     os.dup2(nowhere, sys.stdout.fileno())
     os.close(nowhere)

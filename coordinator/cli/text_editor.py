@@ -24,7 +24,9 @@ FALLBACK = "vi"
 
 
 class Texts:
-    """The files being edited, in their original and their current state."""
+    """The files that `tiercast edit` opens in the editor. Both the original text and the edited text of each file
+    are kept.
+    """
 
     def __init__(self, console: session.Session, files: Sequence[File]) -> None:
         self._console = console
@@ -37,12 +39,14 @@ class Texts:
 
     @property
     def changed(self) -> bool:
-        """Whether the folder may contain text that the user has saved."""
+        """Whether the user may have saved edits in the temporary folder. This is also true if the files could not
+        be read back after editing.
+        """
         return self._unread or self.files != self._fetched
 
     def edit(self, found: Sequence[faults.Finding]) -> None:
-        """Open all files with these validation errors inserted. Raises `UsageError` if the editor cannot be
-        started or fails.
+        """Open all files in the editor, and read them back when the editor exits. The validation errors in `found`
+        are inserted as comments. Raises `UsageError` if the editor cannot be started or fails.
         """
         for file in self.files:
             text = _remarked(file, [one for one in found if one.file == file.name])
@@ -63,7 +67,9 @@ class Texts:
         self._unread = False
 
     def remove(self) -> None:
-        """Delete the folder. Call this only if the files were applied or are unchanged."""
+        """Delete the temporary folder. To avoid losing the user's edits, call this method only if the files were
+        applied or are unchanged.
+        """
         shutil.rmtree(self.folder, ignore_errors=True)
 
     def _open(self) -> None:
@@ -76,7 +82,7 @@ class Texts:
         except (OSError, ValueError) as error:
             raise errors.UsageError(
                 f"the editor {named!r} cannot be started: {redaction.reason(error)}",
-                hint="choose another editor: VISUAL=nano tiercast edit",
+                hint="choose another editor, as in `VISUAL=nano tiercast edit`",
             ) from None
         if ended:
             raise errors.UsageError(
@@ -97,9 +103,10 @@ class Texts:
 
 @contextlib.contextmanager
 def _keys_left_to_the_editor() -> Iterator[None]:
-    """Ignore the terminal's interrupt and quit keys, which editors such as Emacs and ed use as commands.
+    """Ignore SIGINT and SIGQUIT while the editor runs, because editors such as Emacs and ed use the keys that send
+    these signals as commands.
 
-    An empty handler is used because the editor would inherit `SIG_IGN`.
+    The signals get a handler that does nothing, rather than `SIG_IGN`, because the editor would inherit `SIG_IGN`.
     """
     previous = {number: signal.signal(number, lambda *_: None) for number in (signal.SIGINT, signal.SIGQUIT)}
     try:
@@ -110,8 +117,8 @@ def _keys_left_to_the_editor() -> Iterator[None]:
 
 
 def _paths(folder: pathlib.Path, files: Sequence[File]) -> Mapping[str, pathlib.Path]:
-    """Return the path of each file. If a name would leave the folder or collide with another name, all files are
-    numbered instead.
+    """Return the path at which each file is stored in the temporary folder. If any file name would point outside
+    the folder or collide with another name, every file gets a numbered name instead.
     """
     plain = {file.name: os.path.normpath(file.name) for file in files}
     folders = {str(parent) for name in plain.values() for parent in pathlib.PurePath(name).parents}
@@ -125,8 +132,8 @@ def _paths(folder: pathlib.Path, files: Sequence[File]) -> Mapping[str, pathlib.
 
 
 def _remarked(file: File, found: Sequence[faults.Finding]) -> str:
-    """Return a file's text with its validation errors as comments. JSON has no comments and is returned
-    unchanged.
+    """Return a file's text with each validation error inserted as a comment above its line. A JSON file is returned
+    unchanged, because JSON has no comments.
     """
     if not found or file.name.endswith(".json"):
         return file.text

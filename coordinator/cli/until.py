@@ -17,8 +17,8 @@ _HINT = "write 2h, 18:00, 2026-12-24 or 2026-12-24T18:00"
 
 
 def fields(text: str, wall: float) -> dict[str, float]:
-    """Return the request field `seconds` or `until` for the text. Raises `UsageError` if the text is neither a
-    time nor a positive duration.
+    """Convert the value of `--until` to a request field: `seconds` for a duration, or `until` for a point in time.
+    `wall` is the current Unix time. Raises `UsageError` if the value is neither a time nor a positive duration.
     """
     text = text.strip()
     if clock := _TIME_OF_DAY.fullmatch(text):

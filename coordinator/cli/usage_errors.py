@@ -1,6 +1,7 @@
 """Turns click's usage errors into Tiercast's messages and hints.
 
-A hint suggests the closest valid word or, if there is none, the command's help. This module never runs a command.
+A hint suggests the most similar valid command, option or value. If nothing is similar, the hint points to the
+command's help. This module never runs a command.
 """
 
 import re
@@ -43,7 +44,7 @@ def explained(error: click.ClickException, root: click.Group, arguments: Sequenc
 
 
 def plain(message: str) -> str:
-    """Rewrite one of click's sentences in lower case and without a full stop."""
+    """Convert one of click's error messages to Tiercast's style, which starts in lower case and has no full stop."""
     text = _NUMBER.sub(r"\1 is not a whole number", message.strip().removesuffix("."))
     return text[:1].lower() + text[1:] if text[:2].istitle() else text
 
@@ -59,7 +60,9 @@ def _called(parameter: click.Parameter | None) -> str:
 
 
 def _missing_too(error: click.MissingParameter, arguments: Sequence[str]) -> list[str]:
-    """Return the other required options that are missing, because click reports only the first."""
+    """Return the required options that are missing in addition to the option in `error`. Click itself reports only
+    the first missing option.
+    """
     command = error.ctx.command if error.ctx is not None else None
     given = {word.partition("=")[0] for word in arguments}
     return [
@@ -79,7 +82,9 @@ def _choices(parameter: click.Parameter | None) -> str:
 
 
 def _path(root: click.Group, arguments: Sequence[str]) -> str:
-    """Return the command path in the arguments, for errors that click raises without a context."""
+    """Return the name of the command that the arguments invoke, such as `tiercast kv get`. The name is needed for
+    errors that click raises without a context.
+    """
     words, command = [root.name or ""], root
     context = click.Context(root)
     for word in arguments:

@@ -1,7 +1,7 @@
 """Suggests what to type instead of a mistyped command line.
 
-The suggestions cover similar spellings and the habits of kubectl, nomad and etcdctl users. This module never runs
-a command.
+The suggestions cover misspellings, and the commands and options that users know from kubectl, nomad and etcdctl.
+This module never runs a command.
 """
 
 import difflib
@@ -46,7 +46,7 @@ _ELSEWHERE = {
 _BY_DOCUMENT = {
     **dict.fromkeys(
         ("drain", "cordon", "evacuate"),
-        "move its roles to another server in the document with `{0} edit`; while it is offline, use `{0} maintenance SERVER --until 2h`",
+        "to empty a server, move its roles to another server in the document with `{0} edit`; while the server is offline, use `{0} maintenance SERVER --until 2h`",
     ),
     **dict.fromkeys(
         ("delete", "remove", "destroy", "rm"), "to remove something, delete it from the document: {0} edit"
@@ -190,13 +190,15 @@ def _meant(words: str) -> str:
 
 
 def _in_full(name: str, arguments: Sequence[str]) -> str:
-    """Return an option as it was typed. For `-auto-approve`, click reports only the first letter."""
+    """Return the full name of an unknown option that was typed with a single dash. For example, click reports
+    `-auto-approve` as `-a`, and this function returns `--auto-approve`.
+    """
     written = (f"-{one}" for one in arguments if one.startswith(name) and one[:2] != "--")
     return next((one for one in written if one in _OPTIONS_ELSEWHERE), name)
 
 
 def _after(arguments: Sequence[str], word: str) -> str:
-    """Return the argument after `word`, unless it is an option."""
+    """Return the argument that follows `word`, or an empty string if there is none or it is an option."""
     place = arguments.index(word) + 1 if word in arguments else len(arguments)
     following = arguments[place] if place < len(arguments) else ""
     return "" if following.startswith("-") else following

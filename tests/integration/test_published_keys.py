@@ -175,7 +175,7 @@ def test_the_relay_forwards_writes_and_admits_only_listed_tokens(system):
     for login in ((), ("--user=app:wrong",)):  # the relay's own certificate must not authorize a write
         assert finished(system.etcdctl(*login, "put", "flags/y", "denied")).returncode
     assert system.client.get("flags/y").text == "forwarded"
-    assert "serves no leases" in finished(system.etcdctl(user, "lease", "grant", "10")).stderr
+    assert "does not support leases" in finished(system.etcdctl(user, "lease", "grant", "10")).stderr
 
 
 def test_the_client_runs_transactions_locks_and_elections(system):

@@ -21,7 +21,9 @@ _ALARMS: Final = {"NOSPACE": rpc_pb2.NOSPACE, "CORRUPT": rpc_pb2.CORRUPT}
 
 
 async def status(call: service.Call) -> Any:
-    """Report the store's status, with the active coordinator as the leader."""
+    """Handle etcd's `Status` request. The response describes the store, and names the active coordinator as the
+    leader.
+    """
     now = await call.ctx.store.status()
     header = await service.header(call.ctx, rpc_pb2.ResponseHeader)
     return rpc_pb2.StatusResponse(
@@ -51,7 +53,9 @@ async def alarm(call: service.Call) -> Any:
 
 
 async def defragment(call: service.Call) -> Any:
-    """Do nothing, because the store frees unused space automatically."""
+    """Respond to etcd's `Defragment` request without doing anything, because the store frees unused space
+    automatically.
+    """
     return rpc_pb2.DefragmentResponse(header=await service.header(call.ctx, rpc_pb2.ResponseHeader))
 
 
@@ -77,10 +81,11 @@ async def member_list(call: service.Call) -> Any:
 
 
 async def authenticate(call: service.Call) -> Any:
-    """Authenticate a user, whose password must be one of the user's API tokens (`tiercast admin token create`).
-    The same token then authenticates the client's later requests.
+    """Handle etcd's `Authenticate` request. The password must be one of the user's API tokens (`tiercast admin
+    token create`).
 
-    On failure, raises `EtcdError` with etcd's own message, which tells clients not to retry.
+    The response returns the same API token, which the client then sends with its later requests. If authentication
+    fails, raises `EtcdError` with etcd's own message, which tells clients not to retry.
     """
     ctx, request = call.ctx, call.request
     try:

@@ -1,7 +1,9 @@
-"""Identifies callers of the etcd API by their client certificates, whose chain TLS has already verified.
+"""Identifies the callers of the etcd API by their client certificates. TLS has already verified the certificate
+chain.
 
-A certificate belongs either to a server of this cluster or to a program with the rights of a token. Every request
-checks that the server is still a member, or that the token still exists.
+A certificate belongs either to a server of this cluster or to a program. A program's certificate is tied to an API
+token and has the token's permissions. Every request checks that the certificate's server is still a member of the
+cluster, or that the certificate's token still exists.
 """
 
 import functools
@@ -21,7 +23,9 @@ PARSED: Final = 4096  # certificates in the cache
 
 
 class ClientCertificates:
-    """Checks client certificates. If certificates are not `required`, a token alone authenticates the caller."""
+    """Checks the client certificates of etcd API callers. If `required` is false, certificates are ignored and a
+    token alone authenticates the caller.
+    """
 
     def __init__(self, ctx: request_context.RequestContext, *, required: bool = True) -> None:
         self.required = required
@@ -42,7 +46,9 @@ class ClientCertificates:
         return identifier
 
     def claimed_token(self, context: Any) -> str:
-        """Like `token_id`, but the caller must check that the token is still valid."""
+        """Return the ID of the token that the caller's certificate represents, or an empty string for a server's
+        certificate. Unlike `token_id`, this method does not check that the token is still valid.
+        """
         if not self.required:
             return ""
         pems = context.auth_context().get(AUTH_PROPERTY, ())
@@ -61,8 +67,8 @@ class ClientCertificates:
         return self._parsed[pem]
 
     async def check_token(self, identifier: str) -> None:
-        """Check that the token is valid. A failure is a permission error, because etcd clients retry indefinitely
-        after an authentication error.
+        """Raise `NotAllowedError` if the token behind a client certificate is no longer valid. The error is not an
+        authentication error, because etcd clients retry indefinitely after an authentication error.
         """
         try:
             await accounts.of_certificate(self._at.store, identifier, self._at.clock.wall())
@@ -79,7 +85,7 @@ class ClientCertificates:
             raise errors.NotAllowedError(f"server {server} is not a member of this system")
         if not own.content.names_key(shown.key):
             raise errors.NotAllowedError(
-                f"the certificate's key does not match the membership record of server {server}"
+                f"the client certificate's key does not match the membership record of server {server}"
             )
         self._check_issuer(shown.issuer, f"server {server}")
         self._accepted = shown, content
@@ -89,9 +95,13 @@ class ClientCertificates:
 
 
 def check_issuer(issuer: str, roots: tuple[bytes, ...], owner: str) -> None:
-    """Raise `NotAllowedError` unless the CA is still trusted."""
+    """Raise `NotAllowedError` unless the CA that issued a client certificate is one of the trusted `roots`. `owner`
+    names the certificate's owner in the message.
+    """
     if issuer not in _issuers(roots):
-        raise errors.NotAllowedError(f"the certificate was issued by a retired CA ({owner})")
+        raise errors.NotAllowedError(
+            f"the client certificate of {owner} was issued by a retired CA, which is no longer trusted"
+        )
 
 
 def identified(
@@ -105,13 +115,13 @@ def identified(
     if program is None:
         return tls.identified_pem(pem, cluster, wall)
     if program.cluster != cluster:
-        raise errors.IdentityError(f"the certificate belongs to another cluster, {program.cluster}")
+        raise errors.IdentityError(f"the client certificate belongs to another cluster ({program.cluster})")
     return program
 
 
 @functools.lru_cache(maxsize=4)
 def _issuers(roots: tuple[bytes, ...]) -> frozenset[str]:
-    """Return the ids of the trusted CAs. The coordinator issues all certificates, so no certificate can come from
-    a CA that the coordinator does not know yet.
+    """Return the IDs of the trusted CAs. The set is always complete, because the coordinator issues every
+    certificate itself and therefore knows every CA.
     """
     return frozenset(certificates.authority_id(root) for root in roots)

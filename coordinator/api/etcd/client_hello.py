@@ -1,7 +1,7 @@
 """Parses a TLS ClientHello to find out which HTTP versions the client supports.
 
-gRPC clients offer only `h2` in ALPN (RFC 7301). Clients of the JSON API offer `http/1.1`, with or without `h2`,
-or nothing.
+gRPC clients offer only `h2` in ALPN (RFC 7301). A client of the JSON API either offers `http/1.1`, possibly
+together with `h2`, or offers no protocol at all.
 """
 
 from typing import Final
@@ -11,8 +11,8 @@ _HANDSHAKE, _CLIENT_HELLO, _ALPN = 22, 1, 16
 
 
 def record_bytes(head: bytes) -> int:
-    """Return the size of the first TLS record, given its first `RECORD_HEAD_BYTES` bytes, or 0 if the data is not
-    TLS.
+    """Return the size in bytes of the first TLS record of a connection, or 0 if the data is not a TLS handshake.
+    `head` is the first `RECORD_HEAD_BYTES` bytes that the client sent.
     """
     if len(head) < RECORD_HEAD_BYTES or head[0] != _HANDSHAKE:
         return 0
@@ -51,7 +51,7 @@ def _protocols(hello: "_Reader") -> tuple[bytes, ...]:
 
 
 class _Reader:
-    """Reads the fields of a record in order. Raises `IndexError` if the record is too short."""
+    """Reads the fields of a TLS record in order. Raises `IndexError` if the record is too short."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data

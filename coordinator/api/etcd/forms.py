@@ -1,5 +1,5 @@
-"""Validates an etcd transaction and its permissions before anything is read or written. Like etcd, it checks both
-branches.
+"""Validates an etcd transaction and checks the caller's permissions before anything is read or written. As in etcd,
+both the success branch and the failure branch are checked.
 """
 
 from collections.abc import Iterator, Sequence
@@ -111,7 +111,9 @@ def _apart(fresh: set[bytes], puts: set[bytes], deleted: Sequence[spans.Span]) -
 
 
 def allowed(rights: key_access.Rights, request: Any) -> None:
-    """Check that the caller may perform every part of the request. Raises `NotAllowedError` otherwise."""
+    """Check that the caller may read and write every key that a transaction refers to. Raises `NotAllowedError`
+    otherwise.
+    """
     for item in request.compare:
         rights.may_read(spans.span(item.key, item.range_end).within)
     for item in (*request.success, *request.failure):
@@ -141,7 +143,9 @@ def writes(request: Any) -> bool:
 
 
 def plain(request: Any) -> bool:
-    """Return whether the whole request can be expressed as one of the store's own transactions."""
+    """Return whether the store can execute an etcd transaction directly. The store cannot execute conditions on
+    ranges, nested transactions, reads of older revisions, or puts that keep the old value or lease.
+    """
     return not any(item.range_end for item in request.compare) and not any(
         item.WhichOneof("request") == "request_txn"
         or item.request_range.revision > 0

@@ -1,10 +1,12 @@
 """Serves gRPC calls over HTTP/2 on the coordinator's own event loop.
 
-Each call runs in its own task, which is cancelled if the client cancels the call or disconnects. The responses
-that become ready in one iteration of the event loop are sent together.
+Each call runs in its own task, which is cancelled if the client cancels the call or disconnects. The responses that
+become ready in one iteration of the event loop are sent together.
 
-Invariants: a message that is larger than a stream's flow-control window is read only after its caller has been
-authorized. If a client stops reading its responses, the server stops reading that client's requests.
+Two rules limit the memory that a client can use:
+
+- A message that is larger than a stream's flow-control window is read only after its caller has been authorized.
+- If a client stops reading its responses, the server stops reading that client's requests.
 """
 
 import asyncio
@@ -56,7 +58,7 @@ class Method(msgspec.Struct, frozen=True):
 
 
 class Server:
-    """The methods, connections and calls of one port."""
+    """A gRPC server for one port, which keeps track of its open connections and running calls."""
 
     def __init__(self, methods: Mapping[str, Method], guests: connections.Guests) -> None:
         """Create the server. `methods` is indexed by paths such as `/etcdserverpb.KV/Put`."""
@@ -71,10 +73,10 @@ class Server:
     ) -> None:
         """Serve a client until its connection closes. Raises `OSError` if the TLS handshake fails.
 
-        Thousands of clients may reconnect after a change of leader. Their handshakes are therefore computed in
-        short time slices, so that this coordinator's store member can still send its heartbeats. A handshake is
-        never rejected because it has waited too long: gRPC clients wait for 20 s, whereas a rejection would fail
-        their requests.
+        Thousands of clients may reconnect at the same time after a change of leader. TLS handshakes are therefore
+        computed in short time slices, so that the store on this coordinator can still send its heartbeats. A
+        handshake that has waited for a long time is never rejected. gRPC clients are willing to wait 20 s, whereas
+        a rejection would make their requests fail.
         """
         connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         connection = Connection(self, guest)
@@ -85,7 +87,9 @@ class Server:
             connection.abort()
 
     async def close(self, grace_s: float) -> None:
-        """End all streams, give the other calls `grace_s` to finish, and close all connections."""
+        """Shut the server down. Streaming calls are cancelled, other calls get `grace_s` seconds to finish, and
+        then all connections are closed.
+        """
         self.is_closing = True
         for connection in self.connections:
             connection.go_away()
@@ -163,7 +167,9 @@ class Connection(asyncio.Protocol):
         self._cancel_calls()
 
     def flush_soon(self) -> None:
-        """Send the waiting output after the other tasks that are ready have run."""
+        """Schedule the buffered output to be sent after the other ready tasks have run, so that several responses
+        share one write. A large buffer is sent immediately.
+        """
         if len(self.http2.output) >= FLUSH_BYTES:
             self.flush()
         elif self.http2.output and not self._will_flush:
@@ -171,19 +177,19 @@ class Connection(asyncio.Protocol):
             self._loop.call_soon(self.flush)
 
     def flush(self) -> None:
-        """Send the waiting output now."""
+        """Send the buffered output to the client now."""
         self._will_flush = False
         output, self.http2.output = self.http2.output, bytearray()
         if output and not self._transport.is_closing():
             self._transport.write(output)
 
     def go_away(self) -> None:
-        """Tell the client to send its next requests elsewhere."""
+        """Send an HTTP/2 GOAWAY frame, which tells the client to use another connection for its next requests."""
         self.http2.go_away()
         self.flush()
 
     def close(self) -> None:
-        """Send the waiting output, and close the connection."""
+        """Send the buffered output, cancel the running calls, and close the connection."""
         self.flush()
         self._cancel_calls()
         self._transport.close()
@@ -243,8 +249,8 @@ class Connection(asyncio.Protocol):
 
 
 class Call:
-    """One gRPC call. Its handler can use it like the context object of the `grpc` library. For a streaming call,
-    iterating over it yields the requests.
+    """One gRPC call. The call's handler can use this object like the context object of the `grpc` library. For a
+    streaming call, iterating over this object yields the client's requests.
     """
 
     __slots__ = ("_connection", "_has_responded", "_is_cancelled", "_method", "_stream", "_task", "_waiters")
@@ -271,7 +277,9 @@ class Call:
         return self._connection.auth_context
 
     def invocation_metadata(self) -> tuple[tuple[str, str], ...]:
-        """Return the token, which is the only metadata that the handlers read."""
+        """Return the call's gRPC metadata. Only the `token` entry is included, because the handlers read no other
+        metadata.
+        """
         token = self._stream.headers.get(b"token")
         return () if token is None else (("token", token.decode("latin-1")),)
 
@@ -280,8 +288,8 @@ class Call:
         raise refusals.refused(status, detail)
 
     async def write(self, response: Any) -> None:
-        """Send a response, and wait while the client is not reading. If the wait is cancelled, the whole message
-        is still sent.
+        """Send a response message, and wait until the client accepts further data. If the waiting task is
+        cancelled, the whole message is still sent.
         """
         self._send(response)
         await self._drained()
@@ -310,7 +318,9 @@ class Call:
         try:
             return self._method.parse(data)
         except protobuf.DecodeError:
-            raise refusals.refused(_CODE.INTERNAL, "tiercast: the request is not a valid message") from None
+            raise refusals.refused(
+                _CODE.INTERNAL, "tiercast: the request is not a valid protobuf message"
+            ) from None
 
     async def run(self) -> None:
         """Run the handler, and send its response and status."""
@@ -338,7 +348,7 @@ class Call:
                 waiter.set_result(None)
 
     def cancel(self) -> None:
-        """Stop the handler, because nothing more can be sent to the client."""
+        """Cancel the call's handler. This method is used when nothing more can be sent to the client."""
         if not self._is_cancelled and self._task is not None:
             self._task.cancel()
         self._is_cancelled = True
@@ -350,7 +360,9 @@ class Call:
         try:
             request = await self.__anext__()
         except StopAsyncIteration:
-            raise refusals.refused(_CODE.INTERNAL, "tiercast: the call has no request") from None
+            raise refusals.refused(
+                _CODE.INTERNAL, "tiercast: the gRPC call contains no request message"
+            ) from None
         self._send(await self._method.handle(request, self))
 
     def _send(self, response: Any) -> None:
@@ -364,8 +376,8 @@ class Call:
         connection.flush_soon()
 
     async def _filled(self, size_bytes: int) -> bool:
-        """Wait until `size_bytes` of request data have arrived. Return False if the client has instead ended the
-        stream after its last complete message.
+        """Wait until `size_bytes` bytes of request data have arrived, and return True. Return False if the client
+        ends the stream cleanly, between two messages.
         """
         stream = self._stream
         while len(stream.received) < size_bytes:

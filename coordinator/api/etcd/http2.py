@@ -1,10 +1,14 @@
-"""The server's side of an HTTP/2 connection (RFC 9113): frames, streams and flow control. This module does no I/O.
+"""Implements the server side of an HTTP/2 connection (RFC 9113): frames, streams and flow control. This module does
+no I/O.
 
-It implements what a gRPC server needs, so it never pushes and it ignores priorities. The `hpack` library decodes
-the clients' headers.
+The module implements only what a gRPC server needs, so it never uses server push and it ignores priorities. The
+`hpack` library decodes the clients' headers.
 
-Invariants: no more data is sent than the client's windows allow. A stream buffers at most `WINDOW_BYTES` unless
-`expect` has asked for more. Any violation of the protocol raises `ViolationError` and ends the connection.
+Invariants:
+
+- The server never sends more data than the client's flow-control windows allow.
+- A stream buffers at most `WINDOW_BYTES` of request data, unless `expect` has raised the limit.
+- Any violation of the protocol raises `ViolationError` and ends the connection.
 """
 
 import enum
@@ -59,7 +63,7 @@ class ViolationError(Exception):
 
 
 class Stream:
-    """One request and its response."""
+    """An HTTP/2 stream, which carries one request and its response."""
 
     __slots__ = ("ended", "headers", "number", "receive_window", "received", "send_window", "unsent")
 
@@ -77,13 +81,17 @@ class Stream:
 
 
 class Events(Protocol):
-    """The callbacks of a connection. They must not block."""
+    """The callbacks through which an HTTP/2 connection reports what happens on its streams. A callback must not
+    block.
+    """
 
     def opened(self, stream: Stream) -> None:
         """Handle a new request."""
 
     def progressed(self, stream: Stream) -> None:
-        """Handle a stream that has received data, has ended, or has sent the last of its waiting data."""
+        """Handle progress on a stream: request data has arrived, the request has ended, or all buffered response
+        data has been sent.
+        """
 
     def reset(self, stream: Stream) -> None:
         """Handle a request that the client has cancelled."""
@@ -95,12 +103,16 @@ def frame(kind: int, flags: int, stream: int, payload: bytes | bytearray = b"") 
 
 
 def encode_headers(*headers: tuple[str, str]) -> bytes:
-    """Encode headers as a block that can be sent on any connection."""
+    """Encode headers as an HPACK block. The block does not use the dynamic table, so it can be reused on any
+    connection.
+    """
     return hpack.Encoder().encode([hpack.NeverIndexedHeaderTuple(*pair) for pair in headers], huffman=False)
 
 
 class Connection:
-    """One client's connection. The caller sends `output` to the client after every call."""
+    """The HTTP/2 state of one client's connection. The methods append the bytes to send to `output`, and the caller
+    must write those bytes to the client after every method call.
+    """
 
     def __init__(self, events: Events, max_streams: int) -> None:
         settings = _SETTING.pack(MAX_CONCURRENT_STREAMS, max_streams)
@@ -142,7 +154,9 @@ class Connection:
         self._send_waiting(stream)
 
     def finish(self, stream: Stream, block: bytes) -> None:
-        """Send the trailers of a response whose data has been sent, and close the stream."""
+        """Send the trailers of a response, and close the stream. All data of the response must already have been
+        sent.
+        """
         assert not stream.unsent
         self._send_block(stream, block, END_HEADERS | END_STREAM)
         if not stream.ended:
@@ -150,7 +164,9 @@ class Connection:
         self._streams.pop(stream.number, None)
 
     def expect(self, stream: Stream, size_bytes: int) -> None:
-        """Allow the client to send enough data for `stream.received` to reach this size."""
+        """Enlarge a stream's flow-control window if necessary, so that the client can fill `stream.received` up to
+        `size_bytes` bytes.
+        """
         buffered = len(stream.received)
         if buffered + stream.receive_window < max(size_bytes, WINDOW_BYTES // 2):
             window = max(size_bytes, WINDOW_BYTES) - buffered
@@ -213,7 +229,9 @@ class Connection:
         self._input = data[position:]
 
     def _stream(self, number: int) -> Stream | None:
-        """Return an open stream, or None for one that has been closed while the frame was on its way."""
+        """Return the open stream with this number. Return None if the stream was closed while the client's frame
+        was in transit.
+        """
         stream = self._streams.get(number)
         if stream is None:
             _require(0 < number <= self._last_stream)
@@ -325,8 +343,8 @@ _HANDLERS: Final[Mapping[int, Callable[[Connection, int, int, bytes], None]]] = 
 class _HeaderDecoder:
     """Decodes the HPACK header blocks of one connection.
 
-    A client repeats the same few blocks, so the decoded headers are cached. The cache is valid until HPACK's
-    dynamic table, to which the blocks refer, changes.
+    A client repeats the same few blocks, so the decoded headers are cached. Blocks refer to entries in HPACK's
+    dynamic table, so the cache is cleared whenever that table changes.
     """
 
     def __init__(self) -> None:

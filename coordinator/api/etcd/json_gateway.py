@@ -1,8 +1,8 @@
 """Serves etcd's API as JSON over HTTP/1.1 on the gRPC port: `/v3/*`, `/version`, `/health` and `/metrics`.
 
-Each request is translated and passed to the gRPC handlers, which apply the same checks. The token is taken from
-the `Authorization` header. An etcd path without a handler is reported as unimplemented. A body larger than
-`SMALL_BYTES` is read only after the caller has been authorized.
+Each request is translated and passed to a gRPC handler, so JSON and gRPC requests undergo the same checks. The
+token is taken from the `Authorization` header. An etcd path that has no handler is reported as unimplemented. A
+request body larger than `SMALL_BYTES` is read only after the caller has been authorized.
 """
 
 import functools
@@ -101,7 +101,9 @@ _HTTP: Final = {
 
 
 class _RefusedError(Exception):
-    """A handler called `abort`."""
+    """A gRPC handler has rejected a JSON request by calling `abort`. The error holds the gRPC status and the
+    equivalent HTTP status.
+    """
 
     def __init__(self, status: grpc.StatusCode, message: str) -> None:
         super().__init__(message)
@@ -111,7 +113,9 @@ class _RefusedError(Exception):
 
 
 class _Call:
-    """An HTTP request with the interface of gRPC's context: peer, certificate, metadata, `abort` and `write`."""
+    """Wraps an HTTP request so that a gRPC handler can use it as its context object. The wrapper provides the
+    peer's address, the client certificate, the metadata, `abort` and `write`.
+    """
 
     def __init__(self, request: web.Request) -> None:
         self._request = request
@@ -129,8 +133,8 @@ class _Call:
         )
 
     def invocation_metadata(self) -> tuple[tuple[str, str], ...]:
-        """Return the token as gRPC metadata. etcd's gateway expects the bare token, but the `Bearer` prefix is
-        accepted too.
+        """Return the token from the `Authorization` header as gRPC metadata. etcd's own gateway expects the token
+        without a prefix, but this gateway also accepts the prefix `Bearer`.
         """
         token = self._request.headers.get(hdrs.AUTHORIZATION, "").strip()
         return ((service.TOKEN, token.removeprefix("Bearer ").strip()),) if token else ()
@@ -194,7 +198,7 @@ class _Gateway:
     async def guard(
         self, request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
     ) -> web.StreamResponse:
-        """Wrap every handler, and convert errors to etcd's format."""
+        """Call an HTTP handler, and convert any error that it raises to etcd's JSON error format."""
         self.guests.begun(request.protocol)
         try:
             return await handler(request)
@@ -211,7 +215,7 @@ class _Gateway:
             return _refusal(500, _CODE.UNKNOWN.value[0], "tiercast: an unexpected error occurred")
 
     async def respond(self, method: str, request: web.Request) -> web.StreamResponse:
-        """Handle a request for one of `PATHS`."""
+        """Handle a JSON request by calling the handler of the gRPC method `method`, such as `KV/Range`."""
         row, call = self._rows.get(method), _Call(request)
         if row is None:
             name, _, verb = method.partition("/")
@@ -228,7 +232,7 @@ class _Gateway:
         return web.Response(body=await _written(answer), content_type=JSON)
 
     async def answer_get(self, answer: monitoring.Answer, request: web.Request) -> web.Response:
-        """Handle a GET request."""
+        """Handle a GET request for `/version`, `/health` or `/metrics` by calling the handler `answer`."""
         kind, body = await answer(self._served, _Call(request))
         return web.Response(body=body, headers={hdrs.CONTENT_TYPE: kind})
 
@@ -242,8 +246,8 @@ class _Gateway:
 
 
 async def _written(answer: Any) -> bytes:
-    """Encode a response as JSON. A large response is encoded in a thread, because 16 MiB of small keys take
-    seconds.
+    """Encode a protobuf response as JSON. A large response is encoded in a thread, because encoding 16 MiB of small
+    keys would block the event loop for seconds.
     """
     if answer.ByteSize() < INLINE_BYTES:
         return json_messages.written(answer)
@@ -270,4 +274,6 @@ async def _set_server_header(_request: web.Request, response: web.StreamResponse
 
 
 async def _defer_continue(_request: web.Request) -> None:
-    """Do not respond to `Expect: 100-continue` yet, because `bodies.read` responds to it."""
+    """Suppress aiohttp's automatic response to `Expect: 100-continue`. `bodies.read` sends that response later,
+    when it is about to read the body.
+    """

@@ -1,8 +1,8 @@
-"""Converts etcd's messages to and from JSON as etcd's gateway does: bytes are base64, 64-bit numbers are strings,
-and unset fields are omitted.
+"""Converts etcd's messages to and from JSON in the same way as etcd's gateway: bytes are base64, 64-bit numbers are
+strings, and unset fields are omitted.
 
-The protobuf library does the conversion. It silently skips invalid base64 characters and unknown enumeration
-values, which would read or write the wrong data, so this module rejects them first.
+The protobuf library does the conversion, but silently skips invalid base64 characters and unknown enumeration
+values. A request could then read or write the wrong data, so this module rejects such input first.
 """
 
 import base64
@@ -25,22 +25,22 @@ class UnreadableError(errors.UsageError):
 
 
 def read(body: bytes, make: Any) -> Any:
-    """Parse a complete body. An empty body gives an empty message. Raises `UnreadableError` if the body is not a
-    valid message.
+    """Parse a complete JSON request body into a protobuf message of the class `make`. An empty body gives an empty
+    message. Raises `UnreadableError` if the body is not a valid message.
     """
     try:
         data = json.loads(body) if body.strip() else {}
     except (ValueError, RecursionError):
-        raise UnreadableError("the body is not JSON") from None
+        raise UnreadableError("the request body is not JSON") from None
     return message(data, make)
 
 
 def message(data: object, make: Any) -> Any:
-    """Convert decoded JSON to a message. Field names may also be in camel case, and unknown fields are ignored.
-    Raises `UnreadableError` if the JSON does not match the message type.
+    """Convert decoded JSON to a protobuf message of the class `make`. Field names may be in snake case or camel
+    case, and unknown fields are ignored. Raises `UnreadableError` if the JSON does not match the message class.
     """
     if not isinstance(data, dict):
-        raise UnreadableError("the body is not a JSON object")
+        raise UnreadableError("the request body is not a JSON object")
     made = make()
     try:
         _check(data, made.DESCRIPTOR)
@@ -48,7 +48,7 @@ def message(data: object, make: Any) -> Any:
     except (json_format.ParseError, TypeError, ValueError) as wrong:
         raise UnreadableError(str(wrong)[-TOLD_CHARACTERS:]) from None
     except RecursionError:
-        raise UnreadableError("the body is nested too deeply") from None
+        raise UnreadableError("the request body is nested too deeply") from None
 
 
 def written(answer: Any) -> bytes:
@@ -66,8 +66,8 @@ class Requests:
         self._undecoded = b""
 
     def feed(self, data: bytes, *, end: bool = False) -> Iterator[Any]:
-        """Yield every message that is now complete. Raises `UnreadableError`, also if the stream ends in the
-        middle of a message.
+        """Add received bytes, and yield every message that is now complete. `end` marks the end of the stream.
+        Raises `UnreadableError` if a message is invalid or the stream ends in the middle of a message.
         """
         self._take(data)
         while self._rest:
@@ -75,7 +75,7 @@ class Requests:
                 result, place = json.JSONDecoder().raw_decode(self._rest)
             except (ValueError, RecursionError):
                 if end or len(self._rest) > STREAMED_BYTES:
-                    raise UnreadableError("the body is not a sequence of JSON objects") from None
+                    raise UnreadableError("the request body is not a sequence of JSON objects") from None
                 return
             self._rest = self._rest[place:].lstrip(_BLANK)
             yield message(result, self._make)
@@ -89,7 +89,7 @@ class Requests:
             text, self._undecoded = data.decode(), b""
         except UnicodeDecodeError as wrong:
             if len(data) - wrong.start > 3:
-                raise UnreadableError("the body is not UTF-8") from None
+                raise UnreadableError("the request body is not UTF-8") from None
             text, self._undecoded = data[: wrong.start].decode(), data[wrong.start :]
         self._rest = (self._rest + text).lstrip(_BLANK)
 
@@ -116,7 +116,7 @@ def _check_base64(name: str, value: object) -> None:
     try:
         base64.b64decode(value if isinstance(value, str) else "!", validate=True)
     except (binascii.Error, ValueError):
-        raise UnreadableError(f"{name} is not base64") from None
+        raise UnreadableError(f"the field {name} is not base64") from None
 
 
 def _check_word(name: str, value: object, known: Iterable[str]) -> None:

@@ -1,4 +1,6 @@
-"""etcd's `KV` service: Range, Put, DeleteRange and Compact; Txn is in `transactions`."""
+"""Implements the methods Range, Put, DeleteRange and Compact of etcd's `KV` service. The module `transactions`
+implements the method Txn.
+"""
 
 from typing import Any
 
@@ -17,7 +19,9 @@ PLAIN_PUT_BYTES = 1024 * 1024  # a larger value may exceed a limit, which the tr
 
 
 async def range_(call: service.Call) -> Any:
-    """Read a key or a range of keys. Raises `EtcdError`, or the errors of `operations.Access` and of a scan."""
+    """Handle etcd's `Range` request, which reads a key or a range of keys. Raises `TiercastError` if the request is
+    invalid, the caller lacks permission, or the store cannot be read.
+    """
     request = call.request
     ranges.check(request)
     access = operations.Access(call.ctx, call.caller)
@@ -38,8 +42,8 @@ async def range_(call: service.Call) -> Any:
 
 
 async def put(call: service.Call) -> Any:
-    """Write a key. A put that does not need the key's previous state is the most frequent write, so it bypasses
-    the general transaction code.
+    """Handle etcd's `Put` request. Most puts do not need the key's previous value or lease. Such puts bypass the
+    general transaction code, which is slower.
     """
     request = call.request
     if (
@@ -66,10 +70,10 @@ async def delete_range(call: service.Call) -> Any:
 
 
 async def compact(call: service.Call) -> Any:
-    """Make the revisions before the given one unavailable.
+    """Handle etcd's `Compact` request, which discards the history of keys before a given revision.
 
-    An administrator with access to all keys compacts the whole store, including the system's keys. Any other caller
-    compacts only the keys that it may write.
+    If the caller is an administrator with access to all keys, the whole store is compacted, including Tiercast's
+    internal keys. For any other caller, only the keys that the caller may write are compacted.
     """
     access, revision = operations.Access(call.ctx, call.caller), call.request.revision
     prefixes = access.rights.prefixes(writes=True)

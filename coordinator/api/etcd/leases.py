@@ -1,4 +1,6 @@
-"""etcd's `Lease` service for the users' leases. The store assigns the ids."""
+"""Implements etcd's `Lease` service for the leases that users create. The store assigns each lease's ID, so a
+client cannot choose it.
+"""
 
 from collections.abc import AsyncIterator
 from typing import Any
@@ -32,7 +34,9 @@ async def revoke(call: service.Call) -> Any:
 async def keep_alive(
     ctx: context.RequestContext, caller: context.Caller, requests: AsyncIterator[Any], write: service.Write
 ) -> None:
-    """Respond to each request of the stream. As in etcd, the response for an expired lease has a TTL of 0."""
+    """Renew a lease for each request on a `LeaseKeepAlive` stream. As in etcd, the response for an expired lease
+    has a TTL of 0.
+    """
     async for request in requests:
         try:
             kept = await leases.keep_alive(ctx, caller, kv.LeaseAsked(lease=request.ID))

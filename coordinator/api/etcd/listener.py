@@ -83,8 +83,10 @@ class Tls(msgspec.Struct, frozen=True):
 
 
 class _Switch:
-    """Serves gRPC to clients that offer only HTTP/2, and JSON to all others, such as curl, which offers both. The
-    TLS context is rebuilt only when the keys or roots change.
+    """Chooses between gRPC and JSON for each connection to the etcd port.
+
+    A client that offers only HTTP/2 gets gRPC. Every other client gets JSON, including curl, which offers both
+    HTTP/1.1 and HTTP/2. The TLS context is rebuilt only when the certificate, the key or the trusted CAs change.
     """
 
     def __init__(self, server: grpc_server.Server, given: Callable[[], Tls], *, certificates: bool) -> None:
@@ -113,7 +115,9 @@ class _Switch:
 
 
 class _Shown:
-    """The TLS settings that gRPC received last. gRPC requests them from its own thread for every connection."""
+    """Supplies the current TLS certificate to the `grpc` library, and remembers which settings it supplied last.
+    The library asks for the settings from its own thread for every new connection.
+    """
 
     def __init__(self, given: Callable[[], Tls]) -> None:
         self._given = given
@@ -143,8 +147,8 @@ def credentials(given: Callable[[], Tls], *, certificates: bool = True) -> Any:
 
 
 class Listener:
-    """The etcd API on one port. Create it inside the running event loop. If client `certificates` are not
-    required, a token is enough.
+    """Serves the etcd API on one port. The listener must be created inside the running event loop. If
+    `certificates` is false, a client needs only a token and no client certificate.
     """
 
     def __init__(self, served: mic_service.Mic, *, certificates: bool = True) -> None:
@@ -155,8 +159,8 @@ class Listener:
         self._http: web.AppRunner | None = None
 
     async def listen(self, address: str, port: int, given: Callable[[], Tls]) -> int:
-        """Start listening and return the port. Each connection uses the TLS settings that `given` returns at that
-        time. Raises `InUseError` if the port cannot be opened.
+        """Start listening, and return the port number. The callback `given` supplies the current TLS settings for
+        each new connection. Raises `InUseError` if the port cannot be opened.
         """
         switch = _Switch(self._grpc, given, certificates=self._certificates)
         try:

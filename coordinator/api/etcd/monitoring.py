@@ -19,7 +19,9 @@ Answer = Callable[[service.Service, Any], Awaitable[tuple[str, bytes]]]
 
 
 async def version(_served: service.Service, _call: Any) -> tuple[str, bytes]:
-    """Report the API version, from which clients choose the prefix of their paths."""
+    """Serve `/version`, which reports the etcd API version. Clients use the version to choose a path prefix such as
+    `/v3`.
+    """
     return JSON, msgspec.json.encode({"etcdserver": about.VERSION, "etcdcluster": about.CLUSTER_VERSION})
 
 
@@ -34,7 +36,9 @@ async def health(served: service.Service, call: Any) -> tuple[str, bytes]:
 
 
 async def metrics(served: service.Service, call: Any) -> tuple[str, bytes]:
-    """Report the values of `Status` under etcd's metric names. This requires the same permission as `Status`."""
+    """Serve `/metrics`, which reports the store's status under etcd's metric names. The caller needs the same
+    permission as for etcd's `Status` request.
+    """
     row = service.Row(
         "", "Status", rpc_pb2.StatusRequest, rpc_pb2.StatusResponse, base.Verb.KV_USAGE, about.status
     )
@@ -43,8 +47,16 @@ async def metrics(served: service.Service, call: Any) -> tuple[str, bytes]:
     for name, text, value in (
         ("etcd_server_has_leader", "Whether the store has a leader", 1),
         ("etcd_server_is_leader", "Whether this is the active coordinator", 1),
-        ("etcd_mvcc_db_total_size_in_bytes", "Keys and values in the store", now.dbSize),
-        ("etcd_mvcc_db_total_size_in_use_in_bytes", "Keys and values in the store", now.dbSizeInUse),
+        (
+            "etcd_mvcc_db_total_size_in_bytes",
+            "Size of the keys and values in the store, in bytes",
+            now.dbSize,
+        ),
+        (
+            "etcd_mvcc_db_total_size_in_use_in_bytes",
+            "Size of the keys and values in the store, in bytes",
+            now.dbSizeInUse,
+        ),
         ("etcd_debugging_mvcc_current_revision", "Revision of the store", now.header.revision),
         ("etcd_server_proposals_committed_total", "Index of the last committed entry", now.raftIndex),
         ("etcd_server_proposals_applied_total", "Index of the last applied entry", now.raftAppliedIndex),

@@ -4,11 +4,9 @@ from collections.abc import Mapping
 from typing import Final
 
 _ALWAYS: Final = "authentication is always enabled; `tiercast whoami` shows the account of a token"
-_SCOPES: Final = (
-    "permissions are the scopes of a token: tiercast admin token create NAME --scope kv:/kv/app/:rw"
-)
-_MEMBERS: Final = "each mic role in the document is a member (tiercast apply FILE); tiercast store members --set replaces the members"
-_CHECK: Final = "tiercast store check reads every record and verifies its checksum"
+_SCOPES: Final = "grant permissions as the scopes of a token, as in `tiercast admin token create NAME --scope kv:/kv/app/:rw`"
+_MEMBERS: Final = "add or remove mic roles in the document with `tiercast apply FILE`, because each mic role is a member; `tiercast store members --set` replaces all members"
+_CHECK: Final = "run `tiercast store check`, which reads every record and verifies its checksum"
 
 COMMANDS: Final[Mapping[str, Mapping[str, str]]] = {
     "etcdserverpb.Cluster": {
@@ -20,9 +18,9 @@ COMMANDS: Final[Mapping[str, Mapping[str, str]]] = {
     "etcdserverpb.Maintenance": {
         "Hash": _CHECK,
         "HashKV": _CHECK,
-        "Snapshot": "tiercast store snapshot --output FILE writes the whole store",
-        "MoveLeader": "another coordinator takes over when the active one stops: tiercast server stop",
-        "Downgrade": "docs/compatibility.md says which releases can open a store",
+        "Snapshot": "run `tiercast store snapshot --output FILE`, which saves the whole store",
+        "MoveLeader": "run `tiercast server stop` on the active coordinator's server, so that another coordinator takes over",
+        "Downgrade": "see docs/compatibility.md for the releases that can open a store",
     },
     "etcdserverpb.Auth": {
         "AuthEnable": _ALWAYS,

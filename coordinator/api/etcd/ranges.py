@@ -1,5 +1,5 @@
-"""Build etcd's answer to a `Range` request: filter, sort and limit the pairs as the request says. The module is
-pure.
+"""Builds the response to etcd's `Range` request by filtering, sorting and limiting key-value pairs. This module
+does no I/O.
 """
 
 import bisect
@@ -45,7 +45,9 @@ def check(request: Any) -> None:
 
 
 def scan_limit(request: Any) -> int:
-    """Return how many keys the store must read for a request, or 0 if sorting or filtering needs all of them."""
+    """Return how many keys must be read from the store to answer a range request. Return 0 if all keys in the range
+    must be read, for example to sort or filter them.
+    """
     if request.count_only:
         return 1
     filtered = request.min_mod_revision or request.max_mod_revision
@@ -54,10 +56,12 @@ def scan_limit(request: Any) -> int:
 
 
 def ranged(items: Sequence[port.KeyValue], request: Any, omitted: int = 0) -> Any:
-    """Build the response to a range request. `omitted` is the number of keys in the range after `items`.
+    """Build the response to a range request. `omitted` is the number of further keys in the range that were not
+    read into `items`.
 
-    As in etcd, `count` includes the keys that the limit leaves out. A page that would be too large is cut short and has
-    `more` set. A request without a limit raises `EtcdError` instead, because its client does not expect further pages.
+    As in etcd, the response's `count` includes the keys that the request's limit leaves out. If the response would
+    be too large and the request has a limit, the response is shortened and has `more` set. If the request has no
+    limit, its client does not expect further pages, so this function raises `EtcdError` instead.
     """
     count = len(items) + omitted
     if request.count_only:

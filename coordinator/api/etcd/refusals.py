@@ -20,15 +20,17 @@ class EtcdError(errors.UsageError):
 
 
 def refused(status: grpc.StatusCode, message: str) -> EtcdError:
-    """Return an error that clients recognize by this status and message."""
+    """Create an error with this gRPC status and message, for the caller to raise. etcd clients identify errors by
+    these two values.
+    """
     made = EtcdError(message)
     made.status = status
     return made
 
 
 def unsupported(what: str, instead: str = "") -> EtcdError:
-    """Return the error for an unsupported method, or for an unsupported field that would change the request's
-    meaning. `instead` names the equivalent Tiercast command.
+    """Create the error for an etcd method or request field that Tiercast does not support. A field is rejected only
+    if ignoring it would change the request's meaning. `instead` tells the user what to do in Tiercast.
     """
     return refused(
         _CODE.UNIMPLEMENTED, f"tiercast: {what} is not supported here{instead and '; instead: '}{instead}"
@@ -68,8 +70,8 @@ _BY_CODE: Final = {
 
 
 def status_and_message(error: errors.TiercastError) -> tuple[grpc.StatusCode, str]:
-    """Return the gRPC status and message for an error. The message is etcd's own if clients compare it, and
-    Tiercast's otherwise.
+    """Convert a Tiercast error to a gRPC status and message. If etcd has an equivalent error that clients recognise
+    by its text, etcd's text is used. Otherwise, Tiercast's message is used.
     """
     if isinstance(error, EtcdError):
         return error.status, error.message
@@ -78,8 +80,8 @@ def status_and_message(error: errors.TiercastError) -> tuple[grpc.StatusCode, st
 
 
 def reason(error: errors.TiercastError) -> str:
-    """Format the reason for cancelling a watch. Authentication and permission errors use etcd's format, from
-    which clients decide whether to log in again.
+    """Format an error as the `cancel_reason` of a watch. Authentication and permission errors use etcd's exact
+    format, because clients read the reason to decide whether to log in again.
     """
     status, sentence = status_and_message(error)
     name = {_CODE.UNAUTHENTICATED: "Unauthenticated", _CODE.PERMISSION_DENIED: "PermissionDenied"}.get(status)

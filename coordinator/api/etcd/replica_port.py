@@ -1,8 +1,8 @@
-"""The etcd port of a site relay, which answers reads from the relay's copy of the published keys and forwards
-writes to the coordinator.
+"""Serves the etcd API on a site relay. Reads are answered from the relay's copy of the published keys, and writes
+are forwarded to the coordinator.
 
-The port does not support leases. The relay's copy may lag, so a lock or an election that relied on it could have
-two holders.
+A site relay does not support leases. The relay's copy may lag behind the coordinator, so a lock or an election that
+relied on the copy could have two holders at the same time.
 """
 
 import contextlib
@@ -28,11 +28,15 @@ _OFFLINE = "tiercast: this site cannot reach the coordinator, so its keys are re
 _NO_PORT = "tiercast: this site relay cannot forward writes, because the coordinator has no `etcd_port`"
 _NO_RESPONSE = "tiercast: the coordinator did not respond; the write may or may not have been made"
 _LEASES = ("LeaseGrant", "LeaseRevoke", "LeaseKeepAlive", "LeaseTimeToLive", "LeaseLeases")
-_NO_LEASES = "tiercast: a site relay serves no leases, locks or elections; use the coordinator's etcd port"
+_NO_LEASES = (
+    "tiercast: a site relay does not support leases, locks or elections; use the coordinator's etcd port"
+)
 
 
 class Surroundings(msgspec.Struct, frozen=True):
-    """What the port needs from its relay."""
+    """The callbacks through which a site relay's etcd port gets information from the relay: authorization,
+    connectivity and TLS settings.
+    """
 
     authorize: Callable[[bytes], None]
     """A function that checks a client's certificate (PEM), and raises `TiercastError` if the client may not
@@ -45,7 +49,7 @@ class Surroundings(msgspec.Struct, frozen=True):
 
 
 class Port:
-    """The gRPC server of one relay."""
+    """The gRPC server that serves the etcd API on a site relay."""
 
     def __init__(
         self, reads: replica_reads.Reads, surroundings: Surroundings, own: endpoints.Endpoint
@@ -78,7 +82,9 @@ class Port:
         try:
             self._server.add_secure_port(str(self._own), listener.credentials(self._relay.server_tls))
         except RuntimeError as error:
-            raise errors.InUseError(f"cannot listen on {self._own}, which may be in use") from error
+            raise errors.InUseError(
+                f"the site relay cannot listen on {self._own} for the etcd API; the port may be in use"
+            ) from error
         await self._server.start()
 
     async def close(self) -> None:
@@ -128,7 +134,9 @@ class Port:
         )
 
     async def _alarm(self, _request: Any, _context: Any) -> Any:
-        """List no alarms, because a relay has none. Newer versions of etcdctl ask for them in a health check."""
+        """Return an empty list of alarms, because a site relay never has alarms. Newer versions of etcdctl request
+        the list during a health check.
+        """
         return rpc_pb2.AlarmResponse(header=self._reads.header())
 
     async def _member_list(self, _request: Any, _context: Any) -> Any:
@@ -137,7 +145,9 @@ class Port:
         return rpc_pb2.MemberListResponse(header=header, members=[member])
 
     async def _authenticate(self, request: Any, _context: Any) -> Any:
-        """Return the password, which is an API token. The coordinator checks it with every write."""
+        """Handle etcd's `Authenticate` request by returning the password as the client's token, without checking
+        it. The password is an API token, which the coordinator checks with every forwarded write.
+        """
         return rpc_pb2.AuthenticateResponse(header=self._reads.header(), token=request.password)
 
     async def _forward(self, row: service.Row, request: Any, context: Any) -> Any:

@@ -1,7 +1,8 @@
 """Answers etcd's `Range` and `Watch` requests from a site relay's copy of the published keys.
 
-The relay may skip store revisions, so a watch delivers the differences between the snapshots that it has seen, and only
-the revisions of recent snapshots can be read.
+The relay receives snapshots of the keys, and may skip some store revisions. A watch therefore delivers the
+differences between consecutive snapshots, rather than every single change. A read at an older revision works only
+if the relay still has a snapshot of that revision.
 """
 
 import itertools
@@ -20,7 +21,7 @@ from coordinator.propagation.keys import hash_tree, snapshot
 from coordinator.store import commands, port
 
 _HEALTH_PROBE = spans.span(b"health", b"")
-"""The key that `etcdctl endpoint health` reads. etcdctl accepts a value or a denied permission as a sign of health."""
+"""The key that `etcdctl endpoint health` reads. etcdctl reports success if the read works or permission is denied."""
 
 
 def _stored(entry: hash_tree.Entry) -> port.KeyValue:
@@ -43,8 +44,8 @@ class Reads:
         return rpc_pb2.ResponseHeader(**self._ids, revision=revision, raft_term=1)
 
     def covering(self, wanted: spans.Span) -> snapshot.Snapshot:
-        """Return the current snapshot. Raises `EtcdError` if there is no snapshot, or if no part of the key range
-        is published to this site.
+        """Return the relay's current snapshot of the published keys, for a read of the key range `wanted`. Raises
+        `EtcdError` if the relay has no snapshot, or if no part of the range is published to this site.
         """
         current, (start, end) = self.copy.current, wanted.bounds
         if current is None:
@@ -100,7 +101,9 @@ class _Watch(msgspec.Struct):
 
 
 class WatchStream:
-    """The watches of one stream. They advance together, so the stream's progress is a single revision."""
+    """The watches that one client has opened on a gRPC stream to a site relay. All watches advance together, so one
+    revision describes the progress of the whole stream.
+    """
 
     def __init__(self, reads: Reads, write: service.Write) -> None:
         self._reads, self._write = reads, write

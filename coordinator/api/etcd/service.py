@@ -49,7 +49,9 @@ Stream = Callable[
 
 
 class Row(msgspec.Struct, frozen=True):
-    """One method of the API. `verb` names the permission that it needs; if it is None, a certificate is enough."""
+    """One entry in the table of etcd API methods. `verb` is the Tiercast operation whose permission the caller
+    needs. If `verb` is None, a valid client certificate is enough.
+    """
 
     service: str
     method: str
@@ -61,7 +63,7 @@ class Row(msgspec.Struct, frozen=True):
 
 
 class Service:
-    """Builds the gRPC handlers from the table of methods."""
+    """Wraps each method of the etcd API in a gRPC handler that authenticates and authorizes the caller."""
 
     def __init__(self, served: mic_service.Mic, *, certificates: bool = True) -> None:
         """Create the service. If `certificates` is false, a token alone authenticates the caller."""
@@ -102,7 +104,7 @@ class Service:
         return self._unary(row, row.unary)
 
     async def check(self, row: Row, context: Any) -> None:
-        """Check that the caller may call the method, and abort the call otherwise."""
+        """Abort a gRPC call unless the caller has permission for the method that `row` describes."""
         try:
             await self._allowed(row, context, _known)
         except errors.TiercastError as error:
@@ -177,8 +179,8 @@ class Service:
         context: Any,
         act: Callable[[request_context.RequestContext, request_context.Caller], Awaitable[_Answer]],
     ) -> _Answer:
-        """Authorize the request and call `act`. Raises `UnauthenticatedError`, `IdentityError`, `NotAllowedError`,
-        and the errors of `act`.
+        """Authenticate and authorize the caller of a method, and then return the result of `act`. Raises
+        `UnauthenticatedError`, `IdentityError` or `NotAllowedError` if the caller is rejected.
         """
         source = context.peer()
         if row.verb is None and (self.certificates.required or row.method == AUTHENTICATE):
@@ -205,7 +207,9 @@ SHARED_CHECK = (
 
 
 def handler(row: Row, behaviour: Callable[[Any, Any], Awaitable[Any]]) -> Any:
-    """Wrap a method's behaviour as a handler for the `grpc` library's server."""
+    """Wrap the function `behaviour`, which implements the method in `row`, as a handler for the `grpc` library's
+    server.
+    """
     kind = (
         grpc.unary_unary_rpc_method_handler if row.stream is None else grpc.stream_stream_rpc_method_handler
     )
@@ -245,7 +249,9 @@ async def header(ctx: request_context.RequestContext, make: Any, revision: int =
 
 
 async def fill_header(ctx: request_context.RequestContext, header: Any, revision: int = 0) -> Any:
-    """Like `header`, but fill in and return the header of an existing response, which is cheaper."""
+    """Fill in the header of an existing etcd response, and return the header. This is faster than building a new
+    header with `header` and copying it.
+    """
     progress = await ctx.store.status() if ctx.kv is None or ctx.kv.replica is None else ctx.kv.replica
     header.cluster_id = number(ctx.deps.cluster)
     header.member_id = number(ctx.deps.server_id)

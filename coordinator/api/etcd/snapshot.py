@@ -1,4 +1,6 @@
-"""The users' keys as of one revision, read on demand while a transaction is evaluated."""
+"""Provides a consistent view of the users' keys at one revision, for evaluating an etcd transaction. Keys are read
+from the store only when they are needed.
+"""
 
 from typing import Final, Self
 
@@ -14,8 +16,8 @@ COMPARED_KEYS: Final = 2000  # by the ranges of one transaction: each becomes a 
 
 
 async def scan(access: operations.Access, wanted: spans.Span, revision: int = 0, limit: int = 0) -> port.Scan:
-    """Read a key range that is not empty, and charge the read to the caller's rate limit. Raises `EtcdError` if
-    the revision is not available.
+    """Read a key range from the store, and count the keys against the caller's rate limit. The range's end must be
+    greater than its start. Raises `EtcdError` if the revision has been compacted.
     """
     try:
         page = await access.space.store.scan(keys.KV, limit=limit, revision=revision, between=wanted.bounds)
@@ -48,7 +50,9 @@ class Snapshot:
         return list((await self.page(wanted, revision)).items)
 
     async def page(self, wanted: spans.Span, revision: int = 0, limit: int = 0) -> port.Scan:
-        """Like `read`, but return at most `limit` keys together with the number of keys in the span."""
+        """Return at most `limit` keys of a key range, together with the total number of keys in the range. Raises
+        `EtcdError` if the revision is not available.
+        """
         if revision > self.revision:
             raise refusals.refused(grpc.StatusCode.OUT_OF_RANGE, refusals.FUTURE)
         if spans.empty(wanted):
@@ -58,10 +62,9 @@ class Snapshot:
         return await scan(self._access, wanted, revision if revision > 0 else self.revision, limit)
 
     async def look(self, wanted: spans.Span) -> list[port.KeyValue]:
-        """Return the keys of a key range like `read`, and record that the transaction depends on them.
+        """Return the keys of a key range, and record that the transaction's outcome depends on them.
 
-        `conditions` then returns the conditions that the transaction's write must include. Raises `EtcdError` if
-        the keys cannot be read.
+        The property `conditions` includes every recorded key. Raises `EtcdError` if the keys cannot be read.
         """
         data = await self.read(wanted)
         if not wanted.end:
@@ -71,8 +74,8 @@ class Snapshot:
 
     @property
     def conditions(self) -> tuple[commands.Compare, ...]:
-        """Return the conditions that a write must include if it depends on the keys in `seen`. Raises `EtcdError`
-        if there are too many such keys.
+        """Return the conditions that make a write fail if any key that was read with `look` has changed since the
+        snapshot. Raises `EtcdError` if too many keys were read.
         """
         if len(self.seen) > COMPARED_KEYS:
             raise refusals.refused(

@@ -1,4 +1,4 @@
-r"""Key ranges of etcd's requests, mapped to `/kv/`: a client's key `foo` is `/kv/foo` in the store. Pure.
+r"""Converts the key ranges of etcd requests to key ranges in the store, where a client's key `foo` is `/kv/foo`.
 
 An empty `range_end` selects the single key. The value `\0` selects every key from `key` on. Any other value selects
 the keys in [key, range_end).
@@ -20,7 +20,9 @@ _END: Final = commands.prefix_end(keys.KV)
 
 
 class Span(msgspec.Struct, frozen=True):
-    """Keys of the store in [start, end), or the single key `start` if `end` is empty."""
+    """A range of keys in the store, from `start` up to but not including `end`. If `end` is empty, the range
+    contains only the key `start`.
+    """
 
     start: bytes
     end: bytes = b""
@@ -47,7 +49,9 @@ class Span(msgspec.Struct, frozen=True):
 
 
 def stored(key: bytes) -> bytes:
-    """Return the store's key for a client's key. Raises `EtcdError` if the key is invalid."""
+    """Convert an etcd client's key to the key in the store by adding the prefix `/kv/`. Raises `EtcdError` if the
+    key is too long.
+    """
     if len(key) + len(keys.KV) > limits.STORE_KEY_BYTES:
         raise refusals.refused(grpc.StatusCode.INVALID_ARGUMENT, "etcdserver: request is too large")
     return keys.KV + key

@@ -1,6 +1,7 @@
-"""Translates one operation of an etcd transaction into store commands, and their results into etcd's response.
+"""Translates one operation of an etcd transaction into store commands, and translates the commands' results into
+etcd's response.
 
-Permissions are checked before a step is created, so every step may be executed.
+This module does not check permissions. The caller must check them before it creates a `Step`.
 """
 
 from collections.abc import Callable, Sequence
@@ -28,8 +29,11 @@ class Step(msgspec.Struct, frozen=True):
 
 
 async def made(item: Any, view: snapshot.Snapshot | None) -> Step:
-    """Translate one operation of an etcd request into a step of a store transaction. `view` is None if the
-    operation needs no earlier read. Raises `EtcdError` if the operation is invalid.
+    """Translate one operation of an etcd transaction into a `Step`, which holds the store commands and builds the
+    response.
+
+    `view` is a snapshot for operations that must read keys first, and may be None for other operations. Raises
+    `EtcdError` if the operation is invalid.
     """
     match item.WhichOneof("request"):
         case "request_put":

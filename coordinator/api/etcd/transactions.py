@@ -1,9 +1,12 @@
-"""Implements etcd's transactions: conditions on keys and ranges, two branches, and nested transactions.
+"""Implements etcd's transactions: conditions on keys and ranges, success and failure branches, and nested
+transactions.
 
-Whatever a store transaction can express is passed to the store. The rest (conditions on ranges, nested
-transactions, puts that keep a value or a lease, and reads of older revisions) is evaluated here against one
-revision, and committed on the condition that the keys which decided the branch are unchanged. All permissions and
-limits are checked before anything is written.
+If the store can execute a transaction directly, the transaction is passed to the store. The store does not support
+conditions on ranges, nested transactions, puts that keep a value or a lease, or reads of older revisions. This
+module evaluates such a transaction against a snapshot of one revision. The resulting writes are committed only if
+the keys that the conditions read have not changed since the snapshot.
+
+All permissions and limits are checked before anything is written.
 """
 
 from collections.abc import Iterator
@@ -23,7 +26,9 @@ TRIES: Final = 8  # for leases that expire while the transaction is evaluated
 
 
 class Taken(msgspec.Struct, frozen=True):
-    """The branch that a transaction takes."""
+    """The branch of a transaction that its conditions have selected. `parts` holds the branch's operations and
+    nested transactions.
+    """
 
     succeeded: bool
     parts: tuple["steps.Step | Taken", ...]
@@ -37,14 +42,18 @@ class Taken(msgspec.Struct, frozen=True):
 
 
 async def txn(call: service.Call) -> Any:
-    """Execute a transaction. Raises `EtcdError` or the errors of a commit."""
+    """Handle etcd's `Txn` request. Raises `EtcdError` if the transaction is invalid, and another `TiercastError` if
+    it is denied or cannot be committed.
+    """
     answer = await done(call, call.request)
     await service.fill_header(call.ctx, answer.header, answer.header.revision)
     return answer
 
 
 async def single(call: service.Call, operation: Any) -> Any:
-    """Execute one operation outside of a transaction. Raises the same errors as `txn`."""
+    """Execute a single put or delete as a transaction with one operation, and return the operation's own response.
+    Raises the same errors as `txn`.
+    """
     answer = await done(call, rpc_pb2.TxnRequest(success=[operation]))
     (response,) = answer.responses
     report = getattr(response, response.WhichOneof("response"))
@@ -120,14 +129,14 @@ async def _decided(access: kv_operations.Access, request: Any) -> Any:
             if result.succeeded:
                 return _answer(taken, result)
     raise errors.ConflictError(
-        "the keys of this transaction are being changed too frequently by other clients",
+        "the transaction could not be committed, because other clients keep changing the keys that it compares",
         hint="nothing was written; try again",
     )
 
 
 async def _taken(view: snapshot.Snapshot, request: Any) -> Taken:
-    """Evaluate all conditions, those of nested transactions included, on the keys as they were before the first
-    operation.
+    """Evaluate a transaction's conditions, and return the branch that they select. All conditions, including those
+    of nested transactions, see the keys as they were before the transaction's first operation.
     """
     holds = True
     for entry in request.compare:
@@ -151,8 +160,10 @@ def _operations(taken: Taken) -> tuple[commands.Operation, ...]:
 
 
 async def _leases_known(access: kv_operations.Access, request: Any) -> bool:
-    """Return whether all leases in both branches exist. A missing lease may cause a failure only if it is in the
-    branch that is taken.
+    """Return whether every lease that a transaction refers to exists, in both branches.
+
+    If a lease is missing, the branch must be chosen before the commit, because a missing lease is an error only in
+    the branch that runs.
     """
     operations = (*request.success, *request.failure)
     wanted = {one.request_put.lease for one in operations if one.WhichOneof("request") == "request_put"}
@@ -197,7 +208,9 @@ def _answer(taken: Taken, result: port.TxnResult) -> Any:
 
 
 class _Told:
-    """Assigns the store's responses to the steps, in their order."""
+    """Builds etcd's response to a transaction by matching the store's responses, in order, to the transaction's
+    operations.
+    """
 
     def __init__(self, responses: Iterator[port.Response], revision: int) -> None:
         self._responses = responses

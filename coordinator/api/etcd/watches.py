@@ -1,8 +1,10 @@
-"""etcd's `Watch` service: many watches over one stream, each of which can resume from a revision.
+"""Implements etcd's `Watch` service. One gRPC stream carries many watches, and each watch can resume from a
+revision.
 
-Each watch delivers every event once, in revision order. A progress notification never reports a revision beyond the
-events that were sent. If missing events have been compacted, the watch is cancelled with the oldest revision from which
-it can resume.
+- Each watch delivers every event once, in revision order.
+- A progress notification reports a revision only if all events up to that revision have been sent.
+- If events that a watch still needs have been compacted, the watch is cancelled. The cancellation names the oldest
+  revision from which the client can resume.
 """
 
 from collections.abc import AsyncIterator, Iterator, Sequence
@@ -49,9 +51,9 @@ class _Followed:
         self.request = request
         self.scope = anyio.CancelScope()
         self.quiet_since = start
-        """The watch's range has had no event since this revision."""
+        """The revision since which no key in the watch's range has changed."""
         self.sent = start - 1
-        """Every event up to this revision was sent."""
+        """The revision up to which every event has been sent to the client."""
         self.sending = False
         self.noticed = True
         """Whether a message has been sent since the last periodic progress notification."""
@@ -75,7 +77,7 @@ class _Followed:
 
 
 class _Watches:
-    """All watches of one stream."""
+    """The watches that one client has opened on a gRPC stream."""
 
     def __init__(
         self,
@@ -101,7 +103,9 @@ class _Watches:
         """Whether the client has sent a progress request that could not be answered yet."""
 
     async def take(self, requests: AsyncIterator[Any]) -> None:
-        """Process the client's requests; after the last one the watches continue until the client disconnects."""
+        """Process the client's requests to create watches, cancel watches and report progress. If the client stops
+        sending requests, its watches keep running until it disconnects.
+        """
         async for request in requests:
             match request.WhichOneof("request_union"):
                 case "create_request":
@@ -142,7 +146,9 @@ class _Watches:
         await self._write(answer)
 
     async def _progress(self) -> None:
-        """Report the progress of the whole stream, as soon as all watches have reached the same revision."""
+        """Answer a pending progress request with the revision that all watches of the stream have reached. If a
+        watch is still behind the last event sent, leave the request pending.
+        """
         async with self._turn:
             present = await self._present()
             reached = min((present, *(item.covered for item in self._open.values())))
@@ -182,8 +188,8 @@ class _Watches:
         self._tasks.start_soon(self._follow, made)
 
     def _number(self, request: int) -> int:
-        """Choose or validate the id of a new watch. Raises `UsageError` for an invalid id, and `TooLargeError` if
-        the stream has too many watches.
+        """Return the ID for a new watch: the ID that the client requested, or a free ID if the client requested 0.
+        Raises `UsageError` for an invalid ID, and `TooLargeError` if the stream has too many watches.
         """
         if len(self._open) >= limits.KV_ETCD_WATCHES:
             raise errors.TooLargeError(f"too many watches on one stream (limit {limits.KV_ETCD_WATCHES})")
@@ -257,9 +263,10 @@ class _Watches:
         return Change(event, next((result for result in page.items if result.key == item.key), None))
 
     async def _forgotten(self, followed: _Followed, batch: port.Batch) -> bool:
-        """Handle a watch whose unsent changes have been compacted, and return whether the watch continues.
+        """Handle a watch that has fallen behind a compaction of the store, and return whether the watch continues.
 
-        The watch continues only if none of the compacted changes were in its key range.
+        The watch continues only if none of the compacted changes were in its key range. Otherwise, the watch is
+        cancelled.
         """
         oldest = batch.oldest or batch.revision + 1
         reached = await self._unchanged(followed, oldest)
@@ -273,8 +280,10 @@ class _Watches:
         return True
 
     async def _unchanged(self, followed: _Followed, oldest: int) -> int:
-        """Return the revision up to which the watch's key range is known to be unchanged since the last revision
-        sent to the client. Return 0 if the range may have changed.
+        """Find out how far a watch can skip ahead without missing an event.
+
+        Return the latest revision up to which the watch's keys are known to be unchanged, counting from the last
+        revision that was sent to the client. Return 0 if the keys may have changed.
         """
         reached = self._access.space.quiet.reach(followed.range, followed.sent + 1)
         if reached >= oldest - 1 or followed.wanted.end:
@@ -308,8 +317,8 @@ async def watch(
 
 
 def parts(items: Sequence[Change]) -> Iterator[Sequence[Change]]:
-    """Split events into messages at transaction boundaries, because many clients accept messages of at most 4
-    MiB.
+    """Split a watch's events into several messages, because many clients reject messages larger than 4 MiB. The
+    events of one transaction always stay in the same message.
     """
     begin = size = 0
     for count, item in enumerate(items):
@@ -323,7 +332,7 @@ def parts(items: Sequence[Change]) -> Iterator[Sequence[Change]]:
 
 
 def kind(event: port.Event) -> int:
-    """Return the type of an event, in the form that the filters of a watch use."""
+    """Return the watch filter that excludes this event: `NODELETE` for a deletion, and `NOPUT` for a put."""
     return int(rpc_pb2.WatchCreateRequest.NODELETE if event.deleted else rpc_pb2.WatchCreateRequest.NOPUT)
 
 

@@ -1,11 +1,13 @@
-"""Caches the coordinator's responses, and returns them with their age while no coordinator is reachable.
+"""Caches the coordinator's responses in the web role. While no coordinator is reachable, the web role serves the
+cached responses together with their age.
 
-A response is cached per token and request, so it reveals nothing that the coordinator had not already shown to
-that caller. If a request is not in the cache, the response is built from the configuration that this server has
-accepted. That happens only if the coordinator has previously answered the same kind of request from the same
-caller. A token that the coordinator has since rejected gets nothing from the cache.
-
-The cache is limited in entries and bytes. It never answers changes, long polls or health checks.
+- A response is cached separately for each token and request, so the cache reveals nothing that the coordinator has
+  not already shown to the same caller.
+- If a request is not in the cache, the response is built from the configuration that this server has accepted. This
+  fallback is used only if the coordinator has previously allowed the same operation for the same caller.
+- Once the coordinator has rejected a token, the cache serves nothing to that token.
+- The number of entries and their total size are limited.
+- Changes, long polls and health checks are never answered from the cache.
 """
 
 import hashlib
@@ -60,7 +62,9 @@ class _Versioned(msgspec.Struct, frozen=True):
 
 
 def no_own() -> Own | None:
-    """Return None, for a web role that has no access to its server's configuration."""
+    """Return None. This is the default callback for a web role that cannot read the configuration that its server
+    has accepted.
+    """
     return None
 
 
@@ -97,8 +101,10 @@ class Kept:
             self._drop(next(iter(self._answers)))
 
     def refused(self, token: str, verb: str, code: str) -> None:
-        """Drop the responses that the caller may no longer read, after the coordinator rejected a request with
-        this code.
+        """Stop serving cached responses to a caller whom the coordinator has rejected with the error `code`.
+
+        An authentication error blocks all of the caller's cached responses. A permission error blocks only the
+        responses for the operation `verb`. Other errors have no effect.
         """
         if code not in REFUSALS:
             return
@@ -137,7 +143,9 @@ class Kept:
 
 
 def _shown(own: Own, request: base.Show) -> Answer | None:
-    """Build a response for the active revision from the document alone."""
+    """Answer a request for the active revision while no coordinator is reachable, using only the document that this
+    server has accepted. Return None for any other revision.
+    """
     if request.draft or request.revision not in {0, own.version.revision}:
         return None
     view = base.RevisionView(own.version, "active", own.digest, len(own.body), "", "", 0.0)
@@ -149,7 +157,7 @@ def _shown(own: Own, request: base.Show) -> Answer | None:
 
 
 def question(request: msgspec.Struct | None) -> bytes:
-    """Encode the request without its wait time, for use in a cache key."""
+    """Encode a request for use in a cache key. The long-polling fields `index` and `wait_s` are left out."""
     if request is None:
         return b"{}"
     plain = msgspec.to_builtins(request)

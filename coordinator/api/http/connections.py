@@ -1,12 +1,14 @@
-"""The web role's listener, which limits the number of connections and closes slow or idle ones.
+"""The web role's listener, which limits the number of connections and closes slow or idle connections.
 
-On its own, aiohttp waits indefinitely for a first request, does not count connections during the TLS handshake,
-and lets idle connections lock out other clients.
+aiohttp alone is not enough: it waits indefinitely for a first request, does not count connections during the TLS
+handshake, and lets idle connections lock out other clients.
 
-At most `CONNECTIONS` connections are open, including handshakes. A connection is busy while its request is being
-handled. At the limit, the oldest idle connection of the source with the most connections is evicted. A connection
-is also closed if its first request header is incomplete after `HEAD_S`, if it is idle for `REST_S` after a
-response, or if the client reads nothing for `WRITE_S`.
+- At most `CONNECTIONS` connections are open, including those that are still in the TLS handshake.
+- A connection counts as busy while its request is being handled, and as idle otherwise.
+- When the limit is reached, the listener finds the client address with the most connections, and closes that
+  address's oldest idle connection.
+- A connection is closed if its first request header is incomplete after `HEAD_S`, if it is idle for `REST_S` after
+  a response, or if the client reads nothing for `WRITE_S`.
 """
 
 import asyncio
@@ -30,7 +32,7 @@ REST_S = 30.0  # a command line that waits for a rollout sends its next request 
 CONNECTIONS = 1_000  # each needs a descriptor and some 10 KiB, in a handshake 60
 WRITE_S = 20.0  # the same as for a client that follows events
 PLAIN_BYTES = 64 * 1024
-_TEXT = b"this port speaks HTTPS: write https:// before its address\n"
+_TEXT = b"this port accepts only HTTPS; use an address that starts with https://\n"
 PLAIN = (
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\n"
     b"Content-Length: %d\r\nConnection: close\r\n\r\n%b" % (len(_TEXT), _TEXT)
@@ -40,7 +42,9 @@ _LOG = logs.Log("http")
 
 
 class Guest(asyncio.Protocol):
-    """One client connection, from before its TLS handshake. It passes received data to aiohttp's protocol."""
+    """One client connection, which is tracked from the moment it is accepted, before the TLS handshake. Received
+    data is passed on to aiohttp's request handler.
+    """
 
     def __init__(self, inner: web.RequestHandler, connected: socket.socket, source: str) -> None:
         self.inner = inner
@@ -152,7 +156,9 @@ class Guests:
         guest.give_way()
 
     def _say_full(self, source: str) -> None:
-        """Log that the limit was reached. The message is not repeated until half of the connections have closed."""
+        """Log a warning that the connection limit was reached. The warning is not repeated until the number of
+        connections has fallen to half of the limit.
+        """
         if not self._reported:
             _LOG.warning("too many connections", source=source, held=len(self._all))
         self._reported = True
@@ -162,21 +168,25 @@ GUESTS: web.AppKey[Guests] = web.AppKey("guests", Guests)
 
 
 class ProtocolSwitch(typing.Protocol):
-    """Chooses between HTTP/1.1 and a second protocol on the same port."""
+    """Lets a second protocol, such as gRPC, share a port with HTTP/1.1 by choosing the protocol for each
+    connection.
+    """
 
     def context(self) -> ssl.SSLContext:
         """Return the TLS context for the next HTTP/1.1 connection."""
         ...
 
     async def serve_other(self, connected: socket.socket, guest: Guest) -> bool:
-        """Serve a connection of the second protocol until it closes. Return False, without reading any data, if
-        the connection is HTTP/1.1.
+        """If the client uses the second protocol rather than HTTP/1.1, serve the connection until it closes and
+        return True. If the client uses HTTP/1.1, return False without consuming any data.
         """
         ...
 
 
 class Site(web.BaseSite):
-    """An aiohttp site that enforces this module's limits. If a `switch` is given, it provides the TLS context."""
+    """An aiohttp listening socket that limits the number of connections and closes slow or idle connections. If
+    `switch` is given, the TLS context comes from `switch` rather than from `context`.
+    """
 
     __slots__ = ("_address", "_port", "_switch")
 
@@ -210,7 +220,9 @@ class Site(web.BaseSite):
 
 
 class _Listening:
-    """The part of an asyncio server that aiohttp's runner uses."""
+    """Accepts connections on a listening socket in place of an `asyncio.Server`. Only the methods that aiohttp's
+    runner calls are implemented.
+    """
 
     def __init__(
         self,
@@ -233,7 +245,7 @@ class _Listening:
         return () if self._listener.fileno() < 0 else (self._listener,)
 
     def close(self) -> None:
-        """Accept no more connections; pending handshakes are not waited for."""
+        """Stop accepting connections, and close the connections that have not finished their TLS handshake."""
         self._accepts.close()
         for guest in self._tasks.values():
             if not guest.connected:

@@ -1,13 +1,17 @@
-"""Streams events to many clients. Each event is encoded once, and a single long poll to the coordinator serves
-all clients.
+"""Streams events to many clients as server-sent events. Each event is encoded once, and a single long poll to the
+coordinator serves all clients.
 
-The first client that finds no pending poll sends one, with its own token. The coordinator still checks every
-client's token: when the client connects, when it has missed events, every `RECHECK_S` seconds, and after each
-request through this server that may have revoked a token.
+If no long poll is pending, the next client that needs events sends the poll with its own token. The coordinator
+still checks the token of every client at these times:
 
-A client only needs the id of its last event, because the last `RING` events are shared. A client that is further
-behind receives a `reset` event with the current state. A client that stops reading is disconnected after
-`WRITE_S`.
+- when the client connects,
+- when the client has missed events,
+- every `RECHECK_S` seconds,
+- after each request through this web role that may have revoked a token.
+
+All clients share one buffer of the last `RING` events, so the server stores only the ID of each client's last
+event. A client that has fallen further behind receives a `reset` event with the current state. A client that stops
+reading is disconnected after `WRITE_S`.
 """
 
 from collections import deque
@@ -39,12 +43,14 @@ Ask = Callable[[views.Events], Awaitable[views.EventsView]]
 
 
 def encoded(kind: str, number: str, data: bytes) -> bytes:
-    """Encode one event in the format of the stream. The JSON data contains no line breaks."""
+    """Encode one event in the server-sent events format. `data` must be JSON without line breaks."""
     return b"id: %s\nevent: %s\ndata: %s\n\n" % (number.encode(), kind.encode(), data)
 
 
 class Ring:
-    """The most recent events of one leadership term, encoded and numbered. `base` summarises all earlier events."""
+    """A buffer of the most recent events, already encoded for sending. All events belong to the same leadership
+    term of the coordinator. The buffer can also hold a `reset` event with the state before its oldest event.
+    """
 
     def __init__(self) -> None:
         self.last = ""
@@ -56,7 +62,9 @@ class Ring:
         self._kept: deque[bytes] = deque()
 
     def begin(self, last: str, base: bytes = b"") -> None:
-        """Restart the buffer after the event `last`. Earlier events are no longer available."""
+        """Empty the buffer, and continue with the events that follow the event ID `last`. `base` is an optional
+        encoded `reset` event with the state at `last`.
+        """
         term, number = _parted(last)
         self.last, self._term, self._first, self._base = last, term, number, base
         self._kept.clear()
@@ -74,10 +82,11 @@ class Ring:
             self.last = event.id
 
     def after(self, last: str) -> bytes | None:
-        """Return the events after `last`, or None if they are no longer available.
+        """Return the encoded events that follow the event ID `last`, or None if the buffer no longer has all of
+        them.
 
-        If `last` belongs to another leadership term, return a `reset` event followed by all buffered events,
-        provided that the buffer has such a `reset` event.
+        If `last` belongs to another leadership term and the buffer has a `reset` event, return the `reset` event
+        followed by all buffered events.
         """
         term, number = _parted(last)
         if term == self._term and number >= self._first:
@@ -91,7 +100,9 @@ def _parted(last: str) -> tuple[str, int]:
 
 
 class Hub:
-    """The shared buffer of events, and the long poll that fills it."""
+    """Distributes events to all clients of the event stream. The hub owns the shared buffer of events and the long
+    poll that fills the buffer.
+    """
 
     def __init__(self, clock: effects.Clock, meters: metrics.Metrics) -> None:
         self._clock = clock
@@ -110,8 +121,8 @@ class Hub:
     async def serve(
         self, request: web.Request, ask: Ask, after: str, headers: dict[str, str]
     ) -> web.StreamResponse:
-        """Serve one client until it disconnects. Raises `BusyError`, or any error of the client's first request
-        to the coordinator.
+        """Stream events to one client until it disconnects. Raises `BusyError` if there are too many clients, and
+        `TiercastError` if the first request to the coordinator for this client fails.
         """
         if self._viewers >= VIEWERS:
             raise bodies.BusyError(
@@ -141,7 +152,9 @@ class Hub:
     # --- called by clients ----------------------------------------------------------------------------------------
 
     def joined(self, last: str) -> None:
-        """Record that a client starts following after this event."""
+        """Register a new client whose last received event has the ID `last`. If no other client is using the shared
+        buffer, the buffer restarts at that event.
+        """
         if not self._ring.last or (self._viewers == 1 and not self._asking):
             self._ring.begin(last)
 
@@ -160,7 +173,9 @@ class Hub:
         return self._clock.monotonic()
 
     async def news(self, ask: Ask) -> None:
-        """Wait for an event or a timeout, and send the shared long poll if none is pending."""
+        """Wait until new events may be available, or until a keep-alive is due. If no long poll to the coordinator
+        is pending, send one with `ask` on behalf of all clients.
+        """
         if self._asking:
             with anyio.move_on_after(KEEP_ALIVE_S):
                 await self._news.wait()
@@ -194,7 +209,9 @@ class Hub:
 
 
 class _Viewer:
-    """One client: the id of its last event, and the last check of its token."""
+    """One client of the event stream. Records the last event that was sent to the client, and when the client's
+    token was last checked.
+    """
 
     def __init__(self, hub: Hub, response: web.StreamResponse, ask: Ask) -> None:
         self._hub = hub

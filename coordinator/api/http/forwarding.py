@@ -1,7 +1,7 @@
-"""Forwards a request to the coordinator with the caller's token, waits for the response, and caches it.
+"""Forwards a request to the coordinator with the caller's token, waits for the response, and caches the response.
 
-Long polls never use the connection's whole capacity, every request has a timeout, and a response from the cache
-is marked as such.
+The number of concurrent long polls is limited, so that the connection to the coordinator always has capacity for
+other requests. Every request has a timeout. A response that comes from the cache is marked with its age.
 """
 
 from collections.abc import Callable
@@ -37,14 +37,18 @@ class Upstream(Protocol):
         ...
 
     async def ask(self, verb: str, data: bytes) -> tuple[str, bytes]:
-        """Send a request and return its error code and data. The code is empty on success; otherwise the data is
-        a JSON `Problem` or empty. Raises `TiercastError` if the request cannot be sent.
+        """Send a request to the coordinator, and return an error code and the response data.
+
+        On success, the error code is empty. On failure, the data is a JSON `Problem` or is empty. Raises
+        `TiercastError` if the request cannot be sent.
         """
         ...
 
 
 class Asking(msgspec.Struct, frozen=True):
-    """The caller's token and address, and the ids of the request."""
+    """The details that accompany a request to the coordinator: the caller's token and address, the request ID and
+    the trace context.
+    """
 
     token: str
     source: str
@@ -62,7 +66,9 @@ class Answer(msgspec.Struct, frozen=True):
 
 
 class SaidNoError(errors.TiercastError):
-    """A problem that the coordinator returned, raised as an exception."""
+    """The coordinator has responded with an error. The exception carries the coordinator's error code, message and
+    hint.
+    """
 
     def __init__(self, problem: base.Problem) -> None:
         super().__init__(problem.detail, hint=problem.hint)
@@ -70,7 +76,7 @@ class SaidNoError(errors.TiercastError):
 
 
 def _nothing() -> None:
-    """Do nothing. This is the default until a listener is set."""
+    """Do nothing. This is the default value of the callback `Upward.on_ending`."""
 
 
 class _Indexed(msgspec.Struct, frozen=True):
@@ -78,7 +84,9 @@ class _Indexed(msgspec.Struct, frozen=True):
 
 
 class Upward:
-    """Sends requests over one connection to the coordinator."""
+    """Forwards API requests to the coordinator over one connection, and falls back to cached responses if no
+    coordinator is reachable.
+    """
 
     def __init__(self, upstream: Upstream, clock: effects.Clock, memory: answer_cache.Kept) -> None:
         self.clock = clock
@@ -90,8 +98,10 @@ class Upward:
         """Called after the coordinator has carried out one of the operations in `ENDING`."""
 
     async def ask(self, route: routes.Route, asking: Asking, request: msgspec.Struct | None) -> Answer:
-        """Send the request. If the caller wants to wait longer than one poll may last, repeat the request. Raises
-        `TiercastError` if no response can be obtained.
+        """Forward a request to the coordinator, and return the response.
+
+        If the client's wait time exceeds the limit for a single long poll, the request is repeated until the state
+        changes or the time is up. Raises `TiercastError` if no response can be obtained.
         """
         wait_s = getattr(request, "wait_s", 0.0)
         if wait_s <= 0:
@@ -153,8 +163,8 @@ class Upward:
         return msgspec.json.decode(data, type=views.EventsView)
 
     async def known(self, asking: Asking) -> None:
-        """Verify the caller's token. Raises `SaidNoError` if the coordinator rejects it, or the errors of a
-        request.
+        """Ask the coordinator to verify the caller's token. Raises `SaidNoError` if the coordinator rejects the
+        token, and another `TiercastError` if the coordinator cannot be reached.
         """
         code, data = await self._once(base.Verb.WHOAMI, asking, None)
         if code:

@@ -1,6 +1,7 @@
-"""Builds the plain-text page that programs get at `/`. Browsers get the web UI instead.
+"""Builds the plain-text page that clients such as curl get at `/`. Browsers get the web UI instead.
 
-The page is the same for every client, and reveals neither names from the system nor its version.
+The page is the same for every client. The page reveals neither the Tiercast version nor any names from the
+configuration.
 """
 
 from coordinator.apitypes import routes
@@ -24,6 +25,6 @@ Available without a token:
 
 
 def text() -> str:
-    """Return the page, including the paths that need no authentication."""
+    """Return the text of the index page, which includes a list of the paths that need no authentication."""
     width = max(len(path) for path in routes.OPEN)
     return _TEXT + "".join(f"    {path.ljust(width)}  {what}\n" for path, what in routes.OPEN.items())

@@ -1,6 +1,7 @@
-"""Serves the web UI's files from memory. Browsers revalidate them by their digest.
+"""Serves the web UI's files from memory. Each file's ETag is its digest, so browsers can revalidate their cached
+copies.
 
-Only files of the package are served. No file system path is ever built from a request.
+Only the files that are installed with the package are served. No file system path is ever built from a request.
 """
 
 import gzip

@@ -1,7 +1,8 @@
 """Serves `/metrics` for Prometheus.
 
-This process's metrics need no token. The metrics of the system or of a server need a token, which the coordinator
-checks. If no coordinator is reachable, the page is still served, with `tiercast_system_up` set to 0.
+The web role's own metrics need no token. The metrics of the whole system or of one server need a token, which the
+coordinator checks. If no coordinator is reachable, `/metrics` still responds, and reports `tiercast_system_up` as
+0.
 """
 
 from typing import TypeVar
@@ -55,8 +56,9 @@ class Page:
         return _text(self._meters.text() + metrics.text((up, *families)))
 
     async def targets(self, request: web.Request, request_id: str) -> web.Response:
-        """Return the servers of the active revision by site, for Prometheus' `http_sd_configs`. Raises
-        `TiercastError` if the coordinator rejects the request or is unreachable.
+        """Return the servers of the active revision, grouped by site, in the format of Prometheus' HTTP service
+        discovery (`http_sd_configs`). Raises `TiercastError` if the coordinator rejects the request or is
+        unreachable.
         """
         asking = forwarding.Asking(session.token(request), request.remote or "", request_id)
         sites: dict[str, list[str]] = {}
@@ -79,7 +81,7 @@ class Page:
 
     @staticmethod
     def _read(answer: forwarding.Answer, kind: type[_View]) -> _View:
-        """Decode a response. Raises `SaidNoError` if it is an error."""
+        """Decode the coordinator's response as the type `kind`. Raises `SaidNoError` if the response is an error."""
         if answer.code:
             raise forwarding.SaidNoError(problems.answered(answer.code, answer.data))
         return msgspec.json.decode(answer.data, type=kind)

@@ -10,8 +10,8 @@ _LOG = logs.Log("api")
 
 
 class Library(logging.Logger):
-    """Replaces aiohttp's logger. aiohttp quotes invalid input, which may contain a token, so only the kind of
-    event is logged.
+    """A replacement for aiohttp's logger that logs only the kind of each error. aiohttp's own messages quote
+    invalid input, which may contain a token.
     """
 
     def __init__(self) -> None:
@@ -19,7 +19,9 @@ class Library(logging.Logger):
         self.parent = logging.getLogger()
 
     def exception(self, msg: object, *args: object, exc_info: object = True, **_rest: object) -> None:
-        """Log an error that is not the client's fault."""
+        """Log an exception that aiohttp reports, without its text. A malformed request is logged as information,
+        and any other exception is logged as an error.
+        """
         if isinstance(exc_info, http_exceptions.HttpProcessingError):
             _LOG.info("malformed HTTP request", source=args[0] if args else "")
         else:
@@ -32,8 +34,8 @@ _SECONDS = (0.005, 0.02, 0.1, 0.5, 2.0, 10.0, 30.0)
 
 
 class Observed:
-    """The request metrics. The path label is the route's pattern rather than the requested path, which limits the
-    number of series.
+    """Logs HTTP requests and records their metrics. To limit the number of time series, the `path` label holds the
+    route's pattern rather than the requested path.
     """
 
     def __init__(self, meters: metrics.Metrics) -> None:
@@ -65,5 +67,7 @@ class Observed:
         )
 
     def broke(self, request: web.Request, request_id: str) -> None:
-        """Log an unexpected exception; its stack goes to the log only."""
+        """Log an unexpected exception in a request handler. The stack trace is written to the log, and is never
+        sent to the client.
+        """
         _LOG.crashed("request broke", path=request.path[:200], request=request_id)

@@ -1,8 +1,8 @@
-"""The web role's HTTP server, which matches requests against the route table and forwards them to the
-coordinator.
+"""The web role's HTTP server, which matches requests against the route table and forwards them to the coordinator.
 
-The server makes no decisions: the coordinator receives the caller's token and address with every request. Every
-response has a request id, and every error is a problem document. Tokens, queries and bodies are never logged.
+The server does not authenticate or authorize anyone. Instead, it passes the caller's token and address to the
+coordinator with every request. Every response has a request ID, and every error is an RFC 9457 problem document.
+Tokens, queries and bodies are never logged.
 """
 
 import functools
@@ -76,10 +76,11 @@ def application(  # noqa: PLR0913 what the process gives the HTTP side, each by 
     own: Callable[[], answer_cache.Own | None] = answer_cache.no_own,
     admin: bool = True,
 ) -> web.Application:
-    """Create the aiohttp application.
+    """Create the aiohttp application of a web role.
 
-    `ready` reports whether a coordinator is connected, and `own` returns the configuration that this server has
-    accepted. Without `admin`, only keys, monitoring and the unauthenticated paths are served.
+    The callback `ready` returns whether a coordinator is connected. The callback `own` returns the configuration
+    that this server has accepted. If `admin` is false, the application serves only the key-value API, the
+    monitoring API and the paths that need no authentication.
     """
     guests = connections.Guests()
     asks = forwarding.Upward(upstream, clock, answer_cache.Kept(own))
@@ -120,8 +121,8 @@ async def serve(
     context: ssl.SSLContext | None,
     switch: connections.ProtocolSwitch | None = None,
 ) -> web.AppRunner:
-    """Start listening. `await runner.cleanup()` stops the server within `SHUTDOWN_S`. Raises `OSError` if the
-    address is in use.
+    """Start serving the application at this address, and return its runner. To stop the server, call `await
+    runner.cleanup()`, which takes at most `SHUTDOWN_S`. Raises `OSError` if the address is in use.
     """
     runner = web.AppRunner(
         app,
@@ -156,14 +157,16 @@ class Also:
 
 
 async def also(runner: web.AppRunner, address: str, port: int, context: ssl.SSLContext | None) -> Also:
-    """Also listen on this address until the runner stops. Raises `OSError` on failure."""
+    """Make a running HTTP server listen on an additional address, until the runner stops or the returned object is
+    closed. Raises `OSError` on failure.
+    """
     site = connections.Site(runner, address, port, context, None)
     await site.start()
     return Also(site)
 
 
 class _Front:
-    """The handlers of all paths."""
+    """The request handlers for the API's routes, and the middleware that wraps every handler."""
 
     def __init__(
         self,
@@ -182,7 +185,9 @@ class _Front:
 
     @web.middleware
     async def guard(self, request: web.Request, handler: _Respond) -> web.StreamResponse:
-        """Wraps every handler: adds a request id, turns exceptions into problem documents, and logs the request."""
+        """Call an HTTP handler, add a request ID to the response, convert exceptions to problem documents, and log
+        the request.
+        """
         begun = self._upward.clock.monotonic()
         request[_ID] = self._random.token(8)
         self._guests.begun(request.protocol)
@@ -238,7 +243,8 @@ async def _given(route: routes.Route, request: web.Request) -> parameters.Given:
     query = {key: request.query.getall(key) for key in request.query}
     if (request.charset or "utf-8").lower() not in {"utf-8", "utf8"}:
         raise parameters.MediaTypeError(
-            f"unsupported charset {str(request.charset)[:40]!r}", hint="send UTF-8"
+            f"the request body has the unsupported charset {str(request.charset)[:40]!r}",
+            hint="encode the request body as UTF-8",
         )
     return parameters.Given(
         path=dict(request.match_info),
@@ -255,12 +261,18 @@ def _repeatable(request: web.Request) -> str:
     """Return the client's idempotency key, which lets the coordinator detect a retry."""
     key = request.headers.get(IDEMPOTENCY_KEY, "")
     if key and not _KEY.fullmatch(key):
-        raise errors.UsageError("invalid Idempotency-Key", hint="use 1 to 128 visible ASCII characters")
+        raise errors.UsageError(
+            "the Idempotency-Key header is invalid", hint="use 1 to 128 visible ASCII characters"
+        )
     return key
 
 
 def _sharpened(problem: base.Problem, request: web.Request, route: routes.Route) -> base.Problem:
-    """Adapt a problem to HTTP semantics: a failed If-Match, or a change whose outcome is unknown."""
+    """Replace an error code of the coordinator with a more specific code for HTTP clients.
+
+    A conflict becomes `precondition` if the request had an If-Match header. For a request that makes a change, a
+    timeout or a lost connection becomes `unknown_outcome`.
+    """
     if problem.code == "conflict" and hdrs.IF_MATCH in request.headers:
         return msgspec.structs.replace(problem, code="precondition")
     if problem.code in {"timed_out", "lost"} and route.mutates:
@@ -283,7 +295,7 @@ def _problem(problem: base.Problem, request_id: str) -> web.Response:
 
 def _of_library(refused: web.HTTPException, request: web.Request) -> web.Response:
     code = statuses.code_of(refused.status)
-    hint = "/api/openapi.json lists all paths" if code in {"not_found", "method"} else ""
+    hint = "see /api/openapi.json for all paths and their methods" if code in {"not_found", "method"} else ""
     values = {
         # Released command lines recognise an unknown path by this wording.
         "not_found": f"there is nothing at {request.path[:100]}",
@@ -296,11 +308,15 @@ def _of_library(refused: web.HTTPException, request: web.Request) -> web.Respons
 
 
 async def _unhurried(_request: web.Request) -> None:
-    """Do not answer `Expect: 100-continue` yet. `bodies.read` does so after it has checked the headers."""
+    """Suppress aiohttp's automatic response to `Expect: 100-continue`. `bodies.read` sends that response later,
+    after the request's headers have been checked.
+    """
 
 
 async def _harden(_request: web.Request, response: web.StreamResponse) -> None:
-    """Add the security headers. The web UI's files set their own content security policy."""
+    """Add the security headers to a response. Headers that the response already has, such as the web UI's own
+    content security policy, are kept.
+    """
     for name, value in _HEADERS.items():
         response.headers.setdefault(name, value)
     response.headers[hdrs.SERVER] = _HEADERS[hdrs.SERVER]
@@ -316,7 +332,9 @@ async def _page(shown: pages.Pages, request: web.Request) -> web.Response:
 
 
 async def _callback(shown: pages.Pages, request: web.Request) -> web.Response:
-    """Serve the web UI, which finishes the login. The address contains a code, so the browser must not cache it."""
+    """Serve the web UI at the URL to which the identity provider redirects, so that the UI can finish the single
+    sign-on login. The URL contains an authorization code, so the browser must not cache the response.
+    """
     response = shown.answer(request, pages.INDEX)
     response.headers[hdrs.CACHE_CONTROL] = "no-store"
     return response

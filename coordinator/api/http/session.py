@@ -1,9 +1,10 @@
-"""Manages browser sessions, which keep the user's token in a cookie that scripts cannot read.
+"""Manages browser sessions. A session keeps the user's token in a cookie that scripts cannot read.
 
-The coordinator authorises every request by that token, so a session has the user's rights and ends when the token
-does. The cookie is accepted only in requests from this server's own pages: the browser reports a request's
-origin, and a change must also carry an anti-forgery header that other sites cannot read. A one-time login link
-works once, within `LINK_S`.
+- The coordinator authorises every request with the token from the cookie, so a session has the user's permissions
+  and ends when the token expires or is revoked.
+- The cookie is accepted only if the browser reports that the request comes from this server's own web UI.
+- A request that makes a change must also carry an anti-forgery header, whose value other websites cannot read.
+- A login link can be used once, and expires after `LINK_S`.
 """
 
 import collections
@@ -42,8 +43,9 @@ _Answer = TypeVar("_Answer", bound=msgspec.Struct)
 
 
 def token(request: web.Request) -> str:
-    """Return the request's token from its header or cookie, or an empty string. Raises `NotAllowedError` if a
-    change lacks the anti-forgery header.
+    """Return the caller's token from the `Authorization` header or the session cookie, or an empty string if there
+    is no token. Raises `NotAllowedError` if a request uses the cookie to make a change but lacks the anti-forgery
+    header.
     """
     match = _BEARER.fullmatch(request.headers.get(hdrs.AUTHORIZATION, ""))
     if match is not None:
@@ -60,7 +62,9 @@ def token(request: web.Request) -> str:
 
 
 def _held(request: web.Request) -> str:
-    """Return the token in the cookie, if the request comes from one of this server's pages."""
+    """Return the token from the session cookie. Return an empty string if the browser reports that the request
+    comes from another website.
+    """
     if request.headers.get("Sec-Fetch-Site", "same-origin") not in _HERE:
         return ""
     return request.cookies.get(COOKIE, "").removeprefix(_OWN).removeprefix(_LENT)
@@ -71,7 +75,9 @@ def _word(text: str) -> str:
 
 
 class Sessions:
-    """The session endpoints of one web server. The only state is the set of unused login links."""
+    """The handlers for logging in to and out of the web UI. Sessions are stored in cookies, so this object stores
+    only the login links that have not been used yet.
+    """
 
     def __init__(self, upward: forwarding.Upward, random: effects.Random) -> None:
         self._upward = upward
@@ -112,10 +118,11 @@ class Sessions:
         return _json(sessions.Session(account, _word(held)))
 
     async def logout(self, request: web.Request, request_id: str) -> web.Response:
-        """End the session and revoke its token, unless the token belongs to the command line.
+        """End a browser session and revoke its token. If the session came from a `tiercast web` login link, the
+        token belongs to the command line and is not revoked.
 
-        If no coordinator is reachable, the browser still discards the token, which remains valid until it
-        expires. Raises `TiercastError` if the logout is rejected.
+        If no coordinator is reachable, the browser still discards the token, but the token remains valid until it
+        expires. Raises `TiercastError` if the coordinator rejects the logout.
         """
         held = token(request)
         if request.cookies.get(COOKIE, "").startswith(_OWN):
@@ -158,7 +165,7 @@ async def _login(request: web.Request) -> sessions.Login:
         return msgspec.json.decode(body, type=sessions.Login)
     except (msgspec.DecodeError, UnicodeDecodeError):  # its text may hold the password
         raise errors.UsageError(
-            "a login request must contain either name, domain and password, or code, or sso"
+            "the body of the login request is invalid: it must contain the fields `name`, `domain` and `password`, the field `code`, or the field `sso`"
         ) from None
 
 

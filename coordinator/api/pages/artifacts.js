@@ -26,10 +26,10 @@ export async function artifact(main, { about: [name = ""], who }) {
   const [top, alert] = [h("div", {}), h("div", { role: "alert" })];
   const sites = sortableTable("Delivery by site", [
     ["Site", ({ site }) => link("site", site), ({ site }) => site],
-    ["Roles that run it", ({ counts }) => badges(counts), ({ counts }) => sum(Object.values(counts))],
-    ["Roles that wait for it", ({ waiting }) => badges(waiting), ({ waiting }) => -sum(Object.values(waiting))],
+    ["Roles running the artifact", ({ counts }) => badges(counts), ({ counts }) => sum(Object.values(counts))],
+    ["Roles waiting for the artifact", ({ waiting }) => badges(waiting), ({ waiting }) => -sum(Object.values(waiting))],
     ["Detail", ({ detail }) => detail, ({ detail }) => detail],
-  ], { sortedBy: "Roles that wait for it", ifEmpty: empty("No role uses this artifact") });
+  ], { sortedBy: "Roles waiting for the artifact", ifEmpty: empty("No role uses this artifact") });
   const remove = tried(alert, async () => {
     if (!(await confirmed(`This deletes the artifact ${name} from the coordinator.`, "Remove", name))) return;
     await send("POST", `${ARTIFACTS}/remove`, { name });

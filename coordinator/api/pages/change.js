@@ -47,8 +47,8 @@ function rolloutOptions(changed) {
   const element = h("details", { oninput: changed }, h("summary", {}, "Rollout options"), h("div", { class: "fields" },
     field("Stages", stages, "The rollout stops at the first failure. Leave this empty to use the document's setting."),
     field("Stage unit", by),
-    field("Maintenance window", window, "In the local time of each site."),
-    field("Minutes to confirm", minutes, "Unless you confirm within this time, the previous revision is restored.")),
+    field("Maintenance window", window, "The times are in each site's local time zone."),
+    field("Minutes to confirm", minutes, "Unless you confirm the change within this time, the previous revision is restored.")),
   toggle(autoRevert, "Revert automatically if a server fails"), toggle(atOnce, "Ignore the rollout settings of the document"), toggle(replace, "Replace the rollout in progress"));
   const values = () => {
     const list = stages.value.split(",").map((stage) => stage.trim()).filter(Boolean);
@@ -63,7 +63,7 @@ function planning(draft, who, conflict) {
   const result = h("div", { "aria-live": "polite" }, h("p", { class: "quiet" }, "Click Plan to validate the document and see what would change."));
   const failure = h("div", { role: "alert" });
   const message = h("input", { placeholder: "Why are you making this change?", maxlength: 1000 });
-  const prepare = h("button", { disabled: true, onclick: () => submit("prepare"), title: "Distribute and check the revision without running it" }, "Prepare");
+  const prepare = h("button", { disabled: true, onclick: () => submit("prepare"), title: "Send the revision to the servers and let them check it, without running it" }, "Prepare");
   const apply = h("button", { class: "main", disabled: true, onclick: () => submit("apply") }, "Apply");
   const planButton = h("button", { onclick: plan }, "Plan");
   let [planned, inputs] = [null, 0];
@@ -120,7 +120,7 @@ function planning(draft, who, conflict) {
     const leave = toRollout(result);
     try {
       await send("POST", `${CFG}/${verb}`, body, { headers: { "Idempotency-Key": idempotencyKey } });
-      if (edits !== draft.edits) return show(result, banner("warn", "The planned text was submitted", ["The edits that you made afterwards have not been applied."]));
+      if (edits !== draft.edits) return show(result, banner("warn", "The text that you planned was submitted", ["The edits that you made afterwards have not been applied."]));
       forget();
       draft.dirty = false;
       live.renew(); // no event announces the start of a staged rollout or a migration
@@ -184,7 +184,7 @@ export async function change(main, { who }) {
   if (!draft.resume()) draft.start(active);
   describe();
   show(main, heading("Change", { about: intro }), conflict.element, alert,
-    card(["Document", buttons(!readonly && [picker, h("button", { onclick: () => picker.click(), title: "The files replace the text below, and together form one document" }, "Upload files")])], draft.element,
+    card(["Document", buttons(!readonly && [picker, h("button", { onclick: () => picker.click(), title: "The uploaded files together form one document, which replaces the text below" }, "Upload files")])], draft.element,
       !readonly && [h("p", {}, h("small", {}, "Ctrl+Space suggests keys and values, and Ctrl+F searches. To leave the editor, press Escape and then Tab.")), plan.below]),
     !readonly && plan.element);
   if (!readonly) {

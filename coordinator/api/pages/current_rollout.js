@@ -26,7 +26,7 @@ function stageList({ stages, stage: current, state }) {
 
 function preparedDetails({ counts, servers, relays = [] }) {
   const behind = [...relays, ...servers.filter((server) => server.state !== "held")];
-  return [h("p", {}, `${counts.held ?? 0} of ${count(sum(Object.values(counts)), "server")} have received and checked it. No server runs it yet.`),
+  return [h("p", {}, `${counts.held ?? 0} of ${count(sum(Object.values(counts)), "server")} have received and checked the revision. No server runs it yet.`),
     table("Servers that are not prepared", ["Server", "State", "Site", "Reason"], behind.map(({ server, site, state, reason, troubles = [] }) =>
       [link("server", server), badge(state), site, [reason, ...troubles.map(({ role, message }) => `${role}: ${message}`)].filter(Boolean).join("; ")]), null)];
 }
@@ -92,7 +92,7 @@ export function watchRollout(who, alert, changed) {
     return [
       confirmation?.state === "waiting" && control("Confirm", () => send("POST", `${CFG}/confirm`, { revision }), "main"),
       hasStepsLeft && state === "running" && control("Pause", () => steer("pause")),
-      hasStepsLeft && state === "running" && waitingFor && waitingFor !== "confirmation" && control("Skip the wait", guarded("skip", `The rollout continues without waiting for this: ${reason}`, "Skip the wait", "skip")),
+      hasStepsLeft && state === "running" && waitingFor && waitingFor !== "confirmation" && control("Skip the wait", guarded("skip", `The rollout continues immediately. It is currently held up for this reason: ${reason}`, "Skip the wait", "skip")),
       hasStepsLeft && state === "paused" && control("Resume", () => steer("resume"), "main"),
       hasStepsLeft && state === "stopped" && control("Retry", () => steer("retry")),
       IN_PROGRESS.has(state) && base > 0 && !migration?.back && control("Abort", guarded("abort", `All servers return to the configuration of revision ${base}.`, "Abort the rollout", String(base)), "danger"),

@@ -78,7 +78,7 @@ export function conflictWarning(draft, restart) {
       .then((result) => card(`Changes from revision ${old} to ${fresh}`, difference(result.difference, result.text)), trouble));
     const keep = () => { draft.version = active; draft.edited(); show(element); };
     show(element, banner("warn", `Revision ${fresh} became active while you were editing`,
-      [`Your text is based on revision ${old}. If you keep it, the plan shows which changes of revision ${fresh} it would undo.`],
+      [`Your text is based on revision ${old}. If you keep your text, the plan shows which changes of revision ${fresh} your text would undo.`],
       h("button", { onclick: compare }, "Show its changes"), h("button", { onclick: restart }, `Discard my edits and load revision ${fresh}`), h("button", { onclick: keep }, "Keep my text")), comparison);
   };
   return { element, check, clear: () => { reported = ""; show(element); } };

@@ -77,7 +77,7 @@ function siteCard({ sites }) {
 function notices(state) {
   return [
     live.coordinator !== "active" && banner("warn", "The coordinator is unreachable", [["Servers keep running their current configuration. This page shows the last known state", live.since && [", from ", time(live.since / 1000)], "."]]),
-    state.coordinator !== "active" && banner("bad", `The coordinator ${state.coordinator}`, [["Changes are rejected until then. For the next step, run ", h("code", {}, "tiercast status"), "."]]),
+    state.coordinator !== "active" && banner("bad", `The coordinator ${state.coordinator}`, [["Changes are rejected while the coordinator is in this state. To see what to do, run ", h("code", {}, "tiercast status"), "."]]),
     failureBanner(unconverged(state), failedCount(state)),
     state.failed_jobs_count > 0 && banner("bad", `The last run of ${count(state.failed_jobs_count, "job")} failed`, [listing(state.failed_jobs, state.failed_jobs_count)], linkButton("List the jobs", "#/jobs", "main")),
     state.remarked_count > 0 && banner("warn", `${count(state.remarked_count, "server")} with warnings`, state.remarked.map(({ server, reason }) => [link("server", server), `: ${reason}`])),

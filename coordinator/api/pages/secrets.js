@@ -41,7 +41,7 @@ export async function secrets(main, { query, who }) {
   const load = async () => show(list, table("Secrets", ["Name", "Version", "Used by", "Changed", "Author"],
     folderRows("secrets", folder, (await get(SECRETS, { prefix: folder })).secrets, (entry, name) =>
       [link("secret", entry.name, name), entry.lost ? badge("failed", "value lost") : String(entry.version), count(entry.roles, "role"), time(entry.created), entry.author]),
-    empty("There are no secrets here", "A secret is a password or key that only the servers that use it receive.")));
+    empty("There are no secrets here", "A secret is a password or a key. Tiercast sends a secret only to the servers that use it.")));
   await load();
   show(main, folderHeading("Secrets", "secrets", folder), card("", list), who.role === "administrator" && card("Set a secret", valueForm({ value: folder }, load)));
 }

@@ -14,7 +14,7 @@ const STATES = {
   downloading: ["◐", "busy", "Downloading the artifact"],
   updating: ["◐", "busy", "Switching to another version"],
   outdated: ["◆", "warn", "Still uses an earlier version"],
-  fell_back: ["◆", "warn", "Runs in place of a version that has failed"],
+  fell_back: ["◆", "warn", "Runs as a fallback, because another version has failed"],
   succeeded: ["●", "good", "Finished successfully"],
   "timed-out": ["▲", "bad", "Exceeded its time limit"],
   interrupted: ["✕", "bad", "Was stopped before it finished"],
@@ -46,7 +46,7 @@ const STATES = {
   reverted: ["▲", "bad", "Returned to the previous revision, because the new one was not confirmed in time"],
   stopped: ["▲", "bad", "Stopped after a failure"],
   lost: ["✕", "bad", "Disconnected during the change"],
-  stranded: ["✕", "bad", "Cannot reconnect without help"],
+  stranded: ["✕", "bad", "Cannot reconnect until an operator intervenes"],
   aborted: ["✕", "bad", "Was rolled back"],
 };
 STATES.absent = STATES.offline;

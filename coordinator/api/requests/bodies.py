@@ -1,7 +1,8 @@
-"""Reads request bodies, with limits on their size, their upload time and their total memory.
+"""Reads HTTP request bodies, and limits the size of each body, its upload time, and the memory that all bodies use
+together.
 
-A body that is compressed or declared as too large is rejected before it is read. A large body is read only after
-the coordinator has accepted the caller's token.
+If the headers say that a body is compressed or too large, the body is rejected before it is read. A large body is
+read only after the coordinator has accepted the caller's token.
 """
 
 import contextlib
@@ -35,7 +36,7 @@ class BusyError(errors.TiercastError):
 
 
 class Budget:
-    """Limits the total size of bodies in memory."""
+    """Limits the total size of the request bodies that are in memory at the same time."""
 
     def __init__(self, size_bytes: int = UNDER_WAY_BYTES) -> None:
         self._left = size_bytes
@@ -46,7 +47,10 @@ class Budget:
         bodies are already in memory.
         """
         if size_bytes > self._left:
-            raise BusyError("too many documents are being uploaded", hint="try again shortly")
+            raise BusyError(
+                "too many large requests are being uploaded to this web role at the same time",
+                hint="try again shortly",
+            )
         self._left -= size_bytes
         try:
             yield

@@ -1,8 +1,8 @@
-"""Builds a request for the coordinator from the path, query and body of an HTTP request, using the fields of the
-request's type.
+"""Builds a request for the coordinator from the path, query and body of an HTTP request. The route's request type
+determines which fields are read.
 
-Invalid input raises a `TiercastError` that says how to correct it. The coordinator checks permissions and whether
-the names exist.
+Invalid input raises a `TiercastError` that says how to correct the input. This module does not check permissions,
+or whether a named server or role exists, because the coordinator does so.
 """
 
 import functools
@@ -66,7 +66,9 @@ def _document(route: routes.Route, given: parameters.Given) -> base.File | None:
 
 
 def _may_be_empty(route: routes.Route) -> bool:
-    """Return whether an empty body is allowed; an empty transaction is an error."""
+    """Return whether a route accepts a request without a body. A route that takes key values, such as a
+    transaction, always needs a body.
+    """
     fields = _fields(route.body_type or route.request).values()
     return route.body is not routes.Body.VALUES and not any(field.required for field in fields)
 
@@ -80,12 +82,16 @@ def _in_path(route: routes.Route, given: parameters.Given, key: str) -> str | in
         return parameters.name(given, key)
     text = given.path[key]
     if not parameters.NUMBER.fullmatch(text):
-        raise errors.NotFoundError(f"invalid {key} {text[:40]!r}", hint=f"the {key} must be a number")
+        raise errors.NotFoundError(
+            f"the request path contains an invalid {key} {text[:40]!r}", hint=f"give the {key} as a number"
+        )
     return int(text)
 
 
 def _in_query(route: routes.Route, given: parameters.Given) -> dict[str, Any]:
-    """Return the request fields that the query sets. The query parameter `name` is the name of a document."""
+    """Convert the query parameters to fields of the coordinator request. Parameters that are not fields of the
+    request, such as the file name of a document, are skipped.
+    """
     fields = _fields(route.request)
     known = {key: fields[_field(route, key)] for key in given.query if _field(route, key) in fields}
     result = {field.name: _value(given, key, field.type) for key, field in known.items()}
@@ -128,13 +134,15 @@ _READ: dict[Any, Callable[[parameters.Given, str], Any]] = {
 
 
 def _rollout(route: routes.Route, given: parameters.Given) -> msgspec.Struct:
-    """Build a rollout request. Over HTTP, counts by site are included unless the query turns them off."""
+    """Build the request for the state of a rollout. The counts for each site are requested unless the query
+    contains `by_site=false`.
+    """
     return _plain(route, msgspec.structs.replace(given, query={"by_site": "true", **given.query}))
 
 
 def _events(_route: routes.Route, given: parameters.Given) -> msgspec.Struct:
-    """Build an events request. The position comes from `Last-Event-ID`, or from the query parameter `after` for
-    clients that cannot send headers.
+    """Build the request for the event stream. The event to resume after comes from the `Last-Event-ID` header.
+    Clients that cannot send headers can use the query parameter `after` instead.
     """
     return views.Events(after=given.last_event or _cursor(given.query.get("after", "")))
 
@@ -167,14 +175,14 @@ def _exactly_one(source: base.Source) -> None:
     given = sum(map(bool, (source.files, source.draft, source.revision)))
     if given != 1:
         raise errors.UsageError(
-            f"the source must have exactly one of files, draft and revision, but it has {given}",
-            hint='for example: {"source": {"draft": "d-7f3a"}}',
+            f"`source` must contain exactly one of the fields `files`, `draft` and `revision`, but it contains {given}",
+            hint='set one field, as in {"source": {"draft": "d-7f3a"}}',
         )
 
 
 def _compared(given: parameters.Given, request: msgspec.Struct) -> msgspec.Struct:
-    """Set the version that the change expects to be active, from If-Match if that header is present, and from the
-    body otherwise.
+    """Copy the generation and revision from the If-Match header into the request, so that the change is made only
+    if that revision is active. If there is no such header, the condition from the body is kept.
     """
     if "if_generation" not in request.__struct_fields__ or given.if_match in {"", "*"}:
         return request
@@ -188,12 +196,15 @@ def _compared(given: parameters.Given, request: msgspec.Struct) -> msgspec.Struc
 
 
 def _repeatable(given: parameters.Given, request: msgspec.Struct) -> msgspec.Struct:
-    """Use the Idempotency-Key as the request id of a change to keys, so that a retry does not repeat the change."""
+    """Copy the Idempotency-Key header into the `request` field of a key-value write, so that the coordinator does
+    not apply a retried write twice.
+    """
     key, own = given.idempotency_key, getattr(request, "request", None)
     if own is None or not key:
         return request
     if own and own != key:
         raise errors.UsageError(
-            "the Idempotency-Key and the body's `request` differ", hint="send only one of them"
+            "the Idempotency-Key header and the field `request` in the body have different values",
+            hint="send either the header or the field",
         )
     return msgspec.structs.replace(request, request=key)

@@ -1,7 +1,8 @@
-"""Parses the path, query, media type and body of HTTP requests for the builders in `build`.
+"""Parses the path, query, media type and body of HTTP requests. The module `build` turns the results into requests
+for the coordinator.
 
-Only the format is checked. Each function returns its value or raises a `TiercastError` that says how to correct
-the input.
+The functions check only the format of the input. If the format is invalid, they raise a `TiercastError` that says
+how to correct the input.
 """
 
 import re
@@ -42,7 +43,9 @@ class SyntaxFormError(errors.TiercastError):
 
 
 class Given(msgspec.Struct, frozen=True, kw_only=True):
-    """The parts of a request, already bounded in size."""
+    """The parts of an HTTP request from which a request for the coordinator is built. Their sizes have already been
+    checked against the limits.
+    """
 
     path: Mapping[str, str] = {}
     query: Mapping[str, str] = {}
@@ -54,22 +57,24 @@ class Given(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Kind(msgspec.Struct, frozen=True):
-    """The fields that show whether a JSON body is a configuration document itself, or a request that refers to a
-    document.
+    """Detects whether a JSON body has the top-level field `schema`. A body with that field is a configuration
+    document, and a body without it is an API request.
     """
 
     schema: msgspec.Raw | msgspec.UnsetType = msgspec.UNSET
 
 
 def document(given: Given) -> base.File | None:
-    """Return the body as a document, or None if the body is a JSON request."""
+    """Return the request body as a configuration document. Return None if the body is a JSON API request rather
+    than a document.
+    """
     called = given.query.get("name", "")
     if given.media_type in YAML:
         return base.File(called or "document.yaml", _text(given.body))
     if given.media_type != JSON:
         raise MediaTypeError(
-            f"unsupported media type {given.media_type[:60] or 'none'!r}",
-            hint="send application/json, or the document itself as application/yaml or application/json",
+            f"the request body has the unsupported media type {given.media_type[:60] or 'none'!r}",
+            hint="send the request as application/json; a configuration document can also be sent as application/yaml",
         )
     try:
         text = _text(given.body)
@@ -89,8 +94,8 @@ def decoded(given: Given, kind: type[_Request], *, may_be_empty: bool = False) -
         return kind()
     if given.media_type != JSON:
         raise MediaTypeError(
-            f"unsupported media type {given.media_type[:60] or 'none'!r}",
-            hint="send application/json",
+            f"the request body has the unsupported media type {given.media_type[:60] or 'none'!r}",
+            hint="send the body as application/json",
         )
     try:
         return msgspec.json.decode(given.body, type=kind)
@@ -99,7 +104,7 @@ def decoded(given: Given, kind: type[_Request], *, may_be_empty: bool = False) -
 
 
 def _unreadable(wrong: Exception) -> SyntaxFormError:
-    text = "nested too deeply" if isinstance(wrong, RecursionError) else redaction.reason(wrong)
+    text = "the JSON is nested too deeply" if isinstance(wrong, RecursionError) else redaction.reason(wrong)
     return SyntaxFormError(
         f"invalid request body: {text[:300]}", hint="see /api/openapi.json for the expected format"
     )
@@ -115,7 +120,7 @@ def _text(body: bytes) -> str:
 def number(given: Given, key: str) -> int:
     text = given.query[key]
     if not NUMBER.fullmatch(text):
-        raise errors.UsageError(f"{key} must be a whole number, not {text[:40]!r}")
+        raise errors.UsageError(f"the query parameter {key} must be a whole number, not {text[:40]!r}")
     return int(text)
 
 
@@ -123,7 +128,8 @@ def moment(given: Given, key: str) -> float:
     text = given.query[key]
     if not NUMBER.fullmatch(text):
         raise errors.UsageError(
-            f"{key} must be a Unix time in seconds, not {text[:40]!r}", hint=f"for example: {key}=1700000000"
+            f"the query parameter {key} must be a Unix time in seconds, not {text[:40]!r}",
+            hint=f"write a number such as {key}=1700000000",
         )
     return float(text)
 
@@ -131,7 +137,7 @@ def moment(given: Given, key: str) -> float:
 def flag(given: Given, key: str) -> bool:
     text = given.query[key].lower()
     if text not in _TRUE | _FALSE:
-        raise errors.UsageError(f"{key} must be true or false, not {text[:40]!r}")
+        raise errors.UsageError(f"the query parameter {key} must be true or false, not {text[:40]!r}")
     return text in _TRUE
 
 
@@ -139,7 +145,7 @@ def word(given: Given, key: str, known: tuple[str, ...]) -> str:
     text = given.query[key]
     if text not in known:
         raise errors.UsageError(
-            f"{key} must be {' or '.join(filter(None, known))} if it is given, not {text[:40]!r}"
+            f"the query parameter {key} must be {' or '.join(filter(None, known))}, not {text[:40]!r}"
         )
     return text
 
@@ -147,7 +153,7 @@ def word(given: Given, key: str, known: tuple[str, ...]) -> str:
 def name(given: Given, key: str) -> str:
     text = given.path[key]
     if not _NAME.fullmatch(text):
-        raise errors.NotFoundError(f"invalid {key} {text[:80]!r}")
+        raise errors.NotFoundError(f"the request path contains an invalid {key} {text[:80]!r}")
     return text
 
 
@@ -173,7 +179,8 @@ def known_query(given: Mapping[str, list[str]], known: tuple[str, ...]) -> dict[
             )
         if len(values) > 1:
             raise errors.UsageError(
-                f"{key} is given {len(values)} times", hint="give each parameter only once"
+                f"the query parameter {key} is given {len(values)} times",
+                hint="give each parameter only once",
             )
     result = {key: values[0] for key, values in given.items()}
     if any("\ud800" <= character <= "\udfff" for value in result.values() for character in value):

@@ -1,7 +1,7 @@
-"""Derives the HTTP status and headers from a response of the coordinator. The body is passed on unchanged.
+"""Derives the HTTP status and headers from a response of the coordinator. The response body is passed on unchanged.
 
-The ETag is `"<generation>.<revision>"` of the active or requested revision. Clients send it in the If-Match
-header of their next apply.
+The ETag has the form `"<generation>.<revision>"`, and identifies the active or the requested revision. A client can
+send the ETag in the If-Match header of its next apply, so that the apply fails if the active revision has changed.
 """
 
 from collections.abc import Mapping
@@ -48,7 +48,9 @@ def meaning(route: routes.Route, body: bytes) -> Meaning:
 
 
 def _applied(applied: base.Applied) -> Meaning:
-    """Return 202 if the apply started a rollout, and 200 for a dry run or if nothing changed."""
+    """Return the HTTP status and headers for the result of an apply. The status is 202 if a rollout has started,
+    and 200 for a dry run or if nothing changed.
+    """
     if applied.unchanged or not applied.rollout:
         return Meaning(200, _etag(_Versioned(applied.version)))
     location = {"Location": f"{routes.CFG}/rollouts/{applied.rollout}"}

@@ -1,5 +1,5 @@
-"""Builds RFC 9457 problem documents from the coordinator's errors and from local ones. A problem never contains a
-stack trace.
+"""Builds RFC 9457 problem documents from the errors of the coordinator and of the web role itself. A problem
+document never contains a stack trace.
 """
 
 import msgspec
@@ -41,12 +41,16 @@ def document(problem: base.Problem, request_id: str) -> Document:
 
 
 def of_error(error: errors.TiercastError) -> base.Problem:
-    """Convert a local error to a problem."""
+    """Convert an error that was raised in the web role to the `Problem` type that the coordinator uses for its
+    errors.
+    """
     return base.Problem(error.code, error.message, error.hint)
 
 
 def answered(code: str, data: bytes) -> base.Problem:
-    """Decode an error response. The coordinator sends a `Problem` as JSON, while a relay sends only the code."""
+    """Convert the error response to a forwarded request into a `Problem`. The coordinator sends a complete
+    `Problem` as JSON. A site relay sends only the error code, so this function adds a message and a hint.
+    """
     try:
         return _explain_unsupported(msgspec.json.decode(data, type=base.Problem))
     except (msgspec.DecodeError, UnicodeDecodeError):
@@ -59,9 +63,10 @@ def answered(code: str, data: bytes) -> base.Problem:
 
 
 def _explain_unsupported(problem: base.Problem) -> base.Problem:
-    """Explain the error of an older coordinator that does not know an operation or a field.
+    """If the coordinator reports an unknown operation or field, add the explanation that the coordinator runs an
+    older version.
 
-    The web role has already validated the request, so only an older coordinator can fail in this way.
+    The web role has already validated the request, so an older coordinator is the only possible cause.
     """
     cause = unsupported.recognise(problem.detail)
     if cause is None:

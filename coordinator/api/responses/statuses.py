@@ -1,6 +1,7 @@
 """Maps each error code to an HTTP status, a title, and whether the client may retry.
 
-Every code in `coordinator.errors` has a row. A code without a row is a bug and results in status 500.
+Every code in `coordinator.errors` must have an entry in `BY_CODE`. A code without an entry is a bug, and results in
+status 500.
 """
 
 import msgspec
@@ -59,10 +60,10 @@ OF_STATUS = {404: "not_found", 405: "method", 408: "slow", 413: "too_large", 415
 
 
 def row(code: str) -> Row:
-    """Return the row for this code, or the row for `internal` if the code has no row."""
+    """Return the HTTP status and title for an error code. An unknown code is treated as the code `internal`."""
     return BY_CODE.get(code, BY_CODE["internal"])
 
 
 def code_of(status: int) -> str:
-    """Return the error code for a status that aiohttp generated."""
+    """Return the Tiercast error code for an HTTP error status that aiohttp itself has generated."""
     return OF_STATUS.get(status, "syntax" if status < 500 else "internal")

@@ -13,7 +13,7 @@ from coordinator.cli.output import printing
 @click.command()
 @printing.output("table", "json", "yaml")
 def version(form: str) -> int:
-    """Print the version."""
+    """Print the version of Tiercast."""
     console = session.current()
     number = program.VERSION
     python = platform.python_version()
@@ -27,7 +27,7 @@ def version(form: str) -> int:
 def completion(shell: str) -> int:
     """Print a shell completion script.
 
-    To use it in bash, run: eval "$(tiercast completion bash)"
+    To enable completion in bash, run: eval "$(tiercast completion bash)"
     """
     from click import shell_completion  # noqa: PLC0415 nothing else needs it
 

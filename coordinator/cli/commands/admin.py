@@ -19,7 +19,12 @@ from coordinator.trust import tokens
 PEOPLE = f"{api_client.ADMIN}/people"
 TOKENS = f"{api_client.ADMIN}/access/tokens"
 ROLES = ("viewer", "operator", "administrator")
-_DOMAIN = click.option("--domain", default="", metavar="NAME", help="Use this domain [default: your own].")
+_DOMAIN = click.option(
+    "--domain",
+    default="",
+    metavar="NAME",
+    help="Act on the accounts of this domain [default: your account's domain].",
+)
 _SITE = click.option("--site", "sites", multiple=True, metavar="SITE",
                      help="Limit the account to this site, or to the sites that match a pattern. Can be repeated.")  # fmt: skip
 _LABEL = click.option("--label", "labels", multiple=True, metavar="KEY=VALUE",
@@ -32,7 +37,7 @@ _FORMS = ("table", "wide", "json", "yaml", "name")
 def admin() -> None:
     """Manage user accounts, service accounts and API tokens.
 
-    `user` is an alias of this command.
+    `tiercast user` is an alias of `tiercast admin`.
     """
 
 
@@ -51,7 +56,7 @@ def admin() -> None:
     is_flag=True,
     help="Create a service account, which has no password and uses only tokens.",
 )
-@click.option("--note", default="", help="Store a note that is shown in the list.")
+@click.option("--note", default="", help="Store a note, which the `list` command shows.")
 @_SITE
 @_LABEL
 @password_prompt.from_stdin
@@ -81,8 +86,8 @@ def add(  # noqa: PLR0913 one parameter per option
 
 
 def site_limit(sites: tuple[str, ...], labels: tuple[str, ...]) -> dict[str, people.SiteLimit]:
-    """Return the request field for `--site` and `--label`. If neither option is given, the field is omitted so
-    that older coordinators accept the request.
+    """Convert `--site` and `--label` to the request field that limits an account to some sites. If neither option
+    is given, return no field, so that older coordinators accept the request.
     """
     if not all((*sites, *labels)):
         raise errors.UsageError("--site and --label must not be empty")
@@ -111,7 +116,7 @@ def list_people(domain: str, form: str) -> int:
         console.say_coloured(printing.table(head, [_person(item, wide=wide) for item in result]))
     else:
         console.message(
-            "there are no accounts yet; run `tiercast login` to create the first one with the secret from `server init`"
+            "there are no accounts yet; run `tiercast login`, which creates the first account with the one-time secret from `server init`"
         )
     return exits.Exit.OK
 
@@ -157,7 +162,9 @@ def remove(name: str, domain: str, form: str, *, yes: bool) -> int:
 @_DOMAIN
 @_SITE
 @_LABEL
-@click.option("--all-sites", is_flag=True, help="Remove the account's limit to sites.")
+@click.option(
+    "--all-sites", is_flag=True, help="Give the account access to all sites by removing its site restriction."
+)
 @options.system
 @printing.output(*_DONE)
 def role(  # noqa: PLR0913 one parameter per option
@@ -170,7 +177,10 @@ def role(  # noqa: PLR0913 one parameter per option
     all_sites: bool,
     form: str,
 ) -> int:
-    """Change the role or the sites of an account. The change also applies to its existing tokens."""
+    """Change an account's role or site restriction.
+
+    The change also applies to the account's existing tokens.
+    """
     if all_sites and (sites or labels):
         raise errors.UsageError("--all-sites cannot be combined with --site or --label")
     console = session.current()
@@ -191,8 +201,8 @@ def role(  # noqa: PLR0913 one parameter per option
 def passwd(name: str | None, domain: str, form: str, *, from_stdin: bool) -> int:
     """Change your own password or, as an administrator, the password of NAME.
 
-    The account's other logins are revoked. To change your own password with --password-stdin, give two lines: the
-    current password, then the new one.
+    Changing a password logs the account out of its other sessions. To change your own password with
+    --password-stdin, give two lines: the current password, then the new password.
     """
     console = session.current()
     client = console.client()
@@ -221,7 +231,8 @@ def passwd(name: str | None, domain: str, form: str, *, from_stdin: bool) -> int
 def token() -> None:
     """Create, list, renew and revoke API tokens.
 
-    To add a server, use a join token instead: `tiercast token`.
+    An API token cannot add a server to the system. To add a server, create a join token with `tiercast token
+    create`.
     """
 
 
@@ -234,7 +245,13 @@ def token() -> None:
 )
 @click.argument("name", required=False)
 @_DOMAIN
-@click.option("--ttl", type=options.Duration(), default="90d", show_default=True, help="Lifetime.")
+@click.option(
+    "--ttl",
+    type=options.Duration(),
+    default="90d",
+    show_default=True,
+    help="Make the token expire after this time.",
+)
 @click.option(
     "--role",
     default="",
@@ -245,10 +262,10 @@ def token() -> None:
     "--scope", "scopes", multiple=True, metavar="SCOPE",
     help="Limit the token to a scope such as cfg, cfg:r, kv:/app/:rw, people:operator or audit. Can be repeated.",
 )  # fmt: skip
-@click.option("--note", default="", help="Store a note that is shown in the list.")
+@click.option("--note", default="", help="Store a note, which the `list` command shows.")
 @click.option(
     "--certificate", "folder", metavar="DIR", type=click.Path(path_type=pathlib.Path, file_okay=False),
-    help="Write a client certificate and its key to this directory, for etcd clients. The certificate has the token's permissions.",
+    help="Also write a TLS client certificate and its private key to this directory, for use by etcd clients. The certificate has the same permissions as the token.",
 )  # fmt: skip
 @options.system
 @printing.output("table", "json", "yaml", "name")
@@ -263,7 +280,10 @@ def create(  # noqa: PLR0913 one parameter per option
     folder: pathlib.Path | None,
     form: str,
 ) -> int:
-    """Create an API token for NAME or for yourself. The token is printed only once."""
+    """Create an API token for the account NAME or for your own account.
+
+    The token is printed only once.
+    """
     console = session.current()
     body = {"name": name or "", "domain": domain, "ttl_s": ttl, "role": role, "scopes": scopes, "note": note}
     if folder is not None:
@@ -278,13 +298,13 @@ def create(  # noqa: PLR0913 one parameter per option
     reach = ", ".join(issued.scopes) or "all operations of that role"
     console.message(
         f"created token {issued.id} for {issued.name} in domain {issued.domain} (role {issued.role}, {reach}). "
-        f"It expires at {printing.moment(issued.expires)} and is not shown again."
+        f"The token expires at {printing.moment(issued.expires)} and is not shown again."
     )
-    console.message(f"  To use it, set {session.TOKEN}.")
+    console.message(f"  To use the token, put it in the environment variable {session.TOKEN}.")
     if folder is not None:
         renewed = f"tiercast admin token renew {shlex.quote(str(folder))}"
         console.message(
-            f"  Its certificate, key and CA are in {folder}. Renew them before they expire: {renewed}"
+            f"  The client certificate, its key and the CA are in {folder}. Before the token expires, run: {renewed}"
         )
     return exits.Exit.OK
 
@@ -295,9 +315,11 @@ def create(  # noqa: PLR0913 one parameter per option
 )
 @printing.output(*_DONE)
 def renew(folder: pathlib.Path, form: str) -> int:
-    """Extend the token and the certificate in DIR by their original lifetime.
+    """Renew the API token and the client certificate that are stored in DIR.
 
-    The token in DIR authorises the request, so no login is needed.
+    DIR is a directory that `tiercast admin token create --certificate` has written. The token and the certificate
+    are extended by their original lifetime. You do not need to log in, because the token in DIR authorises the
+    request.
     """
     console = session.current()
     client = console.client(program_files.system(folder))
@@ -348,12 +370,12 @@ def list_tokens(name: str | None, domain: str, form: str) -> int:
         )
         console.say_coloured(printing.table(head, [_token(item, wide=wide) for item in result]))
     else:
-        console.message("no token")
+        console.message("there are no API tokens")
     return exits.Exit.OK
 
 
 def _token(token: people.TokenView, *, wide: bool) -> tuple[str, ...]:
-    until = "never" if not token.expires else "over" if token.expired else printing.moment(token.expires)
+    until = "never" if not token.expires else "expired" if token.expired else printing.moment(token.expires)
     created = (printing.moment(token.made), token.by) if wide else ()
     return (
         token.id,
@@ -385,7 +407,9 @@ def revoke(token_id: str, form: str) -> int:
 
 
 def done(console: session.Session, answer: api_client.Answer, form: str) -> int:
-    """Report a completed change on stderr. With a structured output format, also print the response on stdout."""
+    """Print the coordinator's description of a completed change on stderr, and return exit code 0. If `form` is
+    JSON or YAML, also print the whole response on stdout.
+    """
     structured = printing.structured(form, answer.body)
     if structured is not None:
         console.say(structured)

@@ -32,8 +32,8 @@ _ARCHIVES = (".tar", ".tgz", ".tar.gz", ".tar.bz2", ".tar.xz", ".tar.zst", ".zip
 def artifact() -> None:
     """Upload and manage artifacts, such as the releases of an application.
 
-    A program uses an artifact with `artifacts: {app: shop/2}` in its parameters, and finds the files in the folder
-    `{artifact:app}`.
+    To give a program an artifact, add a parameter such as `artifacts: {app: shop/2}` to the program's role. The
+    placeholder `{artifact:app}` then stands for the folder that contains the artifact's files.
     """
 
 
@@ -45,18 +45,23 @@ def artifact() -> None:
 )
 @click.argument("path", type=click.Path(path_type=pathlib.Path, readable=False))
 @click.option(
-    "--name", required=True, metavar="NAME", help="Set the name, such as shop/2. It can never be reused."
+    "--name",
+    required=True,
+    metavar="NAME",
+    help="Give the artifact this name, such as shop/2. A name can never be reused for different content.",
 )
 @click.option(
-    "--unpack", is_flag=True, help="Upload the contents of a tar archive, a zip archive or a wheel."
+    "--unpack",
+    is_flag=True,
+    help="Unpack PATH, which must be a tar archive, a zip archive or a wheel, and upload the files in it.",
 )
 @options.system
 @printing.output("table", "json", "yaml")
 def put(path: pathlib.Path, name: str, form: str, *, unpack: bool) -> int:
     """Upload a folder, a file or the contents of an archive.
 
-    The command succeeds once a majority of the coordinator servers have the artifact. If it is interrupted, repeat it
-    to resume the upload.
+    The command succeeds once a majority of the coordinator servers have stored the artifact. If the upload is
+    interrupted, run the same command again to resume it.
     """
     console = session.current()
     if not artifact_references.is_name(name):
@@ -68,7 +73,8 @@ def put(path: pathlib.Path, name: str, form: str, *, unpack: bool) -> int:
             source = archives.read(path, pathlib.Path(scratch), bar) if unpack else sources.read(path, bar)
             if not manifest.file_count(source.entries):
                 raise errors.UsageError(
-                    f"{path} contains no files", hint="check the path, and whether the build has run"
+                    f"{path} contains no files",
+                    hint="check that the path is correct and that the build has written its files there",
                 )
             answer = artifact_transfer.upload(console, client, source, name, pathlib.Path(scratch, "pack"))
     except OSError as error:
@@ -86,7 +92,7 @@ def put(path: pathlib.Path, name: str, form: str, *, unpack: bool) -> int:
 @options.system
 @printing.output("table", "json", "yaml", "name")
 def list_(form: str) -> int:
-    """List the artifacts and the number of roles that run each."""
+    """List the artifacts, each with the number of roles that use it."""
     console = session.current()
     answer = console.client().call(api_client.Ask(path=PATH))
     stored = answer.as_(artifacts.Artifacts).artifacts
@@ -108,7 +114,7 @@ def list_(form: str) -> int:
 @options.system
 @printing.output("table", "json", "yaml")
 def status(name: str, form: str) -> int:
-    """Show where an artifact runs, and the progress of its downloads."""
+    """Show which sites run an artifact, and how far their downloads have progressed."""
     console = session.current()
     answer = console.client().call(
         api_client.Ask(path=f"{PATH}/status?{urllib.parse.urlencode({'name': name})}")
@@ -158,7 +164,9 @@ def get(name: str, folder: pathlib.Path) -> int:
 def _get(
     console: session.Session, client: api_client.Client, name: str, folder: pathlib.Path
 ) -> content.Summary:
-    """Download and unpack beside the destination, so that a failure leaves nothing behind."""
+    """Download an artifact and unpack it into `folder`. The work is done in a temporary directory on the same file
+    system, so that a failure leaves no partial files behind.
+    """
     scratch = pathlib.Path(
         tempfile.mkdtemp(prefix=".tiercast-", dir=folder if folder.is_dir() else folder.absolute().parent)
     )
@@ -175,7 +183,8 @@ def _get(
 def rm(names: tuple[str, ...]) -> int:
     """Remove artifacts that are not in use.
 
-    You cannot roll back to a revision that uses a removed artifact until you upload the same content again.
+    If an earlier revision uses a removed artifact, you must upload the same content again before you can roll back
+    to that revision.
     """
     console = session.current()
     for name in dict.fromkeys(names):
@@ -189,7 +198,7 @@ def _warn(console: session.Session, stored: tuple[artifacts.Artifact, ...]) -> N
     if missing := [one.name for one in stored if not one.available]:
         console.message(
             f"warning: the active coordinator has no intact copy of {wording.listing(missing)}; "
-            "if no other coordinator has one, upload the same content again"
+            "if no other coordinator has an intact copy either, upload the same content again"
         )
 
 

@@ -34,19 +34,26 @@ _NOBODY = "(anonymous)"
     "--since",
     type=options.Duration(),
     default=None,
-    help="Show only entries that are newer than this, such as 2h.",
+    help="Show only the entries from this recent period, such as 2h for the last two hours.",
 )
 @click.option(
-    "--who", default="", help="Show only this account: NAME, or NAME@DOMAIN outside the master domain."
+    "--who",
+    default="",
+    help="Show only the requests of this account. Write NAME, or NAME@DOMAIN for an account outside the master domain.",
 )
-@click.option("--verb", default="", help="Show only this API operation, such as cfg.apply.")
+@click.option("--verb", default="", help="Show only the requests for this API operation, such as cfg.apply.")
 @click.option(
     "--outcome",
     default="",
-    help="Show only this outcome: ok, refused (everything except ok), or an error code such as not_allowed.",
+    help="Show only the requests with this outcome: ok, refused (everything except ok), or an error code such as not_allowed.",
 )
 @click.option(
-    "-n", "--limit", type=click.IntRange(1, 10_000), default=50, show_default=True, help="Maximum number."
+    "-n",
+    "--limit",
+    type=click.IntRange(1, 10_000),
+    default=50,
+    show_default=True,
+    help="Show at most this many entries.",
 )
 @click.option("-f", "--follow", is_flag=True, help="Keep printing new entries until you press Ctrl-C.")
 @click.option(
@@ -87,7 +94,9 @@ def _page(client: api_client.Client, query: dict[str, str], *, patient: bool = T
 
 
 def _newest(client: api_client.Client, wanted: dict[str, str], limit: int) -> people.AuditPage:
-    """Return the newest `limit` entries, fetching as many pages as necessary."""
+    """Return the newest `limit` entries of the audit log that match the filters in `wanted`, fetching as many pages
+    as necessary.
+    """
     page = _page(client, {**wanted, "limit": str(min(limit, PAGE))})
     entries = list(page.entries)
     while page.more and len(entries) < limit:
@@ -103,7 +112,7 @@ def _print(console: session.Session, entries: tuple[people.AuditView, ...], form
             console.say("\n".join(str(entry.number) for entry in entries))
         return
     if not entries and head:
-        console.message("nothing")
+        console.message("no audit log entries found")
         return
     more = ("REQUEST", "DIGEST", "REVISION") if form == "wide" else ()
     lines = printing.table((*_HEAD, *more), [_row(entry, wide=form == "wide") for entry in entries])
@@ -126,14 +135,14 @@ def _row(entry: people.AuditView, *, wide: bool) -> tuple[str, ...]:
 
 
 def _cut(first: int) -> str:
-    return f"entries before number {first} have been deleted; to keep a complete log, run `tiercast audit --export FILE` regularly"
+    return f"the audit log entries before number {first} have been deleted; to keep a complete log, run `tiercast audit --export FILE` regularly"
 
 
 # --- export and follow --------------------------------------------------------------------------------------------------
 
 
 def _oldest(client: api_client.Client, wanted: dict[str, str]) -> Iterator[people.AuditPage]:
-    """Yield all pages, from the oldest to the newest."""
+    """Yield all pages of the audit log that match the filters in `wanted`, oldest first."""
     after = -1
     while True:
         query = {**wanted, "oldest_first": "true", "limit": str(PAGE)}
@@ -164,8 +173,10 @@ def _export(
 
 @contextlib.contextmanager
 def _opened(console: session.Session, output: pathlib.Path) -> Iterator[Callable[[bytes], object]]:
-    """Create a file that only its owner can read. Raises `InUseError` if the file exists, and `UsageError` if it
-    cannot be written.
+    """Yield a function that writes the audit export to `output`, or to stdout if `output` is `-`.
+
+    The file is created so that only its owner can read it. Raises `InUseError` if the file exists, and `UsageError`
+    if it cannot be written.
     """
     if str(output) == "-":
         yield lambda data: console.raw(data.decode())
@@ -184,8 +195,8 @@ def _opened(console: session.Session, output: pathlib.Path) -> Iterator[Callable
 def _follow(
     console: session.Session, client: api_client.Client, wanted: dict[str, str], form: str, limit: int
 ) -> int:
-    """Print the newest entries, and then each new entry as it appears. Keep retrying while no coordinator
-    responds.
+    """Print the newest entries of the audit log, and then each new entry as it appears. If no coordinator responds,
+    keep retrying.
     """
     result = _newest(client, wanted, limit)
     _each(console, result.entries[::-1], form, head=True)
@@ -211,7 +222,9 @@ def _follow(
 
 
 def _each(console: session.Session, entries: tuple[people.AuditView, ...], form: str, *, head: bool) -> None:
-    """Print entries one by one. Structured formats use one object per line."""
+    """Print audit log entries for `--follow`. Each entry is one line in JSON output, and one document in YAML
+    output. If `head` is set, a table starts with its header.
+    """
     if form == "json":
         for entry in entries:
             console.say(msgspec.json.encode(entry).decode())

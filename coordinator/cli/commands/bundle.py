@@ -1,4 +1,4 @@
-"""Defines `tiercast bundle`, which uses files to serve a site that has no network connection to the coordinator."""
+"""Defines `tiercast bundle`, which uses files to update a site that has no network connection to the coordinator."""
 
 import pathlib
 import tempfile
@@ -19,18 +19,29 @@ PATH = f"{api_client.CFG}/bundles"
 
 @click.group(cls=command_group.Group)
 def bundle() -> None:
-    """Use files to deliver revisions to a site without a network connection, and to collect its acknowledgements."""
+    """Update a site that has no network connection by carrying files.
+
+    A bundle file delivers a revision to the site. A receipt file brings the acknowledgements of the site's servers
+    back to the coordinator.
+    """
 
 
 @bundle.command(epilog=options.examples("tiercast bundle create --site b004 -o /media/usb/b004.bundle"))
 @click.option(
-    "--site", required=True, metavar="SITE", shell_complete=completion.sites, help="The site to serve."
+    "--site",
+    required=True,
+    metavar="SITE",
+    shell_complete=completion.sites,
+    help="Create the bundle for this site.",
 )
 @click.option("-o", "--output", "path", type=click.Path(path_type=pathlib.Path, dir_okay=False), metavar="FILE",
-              help="Write this file, which must not exist [default: SITE-rREVISION.bundle].")  # fmt: skip
+              help="Write the bundle to this file, which must not exist yet [default: SITE-rREVISION.bundle].")  # fmt: skip
 @options.system
 def create(site: str, path: pathlib.Path | None) -> int:
-    """Write the signed active revision, with everything else that a site needs to run it, to a file."""
+    """Write a bundle file that updates an offline site.
+
+    The bundle contains the signed active revision and everything else that the site needs to run that revision.
+    """
     console = session.current()
     client = console.client()
     request = msgspec.json.encode(bundles.CreateBundle(site))
@@ -49,7 +60,7 @@ def create(site: str, path: pathlib.Path | None) -> int:
             bundle_file.write(output, parts.items())
     except FileExistsError:
         raise errors.UsageError(
-            f"{path} already exists", hint="remove it, or choose another file with -o"
+            f"{path} already exists", hint="remove that file, or choose another file name with -o"
         ) from None
     except OSError as error:
         raise errors.UsageError(f"cannot write {path}: {redaction.reason(error)}") from error
@@ -59,7 +70,9 @@ def create(site: str, path: pathlib.Path | None) -> int:
     console.say(
         f"wrote {path} ({size}): revision {view.version.revision} for {wording.listing(view.servers)}"
     )
-    console.message(f"on the server of the site's relay, run: tiercast server import {path.name}")
+    console.message(
+        f"copy the bundle to the server that runs the site relay, and run there: tiercast server import {path.name}"
+    )
     return exits.Exit.OK
 
 
@@ -68,17 +81,19 @@ def create(site: str, path: pathlib.Path | None) -> int:
 @options.system
 @printing.output("table", "json")
 def receipt(file: pathlib.Path, form: str) -> int:
-    """Import the acknowledgements from a receipt that `tiercast server import` has written.
+    """Tell the coordinator the result of a bundle import at an offline site.
 
-    The exit code is 5 if a server has failed, 6 if a server was not ready yet, and 7 if a server is missing from
-    the receipt.
+    FILE is the receipt that `tiercast server import` has written at the site. The receipt contains the
+    acknowledgements of the site's servers. The exit code is 5 if a server has failed, 6 if a server was not ready
+    yet, and 7 if a server is missing from the receipt.
     """
     console = session.current()
     with file.open("rb") as opened:
         magic, data = opened.read(len(bundle_file.RECEIPT_MAGIC)), opened.read(bundle_file.RECEIPT_BYTES + 1)
     if magic != bundle_file.RECEIPT_MAGIC or len(data) > bundle_file.RECEIPT_BYTES:
         raise errors.UsageError(
-            f"{file} is not a receipt", hint="`tiercast server import` writes BUNDLE.receipt"
+            f"{file} is not a receipt for a bundle",
+            hint="use the file BUNDLE.receipt that `tiercast server import` wrote at the site",
         )
     request = msgspec.json.encode(bundles.SubmitReceipt(data))
     answer = console.client().call(api_client.post(f"{PATH}/receipts", request, console.random.token(16)))
@@ -88,7 +103,7 @@ def receipt(file: pathlib.Path, form: str) -> int:
             one.server,
             one.state,
             str(one.revision),
-            "ignored: a newer state is known" if one.outdated else one.detail,
+            "ignored: the coordinator already knows a newer state" if one.outdated else one.detail,
         )
         for one in view.servers
     ] + [(server, "unknown", "-", "not in the receipt") for server in view.missing]

@@ -1,4 +1,4 @@
-"""`tiercast compat`: turns the compatibility mode off or on."""
+"""Defines `tiercast compat`, which turns the compatibility mode for release 0.1.0 off or on."""
 
 import click
 import msgspec
@@ -22,12 +22,16 @@ ROLES_LISTED = 20
 def compat(mode: str, form: str, *, yes: bool, dry_run: bool) -> int:
     """Turn the compatibility mode off or on for the whole system.
 
-    A system that was upgraded directly from release 0.1.0 keeps the exit codes, placeholders and working directories of that
-    release until you turn the mode off. The roles whose behaviour depends on the mode restart; use --dry-run to list them.
+    A system that was upgraded directly from release 0.1.0 runs in the compatibility mode until you turn the mode
+    off. In the compatibility mode, exit codes, placeholders and working directories are the same as in release
+    0.1.0. Switching the mode restarts the roles whose behaviour depends on it. To list the roles that would
+    restart, use --dry-run.
     """
     console = session.current()
     if not (yes or dry_run or console.terminal):
-        raise errors.UsageError("there is no terminal to ask for a confirmation", hint="add --yes")
+        raise errors.UsageError(
+            "this command needs confirmation, but there is no terminal to ask on", hint="confirm with --yes"
+        )
     response = _send(console, enabled=mode == "on", dry_run=dry_run or not yes)
     result = response.as_(compatibility.CompatibilitySet)
     if result.changed:

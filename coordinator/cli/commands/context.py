@@ -30,7 +30,7 @@ def whoami(form: str) -> int:
         console.say(account.name if form == "name" else _description(account))
         if account.first and form == "table":
             console.message(
-                "this context holds the one-time secret from `server init`; run `tiercast login` to create an account with it"
+                "this context holds the one-time secret from `server init`; run `tiercast login`, which uses the secret to create the first account"
             )
     return exits.Exit.OK
 
@@ -45,7 +45,10 @@ def _description(account: base.Who) -> str:
 
 @click.group(cls=command_group.Group)
 def context() -> None:
-    """Manage contexts, which store the address, CA and token of each system."""
+    """Manage contexts, which tell the commands how to connect to a system.
+
+    A context stores the addresses, the CA certificate and your token for one system.
+    """
 
 
 @context.command("list")
@@ -75,7 +78,7 @@ def list_contexts(form: str) -> int:
 @context.command("use")
 @click.argument("name", shell_complete=completion.known_contexts)
 def use_context(name: str) -> int:
-    """Make this context the current one."""
+    """Make NAME the current context, which commands use by default."""
     console = session.current()
     place = contexts.path(console.environment)
     _known(contexts.read(place), name)
@@ -87,12 +90,17 @@ def use_context(name: str) -> int:
 @context.command("servers")
 @click.argument("servers", nargs=-1, required=True, metavar="URL...")
 @click.option(
-    "--context", "name", default="", metavar="NAME", help="Change this context [default: the current one]."
+    "--context",
+    "name",
+    default="",
+    metavar="NAME",
+    help="Change the context with this name [default: the current context].",
 )
 def set_servers(servers: tuple[str, ...], name: str) -> int:
-    """Set the addresses of a system, in the order in which commands try them.
+    """Set the addresses that a context uses to connect to its system.
 
-    Any server that runs a role of type ws can be used.
+    Commands try the addresses in the order in which you give them. You can give the address of any server that runs
+    a web role (type ws).
     """
     from coordinator.cli.http import https  # noqa: PLC0415 30 ms that nothing else here needs
 
@@ -108,13 +116,17 @@ def set_servers(servers: tuple[str, ...], name: str) -> int:
 @context.command("ca")
 @click.argument("file", type=click.File("rb"), metavar="FILE")
 @click.option(
-    "--context", "name", default="", metavar="NAME", help="Change this context [default: the current one]."
+    "--context",
+    "name",
+    default="",
+    metavar="NAME",
+    help="Change the context with this name [default: the current context].",
 )
 def set_ca(file: BinaryIO, name: str) -> int:
-    """Replace the CA of a context with the one in FILE.
+    """Replace the CA certificate of a context with the certificate in FILE.
 
-    The context is changed only if one of its servers presents a certificate signed by that CA. Use `-` for
-    standard input.
+    The context is changed only if one of its servers presents a certificate that the new CA has signed. To read the
+    CA certificate from standard input, use `-` as FILE.
     """
     from coordinator.cli.http import https  # noqa: PLC0415 as above
 
@@ -131,15 +143,19 @@ def set_ca(file: BinaryIO, name: str) -> int:
     except errors.IdentityError as error:
         raise errors.IdentityError(
             error.message,
-            hint="check that this is the CA of this system; during a CA rotation, wait a few seconds and run the command again",
+            hint="check that the file contains the CA of this system; if a CA rotation is in progress, wait a few seconds and run the command again",
         ) from error
     _change(console, chosen, ca=ca)
-    console.message(f"context {chosen} now trusts only that CA; {where} presented a certificate signed by it")
+    console.message(
+        f"context {chosen} now trusts only the new CA, which has signed the certificate of {where}"
+    )
     return exits.Exit.OK
 
 
 def _chosen(console: session.Session, name: str) -> tuple[str, contexts.Context]:
-    """Look up a context. Raises `UsageError` if it does not exist."""
+    """Return the name and the settings of the context `name`, or of the current context if `name` is empty. Raises
+    `UsageError` if the context does not exist.
+    """
     known = contexts.read(contexts.path(console.environment))
     chosen = name or known.current
     return chosen, _known(known, chosen)
@@ -150,14 +166,16 @@ def _known(known: contexts.Contexts, name: str) -> contexts.Context:
     if name not in known.contexts:
         have = ", ".join(sorted(known.contexts)) or "none"
         raise errors.UsageError(
-            f"there is no context {name!r} (known contexts: {have})", hint="tiercast context list"
+            f"there is no context {name!r} (known contexts: {have})",
+            hint="run `tiercast context list` to see the contexts and their addresses",
         )
     return known.contexts[name]
 
 
 def _change(console: session.Session, chosen: str, **changes: object) -> None:
-    """Apply a change to the context as it is stored now, because another command may have added a token since
-    this command read the context.
+    """Update fields of the context named `chosen` in the contexts file.
+
+    The file is read again first, because another command may have stored a token in the meantime.
     """
 
     def changed(known: contexts.Contexts) -> contexts.Contexts:

@@ -25,8 +25,9 @@ def _names(context: click.Context, parameter: click.Parameter, begun: str) -> li
 def describe(name: str, form: str) -> int:
     """Show the details of a server or a role.
 
-    For a server, this lists its worker processes and roles. If the server is offline, its last known state is
-    shown with its age. For a role, this shows its restarts and how its program last exited.
+    For a server, the command lists the server's worker processes and roles. For an offline server, the command
+    shows the last known state and how old that state is. For a role, the command shows how often the role's program
+    has restarted and how it last exited.
     """
     console = session.current()
     answer, is_server = _lookup(console.client(), name)
@@ -44,7 +45,9 @@ def describe(name: str, form: str) -> int:
 
 
 def _lookup(client: api_client.Client, name: str) -> tuple[api_client.Answer, bool]:
-    """Return the description of the server or role with this name, and whether it is a server."""
+    """Fetch the description of the server or role with this name. Return the response, and True if the name belongs
+    to a server.
+    """
     not_found = {}
     for kind in ("servers", "roles"):
         try:
@@ -84,7 +87,7 @@ def _server_lines(console: session.Session, view: base.Described) -> Iterator[st
 
 
 def _last_known(view: base.Described) -> Iterator[str]:
-    """Yield what the coordinator remembers of a server that did not respond."""
+    """Yield the lines that describe the last known state of a server that did not respond."""
     server = view.server
     if not server.revision:
         yield "This server has not reported any revision yet."
@@ -102,7 +105,7 @@ def _last_known(view: base.Described) -> Iterator[str]:
 
 
 def _roles(console: session.Session, nodes: Sequence[base.NodeView]) -> Iterator[str]:
-    """Yield one table of all roles, grouped by worker process."""
+    """Yield the lines of a table that lists a server's roles, grouped by worker process."""
     now = console.clock.wall()
     rows = [_role_row(role, now) for node in nodes for role in node.roles]
     head = ("ROLE", "HEALTH", "TYPE", "LEVEL", "REVISION", "RESTARTS", "DETAIL")

@@ -18,11 +18,18 @@ from coordinator.support import decoding, new_file, redaction, wording
 DOMAINS = f"{api_client.ADMIN}/domains"
 ROSTER_FILE = "roster.json"
 """The file that a dc role keeps in its state directory."""
-_DOMAIN = click.option("--domain", default="", metavar="NAME", help="Use this domain [default: your own].")
+_DOMAIN = click.option(
+    "--domain",
+    default="",
+    metavar="NAME",
+    help="Act on the entities of this domain [default: your account's domain].",
+)
 
 
 class _Export(msgspec.Struct, frozen=True):
-    """The fields of an exported file that the command line reads. The coordinator validates the other fields."""
+    """The fields of a domain export file that the command line reads. The coordinator validates the file's other
+    fields.
+    """
 
     domain: str
     people: tuple[msgspec.Raw, ...]
@@ -32,16 +39,24 @@ class _Export(msgspec.Struct, frozen=True):
 
 @click.group(cls=command_group.Group)
 def domains() -> None:
-    """List, export and import domains, and attach their entities to roles."""
+    """List, export and import domains, and attach their entities to roles.
+
+    An entity is data of a domain that is stored in a role, such as the domain's users in an LDAP directory.
+    """
 
 
 @domains.command("list")
 @click.option(
     "--local",
     is_flag=True,
-    help="Read the copy that this machine's domain centre keeps, without contacting the system.",
+    help="Do not contact the coordinator. Read the copy of the domains that the domain centre (a role of type dc) keeps on this machine.",
 )
-@click.option("--dir", "directory", default=None, help="With --local, use the server in this directory.")
+@click.option(
+    "--dir",
+    "directory",
+    default=None,
+    help="With --local, read the copy of the server whose data is in this directory.",
+)
 @options.system
 @printing.output("table", "json", "yaml", "name")
 def list_domains(form: str, directory: str | None, *, local: bool) -> int:
@@ -61,16 +76,16 @@ def list_domains(form: str, directory: str | None, *, local: bool) -> int:
 
 
 def _copied(console: session.Session, directory: str | None) -> api_client.Answer:
-    """Return the copy of the domains that this machine's domain centre keeps. Raises `NotFoundError` if there is
-    no copy, and `UsageError` or `ProtocolError` if the copy cannot be read.
+    """Return the copy of the domains that the domain centre (a role of type dc) keeps on this machine. Raises
+    `NotFoundError` if there is no copy, and `UsageError` or `ProtocolError` if the copy cannot be read.
     """
     layout = settings.Layout(settings.read(console.environment, {"dir": directory}).dir)
     try:
         copies = [path.read_bytes() for path in sorted(layout.state.glob(f"*/{ROSTER_FILE}"))]
     except OSError as problem:
         raise errors.UsageError(
-            f"the local copy in {layout.state} cannot be read: {redaction.reason(problem)}",
-            hint="only the server's account can read it; run the command as root",
+            f"the local copy of the domains in {layout.state} cannot be read: {redaction.reason(problem)}",
+            hint="run the command as root, because only the user that runs the server can read the copy",
         ) from problem
     result = [api_client.Answer(200, data) for data in copies]
     if not result:
@@ -80,7 +95,7 @@ def _copied(console: session.Session, directory: str | None) -> api_client.Answe
         )
     newest = max(result, key=lambda answer: answer.as_(people.Roster).at)
     console.message(
-        f"this is the local domain centre's copy from {printing.moment(newest.as_(people.Roster).at)}"
+        f"this list is the local domain centre's copy from {printing.moment(newest.as_(people.Roster).at)}"
     )
     return newest
 
@@ -101,17 +116,17 @@ def _row(domain: people.DomainView) -> tuple[str, ...]:
 @click.option(
     "--role",
     required=True,
-    help="Attach the entity to this role, which stores it.",
+    help="Attach the entity to this role. Choose the role that stores the entity.",
     shell_complete=completion.roles,
 )
 @_DOMAIN
-@click.option("--note", default="", help="Store a note that is shown in the list.")
+@click.option("--note", default="", help="Store a note with the entity.")
 @options.system
 @printing.output("table", "json", "yaml")
 def attach(name: str, role: str, domain: str, note: str, form: str) -> int:
-    """Attach the domain entity NAME to a role.
+    """Record that a role stores a domain's data, called the entity NAME.
 
-    The role cannot be moved until the entity is detached (rule D7).
+    While an entity is attached to a role, Tiercast rejects any change that would move or stop the role (rule D7).
     """
     console = session.current()
     client = console.client()
@@ -126,7 +141,7 @@ def attach(name: str, role: str, domain: str, note: str, form: str) -> int:
 @options.system
 @printing.output("table", "json", "yaml")
 def detach(name: str, domain: str, form: str) -> int:
-    """Detach NAME from its role."""
+    """Detach the entity NAME from its role, so that the entity no longer prevents moving or stopping the role."""
     console = session.current()
     client = console.client()
     path = f"{_of(client, domain)}/entities/{urllib.parse.quote(name, safe='')}"
@@ -138,13 +153,13 @@ def detach(name: str, domain: str, form: str) -> int:
 @click.argument("domain", required=False)
 @click.option(
     "-o", "--output", required=True, type=click.Path(path_type=pathlib.Path, dir_okay=False, allow_dash=True),
-    help="Write to this file, or to stdout for `-`. The file contains password hashes.",
+    help="Write the export to this file, or to stdout if the name is `-`. The export contains password hashes.",
 )  # fmt: skip
 @options.system
 def export(domain: str | None, output: pathlib.Path) -> int:
     """Export a domain's accounts and attached entities to a file.
 
-    The file contains password hashes, but no tokens.
+    The exported file contains password hashes, but no API tokens.
     """
     console = session.current()
     client = console.client()
@@ -187,14 +202,16 @@ def _write(output: pathlib.Path, text: bytes) -> None:
 @click.option(
     "--domain", default="", metavar="NAME", help="Import into this domain [default: the domain in the file]."
 )
-@click.option("--replace", is_flag=True, help="Replace existing accounts that differ from the file.")
-@click.option("--dry-run", is_flag=True, help="Show the changes without making them.")
+@click.option(
+    "--replace", is_flag=True, help="Overwrite each existing account that differs from its entry in the file."
+)
+@click.option("--dry-run", is_flag=True, help="Show what the import would change, without changing anything.")
 @options.system
 @printing.output("table", "json", "yaml")
 def take(file: pathlib.Path, domain: str, form: str, *, replace: bool, dry_run: bool) -> int:
-    """Import a file that `domains export` wrote.
+    """Import the accounts and entities from a file that `tiercast domains export` wrote.
 
-    If an entry already exists with different content, nothing is imported.
+    If an account or an entity already exists with different content, nothing is imported unless you give --replace.
     """
     console = session.current()
     data = console.stdin.read() if str(file) == "-" else file.read_bytes()
@@ -203,8 +220,8 @@ def take(file: pathlib.Path, domain: str, form: str, *, replace: bool, dry_run: 
         into = domain or msgspec.json.decode(data, type=_Export).domain
     except (msgspec.DecodeError, decoding.NotTextError) as error:
         raise errors.UsageError(
-            f"{file} is not a file that `domains export` wrote: {redaction.reason(error)}",
-            hint="export the domain again, and do not edit the file",
+            f"{file} is not a valid domain export: {redaction.reason(error)}",
+            hint="run `tiercast domains export` again, and do not edit the file that it writes",
         ) from None
     client = console.client()
     flags = b'"replace":%s,"dry_run":%s' % (_flag(yes=replace), _flag(yes=dry_run))

@@ -1,8 +1,9 @@
-"""Defines `tiercast server enroll`, which creates the identity of another server as a file to copy there.
+"""Defines `tiercast server enroll`, which writes the identity of a new server to a file. The user then copies the
+file to the new server.
 
-The private key is generated locally, and only a signing request is sent. The key is saved before the request is
-sent. After a failure, the same command therefore repeats the same request and gets the same identity, and the
-name is not used up.
+The private key is generated locally, and only a certificate signing request is sent to the coordinator. The key is
+saved before the request is sent. If the command fails and is run again, it therefore sends the same request and
+gets the same identity. A failure never leaves the server's name taken by an identity whose key is lost.
 """
 
 import pathlib
@@ -23,7 +24,9 @@ KEY_SUFFIX = ".key"
 
 
 class Enrolled(msgspec.Struct, frozen=True):
-    """The coordinator's response. Bytes are encoded as base64 in JSON."""
+    """The coordinator's response to the enrolment of a server. In JSON, the fields of type `bytes` are encoded as
+    base64.
+    """
 
     server_id: str
     certificate_pem: str
@@ -42,13 +45,13 @@ class Enrolled(msgspec.Struct, frozen=True):
     "--output",
     required=True,
     type=click.Path(path_type=pathlib.Path, dir_okay=False),
-    help="Write the identity to this file. It contains a private key.",
+    help="Write the identity to this file. The file contains the server's private key.",
 )
 @options.system
 def enroll(name: str, output: pathlib.Path) -> int:
     """Create an identity file for the new server NAME.
 
-    The server stays unassigned (`parked`) until the document lists it.
+    The new server stays unassigned (state `parked`) until you add it to the configuration document.
     """
     from coordinator.host import disk  # noqa: PLC0415 cryptography takes time that no other command of the group needs
     from coordinator.trust import authority, certificates  # noqa: PLC0415
@@ -56,7 +59,8 @@ def enroll(name: str, output: pathlib.Path) -> int:
     console = session.current()
     if output.exists():
         raise errors.InUseError(
-            f"{output} already exists", hint="an identity is never overwritten; choose another file name"
+            f"{output} already exists",
+            hint="choose another file name, because an identity file is never overwritten",
         )
     try:
         folder = disk.DirectoryDisk(output.absolute().parent)
@@ -83,7 +87,7 @@ def enroll(name: str, output: pathlib.Path) -> int:
         f"enrolled {name} as {server_id} in cluster {cluster}; its identity is in {output}, which you must keep private"
     )
     console.message(
-        f"copy the file to that machine and run: tiercast server run --identity {shlex.quote(output.name)}"
+        f"copy the file to the new server's machine, and run there: tiercast server run --identity {shlex.quote(output.name)}"
     )
     return exits.Exit.OK
 

@@ -1,6 +1,6 @@
-"""Defines `tiercast events`. With `-f`, it follows the event stream and reconnects if the stream ends.
+"""Defines `tiercast events`. With `-f`, the command follows the event stream, and reconnects if the stream ends.
 
-Each event is printed once, and a gap in the stream is always reported.
+Each event is printed once. If events were missed, the command always reports the gap.
 """
 
 import urllib.parse
@@ -31,28 +31,38 @@ _OURS = frozenset({"state", "reset", "coordinator"})
     "--since",
     type=options.Duration(),
     default=None,
-    help="Show only events that are newer than this, such as 8h.",
+    help="Show only the events from this recent period, such as 8h for the last eight hours.",
 )
 @click.option(
     "--site",
     default="",
     metavar="S",
-    help="Show only the servers of this site.",
+    help="Show only the events of the servers at this site.",
     shell_complete=completion.sites,
 )
 @click.option(
-    "-n", "--limit", type=click.IntRange(1, 1000), default=200, show_default=True, help="Maximum number."
+    "-n",
+    "--limit",
+    type=click.IntRange(1, 1000),
+    default=200,
+    show_default=True,
+    help="Show at most this many events.",
 )
 @click.option("-f", "--follow", is_flag=True, help="Keep printing new events until you press Ctrl-C.")
-@click.option("--after", default="", metavar="ID", help="With -f, resume after this event.")
+@click.option(
+    "--after",
+    default="",
+    metavar="ID",
+    help="With -f, start with the first event after the event that has this ID.",
+)
 @options.system_or_server
 @printing.output("table", "json")
 def events(  # noqa: PLR0913 one parameter per option
     since: float | None, site: str, limit: int, after: str, on: str, form: str, *, follow: bool
 ) -> int:
-    """Show events: new revisions, finished rollouts, and servers and jobs that failed or recovered.
+    """Show events, such as new revisions, finished rollouts, and failures and recoveries of servers and jobs.
 
-    With `-o json`, each event is printed on its own line.
+    With `-o json`, each event is printed as one line of JSON.
     """
     console = session.current()
     if not follow:
@@ -81,7 +91,7 @@ def events(  # noqa: PLR0913 one parameter per option
 
 
 class _EventPrinter:
-    """Prints events and remembers the last one."""
+    """Prints the event stream, and remembers the ID of the last event so that it can resume after a reconnect."""
 
     def __init__(self, console: session.Session, form: str, after: str) -> None:
         self._console = console
@@ -90,13 +100,15 @@ class _EventPrinter:
         self._waits = ""
 
     def follow(self, client: api_client.Client) -> NoReturn:
-        """Follow the stream until interrupted. Raises `TiercastError` for errors that a retry cannot resolve."""
+        """Print the event stream until the user interrupts the command. Raises `TiercastError` for errors that a
+        retry cannot resolve.
+        """
         while True:
             try:
                 for number, kind, data in events_of(client.follow(self._ask())):
                     self._waits = ""
                     self._take(number, kind, data)
-                why = "the stream has ended"
+                why = "the event stream has ended"
             except errors.TiercastError as problem:
                 if api_client.code_of(problem) not in rollout_wait.PASSING:
                     raise
@@ -123,7 +135,7 @@ class _EventPrinter:
             self._console.message(f"coordinator: {state}")
             return
         if kind == "reset":
-            self._console.message("some events are no longer stored; the current state is:")
+            self._console.message("some events were missed and are no longer stored; the current state is:")
         self.last = number
         view = msgspec.json.decode(data, type=base.StatusView)
         self._console.message(session.clean(status.plain_headline(view)))

@@ -21,7 +21,7 @@ UNTIL = click.option(
     "end",
     default="",
     metavar="WHEN",
-    help="Set the end as a duration or a time: 2h, 18:00, 2026-12-24 or 2026-12-24T18:00Z.",
+    help="End the period after this duration or at this time, such as 2h, 18:00, 2026-12-24 or 2026-12-24T18:00Z.",
 )
 
 
@@ -43,16 +43,17 @@ UNTIL = click.option(
 def maintenance(
     names: tuple[str, ...], selector: selection.Selector, end: str, message: str, form: str, *, ended: bool
 ) -> int:
-    """Put servers or sites into maintenance, so that they count as offline and never as failed.
+    """Put servers or sites into maintenance.
 
-    Without names or selectors, list the current maintenance periods. Selectors apply to the servers that match
-    now; use site:NAME to cover a whole site.
+    A server in maintenance counts as offline, and is never reported as failed. If you give no names or selectors,
+    the command lists the current maintenance periods. A selector such as --site covers only the servers that match
+    when you run the command. To put a site itself into maintenance, name it as site:NAME.
     """
     console = session.current()
     if selector != selection.Selector():
         if names:
             raise errors.UsageError(
-                "names and selectors cannot be combined",
+                "server or site names cannot be combined with selectors such as --site or --label",
                 hint="use --on SERVER or --site SITE instead of a name",
             )
         names = tuple(server.server for server in fleet.servers(console.client(), selector))
@@ -61,7 +62,8 @@ def maintenance(
     if not names:
         if end or ended:
             raise errors.UsageError(
-                "no server or site was specified", hint="tiercast maintenance n7 --until 2h"
+                "no server or site was specified",
+                hint="name a server or a site, as in `tiercast maintenance n7 --until 2h`",
             )
         return _listed(console, form, "maintenance")
     if ended and end:
@@ -71,7 +73,10 @@ def maintenance(
             console, form, "maintenance/end", {"names": names}, f"ended maintenance: {', '.join(names)}"
         )
     if not end:
-        raise errors.UsageError("--until is required", hint=f"tiercast maintenance {names[0]} --until 2h")
+        raise errors.UsageError(
+            "--until is required to start maintenance",
+            hint=f"say when the maintenance ends, as in `tiercast maintenance {names[0]} --until 2h`",
+        )
     request = {"names": names, "message": message, **until.fields(end, console.clock.wall())}
     return _sent(console, form, "maintenance", request, "in maintenance")
 
@@ -91,20 +96,23 @@ def maintenance(
 @options.system
 @printing.output("table", "json", "yaml")
 def freeze(site: str, end: str, message: str, form: str) -> int:
-    """Reject all changes, or all changes to one site, until a given time.
+    """Reject configuration changes until a given time.
 
-    Without --until, list the current freezes.
+    A freeze applies to the whole system, or to one site if you give --site. If you omit --until, the command lists
+    the current freezes.
     """
     console = session.current()
     if not end:
         if message:
             raise errors.UsageError(
-                "--until is required", hint=f"tiercast freeze --until 2h -m {shlex.quote(message)}"
+                "--until is required to start a freeze",
+                hint=f"say when the freeze ends, as in `tiercast freeze --until 2h -m {shlex.quote(message)}`",
             )
         return _listed(console, form, "freeze", site)
     if not message:
         raise errors.UsageError(
-            "a freeze needs a reason, which is shown to anyone whose change is rejected", hint="-m 'why'"
+            "a freeze needs a reason, which is shown to anyone whose change is rejected",
+            hint="give the reason with -m, as in -m 'stocktaking'",
         )
     request = {"site": site, "message": message, **until.fields(end, console.clock.wall())}
     return _sent(console, form, "freeze", request, "frozen")
@@ -119,7 +127,7 @@ def freeze(site: str, end: str, message: str, form: str) -> int:
 def thaw(site: str, form: str) -> int:
     """End the freeze of the whole system, or of one site.
 
-    `unfreeze` is an alias of this command.
+    `tiercast unfreeze` is an alias of `tiercast thaw`.
     """
     line = f"unfrozen: {f'site {site}' if site else 'everything'}"
     return _sent(session.current(), form, "thaw", {"site": site}, line)
@@ -137,8 +145,10 @@ def _sent(console: session.Session, form: str, verb: str, request: dict[str, Any
 
 
 def _ends(current: Sequence[holds.Hold], request: Mapping[str, Any]) -> str:
-    """Return the end time of the maintenance period or freeze that a request has started, and the servers or
-    sites that it covers. The time is on the coordinator's clock.
+    """Return the end of the confirmation message for a new maintenance period or freeze, as in ` until TIME: n7`.
+
+    The time comes from `current`, the coordinator's list of maintenance periods and freezes. If the request did not
+    start a period, return an empty string.
     """
     if not {"until", "seconds"} & request.keys():
         return ""

@@ -29,7 +29,8 @@ HEAD = ("JOB", "RESULT", "SERVER", "LAST RUN", "DURATION", "NEXT RUN", "DETAIL")
 def jobs(names: Sequence[str], selector: selection.Selector, form: str, *, failed: bool) -> int:
     """List jobs with the result and duration of their last run, and the time of their next run.
 
-    For an offline server, the last known state is shown. Its newer results arrive when it reconnects.
+    If a job's server is offline, the list shows the last known result. Newer results arrive when the server
+    reconnects.
     """
     console = session.current()
     client = console.client()

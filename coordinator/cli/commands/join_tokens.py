@@ -21,8 +21,8 @@ HEAD = ("ID", "STATE", "SERVER", "BY", "CREATED", "EXPIRES")
 def token() -> None:
     """Create, list and revoke join tokens.
 
-    A join token lets one new machine join the system as a server. `join-token` is an alias of this
-    command.
+    A join token lets one new machine join the system as a server. `tiercast join-token` is an alias of `tiercast
+    token`.
     """
 
 
@@ -31,28 +31,28 @@ def token() -> None:
         "tiercast token create --server n1", "tiercast token create --ttl 10m --at 10.2.0.21:7402"
     )
 )
-@click.option("--server", "name", default="", metavar="NAME", help="Give the new server this name. Without a name, the server waits for `server accept`.")  # fmt: skip
-@click.option("--ttl", type=options.Duration(), default="1h", show_default=True, help="Lifetime.")  # fmt: skip
+@click.option("--server", "name", default="", metavar="NAME", help="Give the new server this name. If you omit this option, the server stays unassigned until you name it with `tiercast server accept`.")  # fmt: skip
+@click.option("--ttl", type=options.Duration(), default="1h", show_default=True, help="Make the join token expire after this time.")  # fmt: skip
 @click.option(
     "--at",
     "places",
     type=options.Place(),
     multiple=True,
     metavar="HOST:PORT",
-    help="Join through this address [default: the coordinator's address].",
+    help="Make the new server join through this address [default: the coordinator's address].",
 )
 @click.option(
     "--dir",
     "directory",
     default="",
-    help="Use this directory on the new server [default: /var/lib/tiercast].",
+    help="Make the new server keep its data in this directory [default: /var/lib/tiercast].",
 )
 @options.context
 @printing.output("table", "json", "yaml", "name")
 def create(name: str, ttl: float, places: tuple[str, ...], directory: str, form: str) -> int:
     """Create a join token, and print the command to run on the new machine.
 
-    The token is shown only once.
+    The join token is shown only once.
     """
     console = session.current()
     body = msgspec.json.encode({"server": name, "ttl_s": ttl})
@@ -139,9 +139,9 @@ def revoke(line_id: str) -> int:
 @options.system
 @printing.output("table", "json", "yaml", "name")
 def accept(server_id: str, name: str, form: str) -> int:
-    """Give a NAME to a server that joined without one.
+    """Give a name to a server that joined without a name.
 
-    `tiercast servers` shows the server's ID.
+    To find the server's ID, run `tiercast servers`.
     """
     console = session.current()
     seat = _changed(console, f"{_of(server_id)}/accept", {"name": name}, form)
@@ -164,8 +164,9 @@ def accept(server_id: str, name: str, form: str) -> int:
 def expel(name: str, reason: str, form: str, *, yes: bool) -> int:
     """Remove a server from the system permanently.
 
-    The server is disconnected immediately, its certificate is revoked, and its name can be used again. The
-    command lists the secrets that the server has received, so that you can rotate them.
+    Tiercast disconnects the server immediately and revokes its certificate. The server's name can then be given to
+    another machine. The command lists the secrets that the removed server has received, so that you can rotate
+    them.
     """
     console = session.current()
     client = console.client()
@@ -181,7 +182,7 @@ def expel(name: str, reason: str, form: str, *, yes: bool) -> int:
             "  if you can still reach the machine, run `tiercast server stop` there and delete the server's directory"
         )
         if seat.secrets:
-            console.message("it has received these secrets:")
+            console.message("the removed server has received these secrets:")
         for known in seat.secrets:
             advice = (
                 f"rotate it with `tiercast secret put {known.name}`"
@@ -203,8 +204,8 @@ def _changed(
     form: str,
     client: api_client.Client | None = None,
 ) -> servers.Seat | None:
-    """Send a change and return the changed server, or None if the response was already printed in a structured
-    format.
+    """Send a request that changes a server's membership, and return the server's new membership details. If `form`
+    is JSON, YAML or `name`, print the response instead and return None.
     """
     ask = api_client.post(path, msgspec.json.encode(body), console.random.token(16))
     answer = (client or console.client()).call(ask)

@@ -22,7 +22,7 @@ _STRUCTURED = frozenset({"json", "yaml"})
 @options.system
 @printing.output("table", "json", "yaml", "name")
 def sites(form: str) -> int:
-    """List sites with the worst state of their servers."""
+    """List sites. The state of a site is the worst state among its servers."""
     console = session.current()
     answer = console.client().call(api_client.Ask(path=f"{api_client.CFG}/status"))
     view = answer.as_(base.StatusView)
@@ -48,7 +48,7 @@ def sites(form: str) -> int:
 @printing.output("table", "wide", "json", "yaml", "name")
 @fleet.selectors
 def servers(selector: selection.Selector, form: str, *, not_converged: bool) -> int:
-    """List servers, including unassigned (`parked`) ones."""
+    """List servers, including those that are not assigned to a site (state `parked`)."""
     console = session.current()
     client = console.client()
     whole = fleet.pages(client, "servers", selector, {"not_converged": "true" if not_converged else ""})
@@ -150,7 +150,9 @@ def roles(selector: selection.Selector, kind: str, form: str) -> int:
 
 
 def _tree(console: session.Session, nodes: Sequence[views.NodeRow]) -> Iterator[str]:
-    """Yield a tree of sites, servers, worker processes and roles. `nodes` must be sorted in that order."""
+    """Yield the lines of a tree of sites, servers, worker processes and roles. `nodes` must be sorted by site and
+    then by server.
+    """
     for site, of_site in itertools.groupby(nodes, key=lambda row: row.site):
         yield session.clean(site)
         servers = [
@@ -166,7 +168,7 @@ def _tree(console: session.Session, nodes: Sequence[views.NodeRow]) -> Iterator[
 
 
 def counted(counts: Mapping[str, int]) -> str:
-    """Format counts, as in `12 ready, 1 failed`."""
+    """Format the number of items in each state, as in `12 ready, 1 failed`."""
     return ", ".join(f"{number} {state}" for state, number in counts.items()) or "none"
 
 

@@ -1,7 +1,8 @@
 """Defines `tiercast login` and `tiercast logout`, which obtain and revoke the token of a context.
 
-The first login uses the one-time secret from `server init` to create an administrator, and the secret then
-expires. A password is never taken from an argument, and the token is written only to the private contexts file.
+The first login uses the one-time secret from `server init` to create an administrator account. The secret expires
+after that login. A password is never taken from a command-line argument. The token is written only to the user's
+private contexts file.
 """
 
 import click
@@ -34,10 +35,12 @@ HIDDEN = "token"
 @password_prompt.from_stdin
 @click.option("--sso", is_flag=True, help="Log in through the identity provider (single sign-on).")
 @click.option(
-    "--no-browser", is_flag=True, help="With --sso, print the provider's address without opening it."
+    "--no-browser",
+    is_flag=True,
+    help="With --sso, print the URL of the identity provider's login page instead of opening a browser.",
 )
 @click.option("--port", type=click.IntRange(1, 65535), metavar="PORT",
-              help=f"With --sso, receive the provider's redirect on this port of 127.0.0.1 [default: {sso_login.PORT}].")  # fmt: skip
+              help=f"With --sso, receive the identity provider's redirect on this port of 127.0.0.1 [default: {sso_login.PORT}].")  # fmt: skip
 @options.system
 @printing.output("table", "json", "yaml", "name")
 def login(  # noqa: PLR0913 one parameter per option
@@ -52,11 +55,11 @@ def login(  # noqa: PLR0913 one parameter per option
 ) -> int:
     """Log in and store the token in the current context.
 
-    The first login after `server init` creates the administrator's account.
+    The first login after `tiercast server init` creates the first administrator account.
     """
     if sso and (name is not None or from_stdin):
         raise errors.UsageError(
-            "--sso takes no name and no password, because the identity provider asks for them"
+            "--sso cannot be combined with a name or --password-stdin, because the identity provider asks for the credentials"
         )
     if not sso and (no_browser or port is not None):
         raise errors.UsageError("--no-browser and --port can only be used with --sso")
@@ -66,7 +69,7 @@ def login(  # noqa: PLR0913 one parameter per option
     if sso and first:
         raise errors.RefusedError(
             "logging in with --sso would replace the one-time secret of `server init` in this context",
-            hint="run `tiercast login` first to create a local administrator, who can log in while the provider is down",
+            hint="run `tiercast login` first to create a local administrator, who can log in even when the identity provider is down",
         )
     if sso:
         is_default = (
@@ -100,13 +103,15 @@ def _with_password(
     first: bool,
     from_stdin: bool,
 ) -> api_client.Answer:
-    """Log in to a local account, or create the first one, and return the response that contains the token."""
+    """Log in with a name and a password, and return the response that contains the token. If `first` is set, this
+    is the system's first login, which creates the account.
+    """
     if name is None and not (first and from_stdin):
         name = password_prompt.prompt(console, "name", FIRST_NAME if first else "")
     given, _, domain = (name or FIRST_NAME).partition("@")
     if first and not domain:
         console.message(
-            f"this is the first login: it creates the account {given}, and the secret from `server init` expires"
+            f"this is the first login: it creates the account {given}, and the one-time secret from `server init` then expires"
         )
         path, owner = f"{LOGIN}/first", {"name": given}
         readings: tuple[str, ...] = (password_prompt.chosen(console, from_stdin=from_stdin, whose=given),)
@@ -150,13 +155,17 @@ def logout() -> int:
 
 
 def _context(console: session.Session) -> str:
-    """Return the name of the context in use, or the host if the system was given by its address."""
+    """Return the name of the context in which a login stores its token. If the user selected the system by its
+    address rather than by a context, the name is the system's host name.
+    """
     current = "" if _elsewhere(console) else contexts.read(contexts.path(console.environment)).current
     return console.context or current or _host(console.system())
 
 
 def _remember(console: session.Session, name: str, token: str) -> None:
-    """Store the token in the context that was used. A system that was given by its address gets a new context."""
+    """Store a token in the context called `name`. If the user selected the system by its address and CA, create the
+    context from those values.
+    """
     place, system_context, elsewhere = (
         contexts.path(console.environment),
         console.system(),
@@ -173,7 +182,7 @@ def _remember(console: session.Session, name: str, token: str) -> None:
     except OSError as problem:
         raise errors.UsageError(
             f"{place} cannot be written: {redaction.reason(problem)}",
-            hint=f"set {contexts.VARIABLE} to another file",
+            hint=f"set {contexts.VARIABLE} to the path of a contexts file that you can write",
         ) from problem
     if console.environment.get(session.TOKEN):
         console.message(f"{session.TOKEN} is set and takes precedence over the token in the context")

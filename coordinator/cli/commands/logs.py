@@ -1,7 +1,8 @@
 """Defines `tiercast logs`, which reads the output of programs from their servers page by page.
 
-Each line is printed once, and a gap is reported if lines have been deleted. One server that is offline or fails never
-hides the logs of the others. Control characters are not passed to a terminal.
+Each line is printed once. If lines were deleted before they could be read, the command reports the gap. If one
+server is offline or fails, the logs of the other servers are still printed. Control characters are not passed to a
+terminal.
 """
 
 import math
@@ -36,11 +37,14 @@ _BUFFERED = 'a Python program buffers its output unless you set `environment: {P
 @click.argument("roles", nargs=-1, metavar="[ROLE]...", shell_complete=completion.roles)
 @click.option("-f", "--follow", is_flag=True, help="Keep printing new lines until you press Ctrl-C.")
 @click.option("--since", type=options.Duration(), metavar="DURATION",
-              help="Print only lines that are newer than this, such as 5m or 1h30m.")  # fmt: skip
+              help="Print only the lines from this recent period, such as 5m or 1h30m.")  # fmt: skip
 @click.option("--tail", type=click.IntRange(min=0), metavar="N",
               help="Print only the last N lines [default: 1000; all with --since or --previous].")  # fmt: skip
 @click.option(
-    "-p", "--previous", is_flag=True, help="Print the output of the previous run, for example after a crash."
+    "-p",
+    "--previous",
+    is_flag=True,
+    help="Print the output of the program's previous run, for example after a crash.",
 )
 @options.system
 @printing.output("table", "plain", "json")
@@ -57,9 +61,12 @@ def logs(  # noqa: PLR0913 one parameter per option
 ) -> int:
     """Print the output of programs, with a timestamp on each line.
 
-    `-o plain` omits the timestamps. For Tiercast's own roles (mic, ic, dc, ws), the log of the worker process is printed.
-    `logs ROLE --on SERVER` also reads the log that a role left on a server where it ran before. Offline servers are skipped
-    and listed; the exit code is then 7, or 8 if no server could be reached.
+    To omit the timestamps, use `-o plain`. For Tiercast's own roles (types mic, ic, dc and ws), the command prints
+    the log of the worker process that runs the role. If a role has moved, `tiercast logs ROLE --on SERVER` prints
+    the log that the role left on its former server.
+
+    The command skips offline servers and lists them. The exit code is 7 if some servers were skipped, and 8 if no
+    server could be reached.
     """
     if not roles and selector == selection.Selector():
         raise errors.UsageError(
@@ -67,7 +74,8 @@ def logs(  # noqa: PLR0913 one parameter per option
         )
     if follow and previous:
         raise errors.UsageError(
-            "the previous run has ended, so it cannot be followed", hint="omit -f or --previous"
+            "-f cannot be combined with --previous, because the previous run has ended and prints no new lines",
+            hint="omit -f or --previous",
         )
     console = session.current()
     if tail is None:
@@ -118,7 +126,9 @@ def _select(
 def _print_existing(
     client: api_client.Client, target: fleet.Target, reader: "_Reader", offline: fleet.Offline
 ) -> None:
-    """Print a log up to its current end, or record why it cannot be read."""
+    """Print the lines that a role's log already contains. If the role's server is unreachable, add the role to
+    `offline`. If the log cannot be read for another reason, report the error.
+    """
     try:
         reader.catch_up(client)
     except errors.TiercastError as error:
@@ -130,7 +140,9 @@ def _print_existing(
 
 
 def _follow(console: session.Session, client: api_client.Client, readers: Sequence["_Reader"]) -> None:
-    """Print new lines until none of the logs can be read any more. Offline servers are retried."""
+    """Keep printing the new lines of several logs, and retry the servers that are offline. Return only when every
+    log has failed with a permanent error.
+    """
     while readers := [reader for reader in readers if not reader.code]:
         several = len(readers) > 1
         for reader in readers:
@@ -158,7 +170,9 @@ class _Reader:
         self._retry_at = -math.inf
 
     def fail(self, error: errors.TiercastError) -> None:
-        """Report an error that concerns only this role, and stop reading its log. Raises any other error."""
+        """If the error concerns only this role, print it and stop reading the role's log. Otherwise, raise the
+        error.
+        """
         code = api_client.code_of(error)
         if code not in {"not_found", "refused", "protocol"}:
             raise error
@@ -166,7 +180,7 @@ class _Reader:
         self._console.message(f"error: {error.message}" + (f"\n  hint: {error.hint}" if error.hint else ""))
 
     def catch_up(self, client: api_client.Client) -> None:
-        """Print the lines that already exist."""
+        """Print the lines that the role's log already contains."""
         page = self._page(client, 0.0)
         if not page.lines and not page.more and self._query["tail"] != "0":
             yet = " yet" if "follow" in self._query else ""
@@ -177,7 +191,9 @@ class _Reader:
             page = self._page(client, 0.0)
 
     def poll(self, client: api_client.Client, wait_s: float) -> None:
-        """Print new lines, waiting up to `wait_s` for them. A temporary error is reported once and then retried."""
+        """Print the log's new lines, waiting up to `wait_s` seconds for them. After a temporary error, print one
+        message and let later calls retry.
+        """
         started = self._console.clock.monotonic()
         if started < self._retry_at:
             return

@@ -13,7 +13,9 @@ from coordinator.config import selection
 
 
 def say(console: session.Session, form: str, on: str, wanted: Mapping[str, object]) -> int:
-    """Print the stored events of the server `on`, or of all servers. `wanted` holds the other request parameters."""
+    """Print the stored events of the server named `on`, or of all servers if `on` is empty. `wanted` holds the
+    other query parameters, such as the site and the limit.
+    """
 
     def ask(server: str) -> views.PastEventsView:
         query = urllib.parse.urlencode(
@@ -30,7 +32,7 @@ def say(console: session.Session, form: str, on: str, wanted: Mapping[str, objec
     if view.events:
         console.say_coloured([_line(console, one) for one in view.events])
     else:
-        kept = f"; events are stored since {printing.moment(view.first)}" if view.first else ""
+        kept = f"; the stored events begin at {printing.moment(view.first)}" if view.first else ""
         console.message(f"no events found{kept}")
         empty_list.explain(console, console.client(), selection.Selector(site=str(wanted.get("site") or "")))
     if view.next:

@@ -1,6 +1,8 @@
-"""Manages the directory that `admin token create --certificate` writes: a certificate, key, CA and context.
+"""Manages the directory that `admin token create --certificate` writes for a program. The directory contains a
+client certificate, its private key, the CA certificate and a contexts file.
 
-The private key is generated locally and never sent. The certificate is written last and replaced atomically.
+The private key is generated locally and never sent. The client certificate is written last, and a renewal replaces
+it atomically.
 """
 
 import os
@@ -13,14 +15,17 @@ from coordinator.host import contexts, disk
 
 KEY, CERTIFICATE, CA, CONTEXTS = "key.pem", "cert.pem", "ca.pem", "contexts.yaml"
 _FRESH = "cert.pem.new"
+_CREATE_HINT = "run `tiercast admin token create NAME --certificate DIR` to create the certificate files"
 
 
 def request(folder: pathlib.Path) -> str:
-    """Return the signing request for the first certificate. Raises `InUseError` if a certificate already exists."""
+    """Return a signing request for a directory's first client certificate, and create the private key if necessary.
+    Raises `InUseError` if the directory already contains a certificate.
+    """
     if (folder / CERTIFICATE).exists():
         raise errors.InUseError(
             f"{folder / CERTIFICATE} already exists",
-            hint=f"run `tiercast admin token renew {shlex.quote(str(folder))}`, or choose another directory",
+            hint=f"run `tiercast admin token renew {shlex.quote(str(folder))}` to renew that certificate, or choose another directory",
         )
     from coordinator.trust import certificates  # noqa: PLC0415 30 ms that other commands of the group save
 
@@ -31,19 +36,21 @@ def request(folder: pathlib.Path) -> str:
 
 
 def again(folder: pathlib.Path) -> str:
-    """Return a signing request for the existing key. Raises `NotFoundError` if there is no key."""
+    """Return a certificate signing request for the private key in `folder`. Raises `NotFoundError` if there is no
+    key.
+    """
     from coordinator.trust import certificates  # noqa: PLC0415 as above
 
     key = disk.DirectoryDisk(folder.absolute()).read(KEY)
     if key is None:
-        raise errors.NotFoundError(
-            f"there is no {folder / KEY}", hint="tiercast admin token create NAME --certificate DIR"
-        )
+        raise errors.NotFoundError(f"there is no {folder / KEY}", hint=_CREATE_HINT)
     return certificates.signing_request(key, "program").decode()
 
 
 def write(folder: pathlib.Path, issued: people.Issued, system: contexts.Context) -> None:
-    """Write the context, the CA and the certificate beside the existing key."""
+    """Write the contexts file, the CA certificate and the newly issued client certificate to `folder`, which
+    already contains the private key.
+    """
     if not isinstance(issued.certificate_pem, str) or not isinstance(issued.ca_pem, str):
         raise errors.ProtocolError("the coordinator's response contains no certificate")
     files = disk.DirectoryDisk(folder.absolute())
@@ -53,19 +60,19 @@ def write(folder: pathlib.Path, issued: people.Issued, system: contexts.Context)
 
 
 def system(folder: pathlib.Path) -> contexts.Context:
-    """Return the context that is stored in the directory. Raises `NotFoundError` if there is none, and
-    `UsageError` if it cannot be read.
+    """Return the context (addresses, CA and token) that is stored in a program's certificate directory. Raises
+    `NotFoundError` if there is no context, and `UsageError` if the context cannot be read.
     """
     known = contexts.read(folder / CONTEXTS)
     if known.current not in known.contexts or not (folder / CERTIFICATE).exists():
-        raise errors.NotFoundError(
-            f"there is no {folder / CONTEXTS}", hint="tiercast admin token create NAME --certificate DIR"
-        )
+        raise errors.NotFoundError(f"there is no {folder / CONTEXTS}", hint=_CREATE_HINT)
     return known.contexts[known.current]
 
 
 def replace(folder: pathlib.Path, renewed: people.Renewed) -> None:
-    """Replace the certificate and keep its owner, because root may renew it for a program of another user."""
+    """Write the renewed client certificate and the CA certificate to `folder`. The files get the owner of the old
+    certificate, because root may renew a certificate for a program that runs as another user.
+    """
     files, old = disk.DirectoryDisk(folder.absolute()), (folder / CERTIFICATE).stat()
     for name, text in ((CA, renewed.ca_pem), (CERTIFICATE, renewed.certificate_pem)):
         files.write(_FRESH, text.encode())

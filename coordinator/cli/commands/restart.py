@@ -1,7 +1,7 @@
 """Defines `tiercast restart`, which restarts roles in batches and waits for each batch to become ready.
 
-Nothing is restarted until every named role is known to exist. Roles on offline servers are skipped, and the first role
-that does not become ready stops the whole run.
+The command checks that every named role exists before it restarts anything. Roles on offline servers are skipped.
+If a role does not become ready, the remaining roles are not restarted.
 """
 
 from collections.abc import Callable, Sequence
@@ -41,9 +41,12 @@ def restart(
 ) -> int:
     """Restart roles one after another, with their current parameters.
 
-    The next role is restarted when the previous one is ready, and the command stops if a role fails. Roles on offline
-    servers are skipped and listed; the exit code is then 7, or 8 if no server could be reached. A pattern such as 'web*'
-    never matches jobs or Tiercast's own roles (mic, ic, dc, ws). Ctrl-C stops after the current role.
+    Each role is restarted when the previous role is ready. If a role fails, the remaining roles are not restarted.
+    A pattern such as 'web*' never matches jobs or Tiercast's own roles (types mic, ic, dc and ws). If you press
+    Ctrl-C, the command waits for the restarts in progress and then exits.
+
+    The command skips the roles on offline servers and lists them. The exit code is 7 if some roles were skipped,
+    and 8 if no server could be reached.
     """
     if not roles and selector == selection.Selector():
         raise errors.UsageError(
@@ -68,12 +71,14 @@ def restart(
 
 
 def _without_unnamed_jobs(targets: Sequence[fleet.Target], words: Sequence[str]) -> list[fleet.Target]:
-    """Leave out the jobs that only a pattern has matched, because a restart would interrupt their runs."""
+    """Remove the jobs from `targets`, except those that the user has named exactly in `words`. A pattern must not
+    restart a job, because the restart would interrupt the job's current run.
+    """
     kept = [target for target in targets if target.type != references.JOB or target.role in words]
     if not kept:
         raise errors.NotFoundError(
-            "only jobs were selected, and a pattern never restarts a job",
-            hint="to run them, use `tiercast run`",
+            "only jobs were selected, but a job is restarted only if you give its exact name",
+            hint="to run the jobs, use `tiercast run`",
         )
     return kept
 
@@ -83,11 +88,12 @@ def _named(client: api_client.Client, role: str) -> fleet.Target:
     view = fleet.describe_role(client, role)
     if not view.enabled:
         raise errors.RefusedError(
-            f"{role} is disabled, so it cannot be restarted", hint="enable it in the document"
+            f"{role} is disabled, so it cannot be restarted", hint="enable the role in the document"
         )
     if not view.server:
         raise errors.RefusedError(
-            f"{role} is not assigned to a server", hint="list it under a server in the document's `structure`"
+            f"{role} is not assigned to a server",
+            hint="list the role under a server in the document's `structure`",
         )
     return fleet.Target(view.role, view.server, view.site, _state(view))
 
@@ -143,20 +149,21 @@ class Rolling:
                 code = exits.of_code(api_client.code_of(error))
                 hint = "" if code is exits.Exit.TIMED_OUT else error.hint
                 self._console.message(f"error: {target.role}: {error.message}")
-                self._console.message(f"  hint: {hint or f'tiercast describe {target.role}'}")
+                self._console.message(f"  hint: {hint or _describe_hint(target)}")
                 return batch, code
         return batch, exits.Exit.OK
 
     def _start(self, target: fleet.Target) -> bool:
-        """Request the restart of a role. Returns False if its server cannot be reached.
+        """Ask the coordinator to restart a role. Return False if the role's server cannot be reached.
 
-        The server is queried first, because the coordinator may not have noticed yet that its connection to the
-        server has failed. A restart request that is sent over such a connection would have an unknown outcome.
+        The role's state is requested first, to test the connection between the coordinator and the server. The
+        connection may have failed without the coordinator noticing yet, and a restart sent over a failed connection
+        would have an unknown outcome.
         """
         view = fleet.describe_role(self._client, target.role)
         if view.server != target.server:
             raise errors.RefusedError(
-                f"the instance on {target.server} was selected, but a restart would act on {view.server or 'no server'}"
+                f"the role's instance on {target.server} was selected, but the coordinator would send the restart to {view.server or 'no server'}"
             )
         if view.state is None and view.reason:
             return False
@@ -184,7 +191,9 @@ class Rolling:
         return worst
 
     def _check(self, target: fleet.Target, elapsed_s: float) -> exits.Exit | None:
-        """Return the outcome of a role's restart, or None if the restart is still in progress."""
+        """Check a restarted role once, and print its progress. Return an exit code if the role is ready, has failed
+        or has timed out, and None if the restart is still in progress.
+        """
         responses: list[programs.RoleDescribed] = []
         problem = ""
         try:
@@ -204,7 +213,7 @@ class Rolling:
         elif elapsed_s - self._failed_since.setdefault(target.role, elapsed_s) >= FAILED_S:
             assert view is not None
             self._console.message(f"error: {subject} failed after the restart: {_detail(view) or state}")
-            self._console.message(f"  hint: tiercast describe {target.role}")
+            self._console.message(f"  hint: {_describe_hint(target)}")
             return exits.Exit.FAILED
         if elapsed_s >= self._timeout_s:
             self._console.message(
@@ -217,8 +226,8 @@ class Rolling:
         return None
 
     def _deferring_ctrl_c(self, action: Callable[[], None]) -> None:
-        """Run an action. The first Ctrl-C stops the command after the current batch, and a second Ctrl-C stops it
-        immediately.
+        """Call `action`, and handle Ctrl-C during the call. After the first Ctrl-C, the command finishes the
+        current batch of restarts and then exits. A second Ctrl-C stops the command immediately.
         """
         try:
             action()
@@ -231,8 +240,14 @@ class Rolling:
             )
 
 
+def _describe_hint(target: fleet.Target) -> str:
+    return f"run `tiercast describe {target.role}` to see the role's state"
+
+
 def _state(view: programs.RoleDescribed) -> str:
-    """Return `ready`, `unknown`, or the health that the role reports."""
+    """Return a role's state for the progress output: `ready`, `unknown` if the role has not reported, or otherwise
+    the health that the role reports.
+    """
     if view.state is None:
         return "unknown"
     return "ready" if view.state.level == "ready" else view.state.health

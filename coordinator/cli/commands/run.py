@@ -1,6 +1,7 @@
 """Defines `tiercast run`, which starts jobs on many servers and prints the output and result of each run.
 
-A run whose server does not respond is never requested again, and is reported as unknown.
+If a server does not respond to the request to start a job, the request is never repeated, and the job's result is
+reported as unknown.
 """
 
 import collections
@@ -38,9 +39,9 @@ _IN_PROGRESS = frozenset({job_messages.WAITING, job_messages.RUNNING, jobs.UNKNO
 @click.option("--at-once", type=click.IntRange(min=1), metavar="N",
               help="Run at most this many jobs at a time [default: all].")  # fmt: skip
 @click.option("--when-back", type=options.Duration(), metavar="DURATION",
-              help="Queue the run for offline servers that return within this time, such as 24h.")  # fmt: skip
+              help="If a server is offline, queue its job and run the job if the server reconnects within this time, such as 24h.")  # fmt: skip
 @click.option("--timeout", type=options.Duration(), metavar="DURATION",
-              help="Stop waiting after this time. Runs that have started continue.")  # fmt: skip
+              help="Stop waiting for results after this time. Jobs that have already started keep running.")  # fmt: skip
 @click.option("--dry-run", is_flag=True, help="List the selected jobs without running them.")
 @options.system
 @printing.output("table", "json")
@@ -57,8 +58,9 @@ def run(  # noqa: PLR0913 one parameter per option
 ) -> int:
     """Run jobs now, and print the output and exit code from each server.
 
-    Only jobs that the document declares can be run. The exit code is 5 if a run failed, 6 if a result is not known, 7 if
-    some servers are offline, and 8 if no server could be reached and nothing was queued.
+    You can run only the jobs that the configuration document declares. The exit code is 5 if a job failed, 6 if the
+    result of a job is not known, and 7 if some servers are offline. The exit code is 8 if no server could be
+    reached and no job was queued.
     """
     if not names and not selector.like:
         raise errors.UsageError(
@@ -115,8 +117,8 @@ class Runs:
         """The runs that the command is waiting for, each with the time at which its server last responded."""
 
     def perform(self, reachable: Sequence[fleet.Target], at_once: int, timeout_s: float | None) -> None:
-        """Run the jobs whose servers are reachable, at most `at_once` at a time. The jobs on offline servers are
-        queued or skipped.
+        """Run the jobs in `reachable`, at most `at_once` at a time, and wait for their results. The selected jobs
+        on offline servers are queued if `--when-back` was given, and are skipped otherwise.
         """
         remaining = [target.role for target in reachable]
         absent = sorted(self.views.keys() - set(remaining))
@@ -154,7 +156,7 @@ class Runs:
                 self._take(view)
 
     def _collect(self) -> bool:
-        """Fetch the state of the awaited runs, and return whether one of them has finished."""
+        """Fetch the state of the job runs that are in progress, and return whether at least one run has finished."""
         roles = list(self._active)
         for first in range(0, len(roles), jobs.BATCH):
             wanted = {role: self.views[role].id for role in roles[first : first + jobs.BATCH]}
@@ -188,7 +190,7 @@ class Runs:
             self._console.say(describe(view))
 
     def summarise(self) -> None:
-        """Print the JSON result, and count the runs by state on stderr."""
+        """Print the number of job runs in each state on stderr. With `-o json`, also print all results on stdout."""
         if self._quiet:
             encoded = msgspec.json.encode(jobs.RunsView(tuple(self.views.values())))
             self._console.say(printing.structured("json", encoded) or "")
@@ -202,7 +204,7 @@ class Runs:
             self._console.message("runs that have started continue on their servers; see `tiercast jobs`")
 
     def exit_code(self, offline: fleet.Offline, total: int) -> exits.Exit:
-        """List the offline servers, and return the exit code for the worst state."""
+        """Print the list of offline servers, and return the exit code for the worst result among the job runs."""
         states = {view.state for view in self.views.values()}
         if jobs.QUEUED in states:
             waiting_for = durations.written(self._when_back_s)
@@ -216,7 +218,7 @@ class Runs:
 
 
 def describe(view: jobs.RunView) -> str:
-    """Return a line with a run's result, followed by its indented output."""
+    """Format a finished job run as a line with the result, followed by the job's output, indented."""
     duration = f" after {durations.written(view.duration_s)}" if view.duration_s else ""
     cause = f"exit code {view.exit_code}" if view.exit_code is not None else view.detail
     lines = [f"{view.role} on {view.server}: {view.state}{duration}" + (f" ({cause})" if cause else "")]

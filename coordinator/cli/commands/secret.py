@@ -1,4 +1,6 @@
-"""Defines `tiercast secret`. A value is never taken from an argument or an environment variable."""
+"""Defines `tiercast secret`. The value of a secret is never taken from a command-line argument or an environment
+variable.
+"""
 
 import collections
 import pathlib
@@ -29,7 +31,8 @@ _PREFIX = click.argument("prefix", default="")
 def secret() -> None:
     """Set, rotate, list and remove secrets.
 
-    A role names its secrets in its `secrets` parameter. Only the servers that run such a role receive the value.
+    A role lists the secrets that it needs in its `secrets` parameter. A server receives the value of a secret only
+    if it runs a role that lists the secret.
     """
 
 
@@ -45,7 +48,9 @@ def secret() -> None:
 @click.option(
     "--from-file", "file", default=None, metavar="FILE", help="Read the value from a file, byte for byte."
 )
-@click.option("--generate", is_flag=True, help=f"Use {GENERATED_CHARACTERS} random letters and digits.")
+@click.option(
+    "--generate", is_flag=True, help=f"Generate a value of {GENERATED_CHARACTERS} random letters and digits."
+)
 @rollout_options.given
 @options.wait
 @options.timeout
@@ -55,16 +60,18 @@ def secret() -> None:
 @options.system
 @printing.output("table", "json", "yaml")
 def put(name: str, misplaced: tuple[str, ...], file: str | None, *, generate: bool, **given: Any) -> int:  # noqa: ANN401 click's options, each typed where it is declared
-    """Create a secret, or give it a new value and roll that out to the roles that use it.
+    """Create a secret, or change its value and roll the new value out to the roles that use the secret.
 
-    The value comes from a prompt or from standard input. If standard input is one line of text, its line ending is
-    removed. Any other input is stored byte for byte, as is the content of --from-file (use - for standard input).
+    By default, the command prompts for the value, or reads it from standard input if there is no terminal. If
+    standard input is a single line of text, the line ending is removed. Multi-line or binary input is stored byte
+    for byte. With --from-file, the value is always stored byte for byte, and the file name `-` means standard
+    input.
     """
     console = session.current()
     if misplaced or "=" in name:
         raise errors.UsageError(
-            "the value must not be an argument, because other users and the shell's history could see it",
-            hint="type it at the prompt, pipe it to standard input, or use --from-file",
+            "the value of a secret must not be an argument, because other users can see arguments and the shell saves them in its history",
+            hint="type the value at the prompt, pipe it to standard input, or use --from-file",
         )
     if generate and file is not None:
         raise errors.UsageError("--generate and --from-file cannot be used together")
@@ -100,7 +107,9 @@ def _generated() -> bytes:
 
 
 def _read(console: session.Session, name: str, file: str | None) -> bytes:
-    """Read the value from its source, but no more than is needed to see that it is too large."""
+    """Read the value of a secret from a prompt, standard input or a file. Reading stops just past the size limit,
+    and a larger value raises `TooLargeError`.
+    """
     if file is None and console.terminal:
         return password_prompt.typed_twice(console, f"value of {name}: ")
     enough = limits.SECRET_BYTES + len(b"\r\n") + 1
@@ -117,7 +126,7 @@ def _read(console: session.Session, name: str, file: str | None) -> bytes:
         value = line
     elif line is not None:
         console.message(
-            "note: the value ends with a line break, which is kept; standard input would remove it"
+            "note: the value ends with a line break, which is kept as part of the secret; to drop the line break, pipe the value to standard input without --from-file"
         )
     if len(value) > limits.SECRET_BYTES:
         raise errors.TooLargeError(f"the value is too large (limit {limits.SECRET_BYTES // 2**20} MiB)")
@@ -125,7 +134,9 @@ def _read(console: session.Session, name: str, file: str | None) -> bytes:
 
 
 def _only_line(data: bytes) -> bytes | None:
-    """Return the text without its line ending, if the data is exactly one terminated line of printable text."""
+    """If the data is exactly one line of printable text with a line ending, return the line without the ending.
+    Otherwise, return None.
+    """
     if not data.endswith(b"\n"):
         return None
     line = data[:-1].removesuffix(b"\r")
@@ -145,11 +156,14 @@ def _only_line(data: bytes) -> bytes | None:
     "--version",
     type=click.IntRange(min=1),
     default=None,
-    help="Print this version [default: the current one].",
+    help="Print this version of the secret [default: the current version].",
 )
 @options.system
 def get(name: str, version: int | None) -> int:
-    """Print the value of a secret. This requires an administrator, and is recorded in the audit log."""
+    """Print the value of a secret.
+
+    Only an administrator can read the value of a secret, and the audit log records every read.
+    """
     console = session.current()
     answer = _post(console, "reveal", {"name": name, "version": version or 0})
     console.data(answer.as_(secrets.Value).value, alone=True)
@@ -193,7 +207,10 @@ def list_(prefix: str, form: str) -> int:
 @options.system
 @printing.output("table", "wide", "json", "yaml")
 def status(prefix: str, form: str) -> int:
-    """Show which servers use which version of each secret. `-o wide` prints one row for each role."""
+    """Show which servers use which version of each secret.
+
+    With `-o wide`, the command prints one row for each role that uses a secret.
+    """
     console = session.current()
     answer = _query(console, "/status", prefix)
     uses = answer.as_(secrets.Status).uses
@@ -251,7 +268,7 @@ def _query(console: session.Session, path: str, prefix: str) -> api_client.Answe
 
 
 def _print_structured(console: session.Session, form: str, answer: api_client.Answer) -> bool:
-    """Print the response if the format is JSON or YAML, and return whether it is."""
+    """Print the response if the output format is JSON or YAML, and return whether it was printed."""
     text = printing.structured(form, answer.body)
     if text is not None:
         console.say(text)

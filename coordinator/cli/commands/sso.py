@@ -33,34 +33,49 @@ def sso() -> None:
 )
 @click.option("--issuer", metavar="URL", help="Use the identity provider with this issuer URL.")
 @click.option(
-    "--client-id", metavar="ID", help="Use the client ID that the provider has assigned to Tiercast."
+    "--client-id",
+    metavar="ID",
+    help="Use this client ID, which the identity provider has assigned to Tiercast.",
 )
 @click.option("--secret-name", metavar="NAME",
-              help="Read the client secret from this stored secret (see `tiercast secret put`). Omit it for a public client.")  # fmt: skip
+              help="Read the client secret from this stored secret (see `tiercast secret put`). Omit this option if Tiercast is registered as a public client, which has no secret.")  # fmt: skip
 @click.option(
-    "--ca", metavar="FILE", help="Trust this CA for the provider [default: the operating system's CAs]."
+    "--ca",
+    metavar="FILE",
+    help="Verify the identity provider's TLS certificate with the CA in this file [default: the operating system's CAs].",
 )
 @click.option(
-    "--proxy", metavar="URL", help="Let the coordinator reach the provider through this HTTP proxy."
+    "--proxy",
+    metavar="URL",
+    help="Make the coordinator connect to the identity provider through this HTTP proxy.",
 )
 @click.option("--web-url", "web_urls", multiple=True, metavar="URL",
               help="Allow logins to the web UI at this address. Can be repeated [default: the context's addresses].")  # fmt: skip
 @click.option("--oidc-scope", "oidc_scopes", multiple=True, metavar="SCOPE",
-              help="Request this scope from the provider. Can be repeated [default: email, profile].")  # fmt: skip
-@click.option("--username-claim", metavar="CLAIM", help="Name users after this claim [default: email].")
+              help="Request this OpenID Connect scope from the identity provider. Can be repeated [default: email, profile].")  # fmt: skip
 @click.option(
-    "--groups-claim", metavar="CLAIM", help="Read a user's groups from this claim [default: groups]."
+    "--username-claim",
+    metavar="CLAIM",
+    help="Read the user name from this OpenID Connect claim [default: email].",
 )
-@click.option("--display-name", metavar="TEXT", help="Show this name of the provider on the login page.")
+@click.option(
+    "--groups-claim",
+    metavar="CLAIM",
+    help="Read a user's groups from this OpenID Connect claim [default: groups].",
+)
+@click.option(
+    "--display-name", metavar="TEXT", help="Show the identity provider under this name on the login page."
+)
 @click.option("--session-ttl", "session_ttl_s", type=options.Duration(),
-              help="End new sessions after this time [default: 12h].")  # fmt: skip
+              help="Make each new single sign-on session expire after this time [default: 12h].")  # fmt: skip
 @options.system
 @printing.output(*_FORMS)
 def configure(form: str, ca: str | None, **given: Any) -> int:  # noqa: ANN401 the options, as click converts them
     """Turn single sign-on on, or change its settings.
 
-    The coordinator contacts the provider before it saves the settings. An option that you omit keeps its current
-    value. To remove the secret, the CA, the proxy or the display name, give an empty value.
+    The coordinator contacts the identity provider before it saves the settings. If you omit an option, its setting
+    keeps the current value. To remove the client secret, the CA, the proxy or the display name, give the option an
+    empty value.
     """
     console = session.current()
     client = console.client()
@@ -73,11 +88,13 @@ def configure(form: str, ca: str | None, **given: Any) -> int:  # noqa: ANN401 t
     result = _post(console, "", changes, form)
     current = _current(client) if is_new or "web_urls" in changes else None
     if current is not None:
-        console.message("register these redirect URIs with the provider:")
+        console.message("register these redirect URIs with the identity provider:")
         for uri in _redirect_uris(current):
             console.message(f"  {uri}")
     if is_new:
-        console.message("users can log in after you map one of their groups: tiercast sso map GROUP ROLE")
+        console.message(
+            "a user can log in only after you map one of the user's groups to a role: tiercast sso map GROUP ROLE"
+        )
     return result
 
 
@@ -87,14 +104,16 @@ def _certificates(file: str) -> str:
             data = stream.read(CA_BYTES + 1)
         if len(data) > CA_BYTES:
             raise errors.TooLargeError(
-                f"{file} is too large (limit {CA_BYTES // 1024} KiB)", hint="include only the provider's CA"
+                f"{file} is too large (limit {CA_BYTES // 1024} KiB)",
+                hint="put only the identity provider's CA in the file",
             )
         text = pem.certificates(data)
     except (OSError, errors.UsageError) as problem:
         raise errors.UsageError(f"cannot read {file}: {redaction.reason(problem)}") from None
     if "-----BEGIN" not in text:
         raise errors.UsageError(
-            f"{file} contains no certificate", hint="a certificate begins with -----BEGIN CERTIFICATE-----"
+            f"{file} contains no certificate",
+            hint="use a PEM file, in which a certificate begins with -----BEGIN CERTIFICATE-----",
         )
     return text
 
@@ -123,7 +142,7 @@ def _redirect_uris(current: api.SettingsView) -> list[str]:
 @options.system
 @printing.output(*_FORMS)
 def show(form: str) -> int:
-    """Show the settings and the group mappings."""
+    """Show the single sign-on settings, and the role that each group is mapped to."""
     console = session.current()
     answer = console.client().call(api_client.Ask(path=SSO))
     current = answer.as_(api.SettingsView)
@@ -154,7 +173,9 @@ def show(form: str) -> int:
         ]
         console.say_coloured(["", *printing.table(("GROUP", "ROLE", "SCOPES"), rows)])
     else:
-        console.message("no group is mapped, so nobody can log in; run: tiercast sso map GROUP ROLE")
+        console.message(
+            "no group is mapped to a role, so nobody can log in with single sign-on; run: tiercast sso map GROUP ROLE"
+        )
     return exits.Exit.OK
 
 
@@ -169,11 +190,11 @@ def show(form: str) -> int:
 @click.argument("group")
 @click.argument("role", type=click.Choice(admin.ROLES))
 @click.option("--site", "sites", multiple=True, metavar="SITE",
-              help="Limit the members to this site, or to the sites that match a pattern. Can be repeated.")  # fmt: skip
+              help="Limit the group's members to this site, or to the sites that match a pattern. Can be repeated.")  # fmt: skip
 @click.option("--label", "labels", multiple=True, metavar="KEY=VALUE",
-              help="Limit the members to the sites with this label. Can be repeated.")  # fmt: skip
+              help="Limit the group's members to the sites with this label. Can be repeated.")  # fmt: skip
 @click.option("--scope", "scopes", multiple=True, metavar="SCOPE",
-              help="Limit the members to a scope such as cfg:r or kv:/kv/app/:rw. Can be repeated.")  # fmt: skip
+              help="Limit the group's members to a scope such as cfg:r or kv:/kv/app/:rw. Can be repeated.")  # fmt: skip
 @options.system
 @printing.output(*_FORMS)
 def map_group(
@@ -185,9 +206,10 @@ def map_group(
     scopes: tuple[str, ...],
     form: str,
 ) -> int:
-    """Give the members of a group a role.
+    """Give a Tiercast role to the members of a group at the identity provider.
 
-    The command replaces an earlier mapping of the group, and the change also applies to existing sessions.
+    If the group is already mapped to a role, the new mapping replaces the old mapping. The new mapping also applies
+    to users who are already logged in.
     """
     request = {"group": group, "role": role, "scopes": scopes, **admin.site_limit(sites, labels)}
     return _post(session.current(), "/groups", request, form)
@@ -198,7 +220,7 @@ def map_group(
 @options.system
 @printing.output(*_FORMS)
 def unmap(group: str, form: str) -> int:
-    """Remove the mapping of a group. Its members lose the role immediately."""
+    """Remove the mapping of a group to a role. The group's members lose the role immediately."""
     return _post(session.current(), "/groups/remove", {"group": group}, form)
 
 
@@ -208,7 +230,7 @@ def unmap(group: str, form: str) -> int:
 @options.system
 @printing.output(*_FORMS)
 def revoke(name: str, form: str, *, everyone: bool) -> int:
-    """End all sessions of a user immediately.
+    """End all single sign-on sessions of a user immediately.
 
     The user can log in again unless you also disable the user at the identity provider.
     """
@@ -220,10 +242,10 @@ def revoke(name: str, form: str, *, everyone: bool) -> int:
 @options.system
 @printing.output(*_FORMS)
 def disable(form: str, *, yes: bool) -> int:
-    """Turn single sign-on off, remove its settings and end its sessions."""
+    """Turn single sign-on off, remove its settings, and log out everyone who has used it to log in."""
     console = session.current()
     if not yes and not console.confirmed(
-        "remove the settings and mappings, and end all single sign-on sessions?"
+        "remove the settings and group mappings, and end all single sign-on sessions?"
     ):
         console.message("nothing was changed")
         return exits.Exit.OK

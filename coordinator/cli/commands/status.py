@@ -24,7 +24,9 @@ SITE = click.option(
     shell_complete=completion.sites,
 )
 NOT_CONVERGED = click.option(
-    "--not-converged", is_flag=True, help="Show only servers that have not converged."
+    "--not-converged",
+    is_flag=True,
+    help="Show only the servers that have not converged, that is, are not ready with their assigned revision.",
 )
 
 
@@ -42,7 +44,10 @@ NOT_CONVERGED = click.option(
     help="Report the state in the exit code: 0 converged, 5 failed, 6 in progress, 7 some servers offline.",
 )
 @click.option(
-    "-w", "--watch", is_flag=True, help="Keep printing changes. For a rollout, stop when it has finished."
+    "-w",
+    "--watch",
+    is_flag=True,
+    help="Print the status again whenever it changes. If ROLLOUT is given, exit when that rollout has finished.",
 )
 @options.system
 @printing.output("table", "wide", "tree", "json", "yaml", "name")
@@ -51,7 +56,8 @@ def status(
 ) -> int:
     """Show whether all servers run the active revision.
 
-    Without an argument, the whole system is shown by site. ROLLOUT is the id of one rollout.
+    By default, the command shows the state of the whole system, site by site. To show a single rollout instead,
+    give its ID as ROLLOUT.
     """
     console = session.current()
     client = console.client()
@@ -71,8 +77,10 @@ def status(
 
 
 def _system_exit(view: base.StatusView) -> exits.Exit:
-    """Return the exit code for the worst state of all servers, including those in a staged rollout. A staged rollout
-    or a migration that has not ended is in progress, even while it is paused.
+    """Return the exit code of `status --exit-code`, which reflects the worst state among all servers.
+
+    The servers that have received the revision of a staged rollout are included. An unfinished staged rollout or
+    migration counts as in progress, even while it is paused.
     """
     found = {_state_exit(view.rollout)}
     if view.rollout is None:  # an account that sees only some sites receives no rollouts
@@ -137,7 +145,9 @@ def _state_exit(view: base.RolloutView | None) -> exits.Exit:
 def _watch(
     console: session.Session, client: api_client.Client, query: dict[str, str], wanted: tuple[str, bool]
 ) -> int:
-    """Print the status after every change, at most once per `WATCH_S`, until Ctrl-C."""
+    """Print the status whenever it changes, but at most once every `WATCH_S` seconds, until the user presses
+    Ctrl-C.
+    """
     index = -1
     try:
         while True:
@@ -207,7 +217,9 @@ def _sites(console: session.Session, view: base.StatusView, *, every: bool) -> l
 
 
 def _waited(console: session.Session, view: base.StatusView) -> list[str]:
-    """Return a table of the servers that have not converged, with the duration and the reason."""
+    """Return a table of the servers that have not converged, which shows how long each server has been in its state
+    and why.
+    """
     rows = status_summary.server_rows(view)
     named = printing.painted(console, printing.table(status_summary.SERVER_HEAD, rows), 1) if rows else []
     more = status_summary.unnamed(view)

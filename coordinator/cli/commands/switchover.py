@@ -29,22 +29,25 @@ LOOK_S = 0.5
     "--to",
     default="",
     metavar="ROLE",
-    help="The role, or the server, of the instance that becomes active. Default: the first synced standby by `order`.",
+    help="Activate the standby that has this role name or runs on this server. By default, the command activates the synced standby with the lowest `order` value.",
     shell_complete=completion.roles,
 )
 @click.option("--force", is_flag=True,
-              help="Switch even if data may be lost, and treat an unreachable active instance as dead.")  # fmt: skip
+              help="Switch over even if data may be lost. If the active instance is unreachable, assume that it has stopped.")  # fmt: skip
 @click.option("--timeout", type=options.Duration(), default="2m", show_default=True,
-              help="Stop waiting after this time.")  # fmt: skip
+              help="Stop waiting for the standby to become active after this time.")  # fmt: skip
 @options.yes
 @options.system
 @printing.output("table", "json", "yaml")
 def switchover(group: str, to: str, timeout: float, form: str, *, force: bool, yes: bool) -> int:
     """Make a standby the active instance of its group.
 
-    The active instance stops first and then becomes a standby, so no instance is active for a moment. Without --force,
-    the command is rejected if no standby is synced within 10s, and the old instance is restarted if the standby does
-    not have its last writes. GROUP may also be a role with `standby_on`.
+    The active instance stops first and then becomes a standby, so the group has no active instance for a moment.
+    GROUP is the name of a standby group, or of a role that has `standby_on`.
+
+    Unless you give --force, the switchover is rejected if no standby is synced within 10 seconds. Also, without
+    --force, the previously active instance is restarted if the standby has not received that instance's last
+    writes.
     """
     console = session.current()
     client = console.client()
@@ -79,7 +82,9 @@ def _wait(
     timeout_s: float,
     form: str,
 ) -> int:
-    """Wait until the other instance is active, or the switchover has been abandoned."""
+    """Wait until the standby has become active or the timeout has passed, and return the exit code. Raises
+    `RefusedError` if the coordinator abandons the switchover.
+    """
     began, last_state = console.clock.monotonic(), ""
     place = f"{accepted.to} on {accepted.to_server}"
     while True:
@@ -93,7 +98,7 @@ def _wait(
             console.message(
                 f"error: {place} is not active after {durations.written(passed_s)}: {waits or mode}"
             )
-            console.message(f"  hint: tiercast describe {accepted.to}")
+            console.message(f"  hint: run `tiercast describe {accepted.to}` to see the standby's state")
             return exits.Exit.TIMED_OUT
         state = waits or f"waiting for {place} to become active"
         if console.terminal or state != last_state:
@@ -103,7 +108,9 @@ def _wait(
 
 
 def _look(client: api_client.Client, accepted: programs.Switching) -> tuple[str, str]:
-    """Return the state of the instance and what it waits for. Raises `RefusedError` if the switchover was abandoned."""
+    """Return the state of the standby that is being activated, and a text that says what the switchover is waiting
+    for. Raises `RefusedError` if the coordinator has abandoned the switchover.
+    """
     try:
         view = fleet.describe_role(client, accepted.to)
     except errors.TiercastError as error:

@@ -21,13 +21,13 @@ LINK = "/session/link"
     "--print",
     "alone",
     is_flag=True,
-    help="Print the login link instead of opening it. The link works once, within a minute.",
+    help="Print the login link instead of opening it. The link can be used once and expires after a minute.",
 )
 @click.option(
     "--ca",
     metavar="FILE",
     type=click.Path(path_type=pathlib.Path, dir_okay=False),
-    help="Write the system's CA to FILE, so that you can add it to a browser, and exit.",
+    help="Write the system's CA certificate to FILE instead of opening the web UI. You can then import the certificate into a browser.",
 )
 @options.system
 def web(ca: pathlib.Path | None, *, alone: bool) -> int:

@@ -1,1 +1,1 @@
-"""Requests to the API over HTTPS, and their retries."""
+"""Sends requests to the API over HTTPS, and retries failed connections."""

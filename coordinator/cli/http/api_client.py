@@ -1,4 +1,6 @@
-"""Represents API requests and responses as values. `https` sends them, and tests use a fake client."""
+"""Defines the types of API requests and responses, and the interface of an API client. The module `https`
+implements the interface, and tests use a fake client.
+"""
 
 from collections.abc import Iterator, Mapping
 from typing import Protocol, TypeVar
@@ -22,8 +24,8 @@ _Shape = TypeVar("_Shape")
 
 
 class Problem(msgspec.Struct, frozen=True):
-    """The fields of a problem document (RFC 9457) that the command line uses. All are optional, because a proxy
-    may omit them.
+    """The fields of an API error response (an RFC 9457 problem document) that the command line uses. Every field is
+    optional, because an error may come from a proxy rather than from Tiercast.
     """
 
     code: str = "internal"
@@ -47,7 +49,9 @@ def code_of(error: errors.TiercastError) -> str:
 
 
 def unknown_field(error: errors.TiercastError) -> str | None:
-    """Return the request field that an older coordinator rejected as unknown, or None for any other error."""
+    """If the error says that an older coordinator does not know a request field, return the field's name. For any
+    other error, return None.
+    """
     cause = unsupported.recognise(error.message) if isinstance(error, ProblemError) else None
     return cause.name if cause is not None and cause.code is unsupported.Code.FIELD else None
 
@@ -71,18 +75,18 @@ def post(path: str, body: bytes, key: str) -> Ask:
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """A successful response. Errors are raised as exceptions."""
+    """A successful response from the API. An error response is raised as `ProblemError` instead."""
 
     status: int
     body: bytes
     as_of: str = ""
     """If no coordinator responded, the version and age of the cached data: `<generation>.<revision>, <seconds>`."""
     place: str = ""
-    """The server that answered."""
+    """The URL of the server that responded."""
     moved: str = ""
     """The server's current address, if the request was sent to a former one."""
     compatible: bool = False
-    """Whether that server is in the compatibility mode."""
+    """Whether the server that responded is in the compatibility mode."""
 
     def as_(self, shape: type[_Shape]) -> _Shape:
         """Decode the response body as the type `shape`. Raises `ProtocolError` if the body does not match that
@@ -93,7 +97,7 @@ class Answer(msgspec.Struct, frozen=True):
         except (msgspec.DecodeError, UnicodeDecodeError) as cause:
             raise errors.ProtocolError(
                 f"the system's response cannot be read: {redaction.reason(cause)}",
-                hint="check whether this command line is older than the system, and upgrade it if so",
+                hint="if this `tiercast` command is an older version than the system runs, upgrade the command",
             ) from cause
 
 
@@ -118,7 +122,7 @@ class Client(Protocol):
 
 
 def answered(status: int, body: bytes, as_of: str = "") -> Answer:
-    """Return a successful response. Raises `ProblemError` for an error status."""
+    """Convert an HTTP status and body to an `Answer`. Raises `ProblemError` if the status is 400 or higher."""
     if status < 400:
         return Answer(status, body, as_of)
     try:
@@ -130,15 +134,19 @@ def answered(status: int, body: bytes, as_of: str = "") -> Answer:
 
 
 def _explain_unknown_path(problem: Problem) -> Problem:
-    """Explain an unknown API path: either a name in the path is empty, or the system is older than this command
-    line.
+    """Replace an error about an unknown API path with its likely cause. Either the user gave an empty name, which
+    became part of the path, or the system is older than this `tiercast` command. Other errors are returned
+    unchanged.
     """
     cause = unsupported.recognise(problem.detail)
     if problem.code != errors.NotFoundError.code or cause is None or cause.code is not unsupported.Code.PATH:
         return problem
     if "//" in cause.name or cause.name.endswith("/"):
         return msgspec.structs.replace(
-            problem, code=errors.UsageError.code, detail="a name must not be empty", hint=""
+            problem,
+            code=errors.UsageError.code,
+            detail="a name in the command's arguments must not be empty",
+            hint="",
         )
     detail = "the system runs an older version that does not support this command"
     return msgspec.structs.replace(problem, detail=detail, hint=OLDER)

@@ -1,9 +1,11 @@
-"""An HTTPS client that uses only the standard library, so that a command starts in milliseconds.
+"""An HTTPS client for the API. The client uses only the standard library, so that a command starts in milliseconds.
 
-The client trusts only the context's CA. It tries the context's addresses in order, and moves on if a server
-cannot reach a coordinator. A change that got no response is never sent to another server automatically: its
-outcome is unknown, and the caller may repeat it with the same idempotency key. Refused connections are retried
-briefly (see `retry`).
+- The client trusts only the context's CA.
+- The client tries the context's addresses in order, and moves on to the next address if a server cannot reach a
+  coordinator.
+- If a request for a change gets no response, the client never sends it to another server automatically, because the
+  change may already have been made. The caller may repeat the request with the same idempotency key.
+- Refused connections are retried briefly (see `retry`).
 """
 
 import http.client
@@ -33,7 +35,9 @@ and the server. Later requests to that server skip the proxy.
 
 
 class _Connection(http.client.HTTPSConnection):
-    """Connects through the proxy of the environment, and directly if there is no proxy or the proxy fails."""
+    """An HTTPS connection that uses the proxy from the environment variables. If no proxy is set or the proxy
+    fails, it connects directly.
+    """
 
     def __init__(
         self, server: tuple[str, int], timeout_s: float, tls: ssl.SSLContext, environment: Mapping[str, str]
@@ -87,8 +91,11 @@ class HttpsClient:
         self.place = context.servers[0]
 
     def call(self, ask: api_client.Ask) -> api_client.Answer:
-        """Return the response of the first server that can reach a coordinator. If no server can, return a cached
-        response if a server has one, and otherwise raise the first error.
+        """Send a request to each server in turn, and return the response of the first server that can reach a
+        coordinator.
+
+        If no server can reach a coordinator, return a server's cached response. If there is no cached response
+        either, raise the first error.
         """
         lines: list[api_client.Answer | api_client.ProblemError] = []
         silence = self._silence(ask)
@@ -115,8 +122,8 @@ class HttpsClient:
         return lines[0]
 
     def follow(self, ask: api_client.Ask) -> Iterator[bytes]:
-        """Yield the lines of a stream from the first reachable server. The stream ends after `ask.timeout_s`
-        without data.
+        """Yield the lines of a streaming response from the first reachable server. If no data arrives for
+        `ask.timeout_s` seconds, raises `UnreachableError`.
         """
         silence = self._silence(ask)
         for connection in self._connections(ask, silence):
@@ -141,7 +148,9 @@ class HttpsClient:
         return _Silence(retry.Patience(self._clock, self._sleep, for_s))
 
     def _connections(self, ask: api_client.Ask, silence: "_Silence") -> Iterator[_Connection]:
-        """Yield a connection to each server in turn, and record the failures in `silence`."""
+        """Yield an open connection to each reachable server in turn. For each server that cannot be reached, record
+        the reason in `silence`.
+        """
         servers, reached = self._servers, False
         while servers:
             shut = []
@@ -181,8 +190,8 @@ class HttpsClient:
         return msgspec.structs.replace(answer, place=_place(connection), moved=moved, compatible=compatible)
 
     def _learned(self, moved: str) -> str:
-        """Use a server's new address for further requests. Returns the address, or an empty string if it is not
-        valid.
+        """Add the new address that a server has announced to the addresses for later requests. Return the new
+        address, or an empty string if it is missing or invalid.
         """
         try:
             present = address(moved) if moved else None
@@ -224,7 +233,9 @@ class _Silence:
         self._unknown_host = self._proxied = False
 
     def because(self, connection: _Connection, error: Exception) -> None:
-        """Record why a server failed. Only the last reason of each server is kept."""
+        """Record why the connection to a server failed. If the same server fails again, the newer reason replaces
+        the older one.
+        """
         self._reasons[_place(connection)] = connection.explain(error)
         self._proxied |= connection.proxy is not None
         self._unknown_host |= isinstance(error, socket.gaierror)
@@ -234,10 +245,10 @@ class _Silence:
         if self._proxied:
             hint = "check the proxy and the server; to connect without the proxy, add the server's address to NO_PROXY"
         elif self._unknown_host:
-            hint = "write an address such as https://10.1.0.11:8443; `tiercast context list` shows the known addresses"
+            hint = "check the host name, or use an address such as https://10.1.0.11:8443; `tiercast context list` shows the known addresses"
         else:
             hint = (
-                "check that the server is running; a start takes a few seconds. "
+                "check that the server is running; it needs a few seconds to start. "
                 "If its address has changed, run `tiercast context servers URL...`"
             )
         return errors.UnreachableError(f"no answer from {text}{self.patience.duration()}", hint=hint)
@@ -260,20 +271,20 @@ _OTHER_ADDRESS = frozenset({62, 64})  # X509_V_ERR_HOSTNAME_MISMATCH, X509_V_ERR
 
 def _hint(error: ssl.SSLCertVerificationError) -> str:
     if error.verify_code in {_NOT_YET_VALID, _EXPIRED}:
-        return "a clock is wrong: compare `date -u` on this machine and on the server"
+        return "a clock is wrong: compare the output of `date -u` on this machine and on the server"
     if error.verify_code in _OTHER_ADDRESS:
         return "the certificate is for another address; check that this is the address and port of a ws role (8443 by default)"
-    return "the certificate is not signed by the context's CA; this may be another system, or the system was initialised again"
+    return "the certificate is not signed by the context's CA; check whether the address belongs to another system, or whether the system was initialised again"
 
 
 def _pinned(ca: str) -> ssl.SSLContext:
-    """Return a TLS context that trusts only `ca`. This repeats `trust.tls.pinned_client_context` to avoid
-    importing cryptography.
+    """Return a TLS context that trusts only the CA certificate `ca`. This function duplicates
+    `trust.tls.pinned_client_context`, so that the command line does not have to import the `cryptography` package.
     """
     if not ca:
         raise errors.UsageError(
             "no CA certificate is configured for the system",
-            hint="use a context, or set TIERCAST_CA to a file",
+            hint="use a context, or set TIERCAST_CA to the path of the system's CA certificate",
         )
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -285,16 +296,17 @@ def _pinned(ca: str) -> ssl.SSLContext:
         TypeError,
     ) as error:  # UnicodeEncodeError, a ValueError, where the text is not ASCII
         raise errors.UsageError(
-            "the CA cannot be read",
+            "the system's CA certificate cannot be read",
             hint="the CA must be a certificate in PEM format, as `server init` writes it",
         ) from error
     return context
 
 
 def shows(servers: Sequence[str], ca: str) -> str:
-    """Return the first server that presents a certificate signed by this CA, without sending a request.
+    """Return the URL of the first reachable server, after verifying that `ca` has signed the server's certificate.
+    No HTTP request is sent.
 
-    Raises `IdentityError` if a server presents another certificate, and `UnreachableError` if none responds.
+    Raises `IdentityError` if the certificate cannot be verified, and `UnreachableError` if no server responds.
     """
     tls, silent = _pinned(ca), []
     for host, port in map(address, servers):
@@ -308,7 +320,8 @@ def shows(servers: Sequence[str], ca: str) -> str:
         finally:
             connection.close()
     raise errors.UnreachableError(
-        f"no answer from {'; '.join(silent)}", hint="nothing was changed; try again"
+        f"no answer from {'; '.join(silent)}",
+        hint="try again when a server is reachable; the context was not changed",
     )
 
 
@@ -318,7 +331,8 @@ def address(server: str) -> tuple[str, int]:
     endpoint = endpoints.parse(hosts, limits.PORT_WS)
     if scheme != "https" or endpoint is None or rest.strip("/"):
         raise errors.UsageError(
-            f"{endpoints.shown(server)} is not a valid address of a system", hint="write https://host:8443"
+            f"{endpoints.shown(server)} is not a valid address of a system",
+            hint="write the address in the form https://host:8443",
         )
     return endpoint.host.lower(), endpoint.port
 
@@ -345,5 +359,5 @@ def _reason(error: Exception) -> str:
 def _unknown(where: str, error: Exception) -> errors.UnknownOutcomeError:
     return errors.UnknownOutcomeError(
         f"{where} received the request but did not respond ({_reason(error)}); the change may or may not have been made",
-        hint="check `tiercast history` before you repeat it",
+        hint="check `tiercast history` before you repeat the command",
     )

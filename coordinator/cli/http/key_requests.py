@@ -1,4 +1,6 @@
-"""The requests for keys that the command line and the Python client share: pages, watches and lock queues."""
+"""Sends the key-value requests that both the command line and the Python client need: reading keys in pages,
+watching keys, and waiting for a lock.
+"""
 
 import base64
 import urllib.parse
@@ -15,7 +17,7 @@ POLL_S = 25.0
 
 
 def get(path: str, parameters: Mapping[str, object], *, patient: bool = True) -> api_client.Ask:
-    """Build a GET request with these query parameters."""
+    """Build a GET request to the key-value API with these query parameters."""
     query = {
         name: str(value).lower() if isinstance(value, bool) else value for name, value in parameters.items()
     }
@@ -25,7 +27,9 @@ def get(path: str, parameters: Mapping[str, object], *, patient: bool = True) ->
 def pages(
     client: api_client.Client, wanted: dict[str, Any], limit: int | None = None, revision: int = 0
 ) -> Iterator[tuple[kv.Ranged, bytes]]:
-    """Yield pages with up to `limit` keys in total, all read at the same revision."""
+    """Read the keys that the query `wanted` selects, and yield each page with its raw response body. All pages are
+    read at the same revision, and together they contain at most `limit` keys.
+    """
     left = limit
     while True:
         answer = client.call(get("keys", {"after": "", **wanted, "limit": left or 0, "revision": revision}))
@@ -38,8 +42,8 @@ def pages(
 
 
 def _following(wanted: dict[str, Any], last: kv.Item) -> dict[str, Any]:
-    """Return the query for the page that follows the item `last`. Once a page ends with a key that is not UTF-8,
-    all further queries use base64.
+    """Return the query for the next page of keys, given the last item of the current page. If the last item's key
+    is not UTF-8, this query and all later queries encode their keys as base64.
     """
     if wanted.get("encoding"):
         return {**wanted, "after": last.key}
@@ -52,7 +56,9 @@ def _following(wanted: dict[str, Any], last: kv.Item) -> dict[str, Any]:
 
 
 def poll(client: api_client.Client, key: str, revision: int, *, prefix: bool) -> kv.Watched:
-    """Wait for the changes from `revision` on. With revision 0, return the current revision immediately."""
+    """Send one long poll for the changes of a key or prefix, starting at `revision`. If `revision` is 0, the
+    response comes immediately and only reports the current revision.
+    """
     wanted = {"key": key, "prefix": prefix, "revision": revision, "wait": f"{POLL_S if revision else 0:g}s"}
     return client.call(get("watch", wanted, patient=False)).as_(kv.Watched)
 
@@ -73,26 +79,32 @@ def delivery(
 
 
 def queue_of(lock: str) -> str:
-    """Return the prefix of a lock's queue. Each waiter writes a leased key there, and the oldest key holds the lock."""
+    """Return the key prefix of a lock's queue. Each client that wants the lock writes a leased key with this
+    prefix, and the client with the oldest key holds the lock.
+    """
     return f"{lock.rstrip('/')}/"
 
 
 def ahead(client: api_client.Client, lock: str, revision: int) -> tuple[list[kv.Item], int]:
-    """Return the keys that joined a lock's queue before `revision`, and the revision at which they were read."""
+    """Return the keys that are ahead of the caller in a lock's queue, and the store revision at which they were
+    read. `revision` is the revision at which the caller joined the queue.
+    """
     read = [page for page, _ in pages(client, {"key": queue_of(lock), "prefix": True, "keys_only": True})]
     return [item for page in read for item in page.items if item.create_revision < revision], read[0].revision
 
 
 def await_turn(client: api_client.Client, queued: list[kv.Item], revision: int, wait_s: float) -> None:
-    """Wait until the last key of `queued` changes after `revision`, but no longer than `wait_s` seconds."""
+    """Wait until the key directly ahead of the caller in a lock's queue changes, but no longer than `wait_s`
+    seconds. `queued` and `revision` are the results of `ahead`.
+    """
     last = max(queued, key=lambda item: item.create_revision)
     wanted = {"key": last.key, "encoding": last.encoding, "revision": revision + 1, "wait": f"{wait_s:.1f}s"}
     client.call(get("watch", wanted, patient=False))
 
 
 def text_of(data: bytes) -> str | None:
-    """Decode a value, or return None if it must be sent as base64 because it is not UTF-8 or contains control
-    characters.
+    """Return a key's value as text for a JSON request. Return None if the value must be sent as base64 instead,
+    because it is not UTF-8 or contains too many control characters.
     """
     try:
         text = data.decode()
@@ -107,5 +119,5 @@ def coded(data: bytes) -> str:
 
 
 def key_bytes(item: kv.Item) -> bytes:
-    """Return the decoded key of an item."""
+    """Return the key of an API item as bytes, decoding it from base64 if necessary."""
     return base64.b64decode(item.key) if item.encoding == "base64" else item.key.encode()

@@ -23,14 +23,18 @@ class ProxyError(OSError):
 
 
 class Proxy(msgspec.Struct, frozen=True):
-    """A proxy setting. Messages show `label`, because the URL may contain a password."""
+    """The proxy that an environment variable specifies. Messages must show `label` rather than `url`, because the
+    URL may contain a password.
+    """
 
     variable: str
     url: str
 
     @property
     def label(self) -> str:
-        """The address of the proxy and the variable that names it."""
+        """A description of the proxy for messages: its address without credentials, and the environment variable
+        that specifies it.
+        """
         try:
             parts = self._parts()
         except ProxyError:
@@ -53,14 +57,14 @@ class Proxy(msgspec.Struct, frozen=True):
             with http.client.HTTPResponse(connection, method="CONNECT") as response:
                 response.begin()
             if response.status == http.HTTPStatus.PROXY_AUTHENTICATION_REQUIRED:
-                raise ProxyError("it requires a valid user name and password (status 407)")
+                raise ProxyError("the proxy requires a valid user name and password (status 407)")
             if not 200 <= response.status < 300:
-                raise ProxyError(f"it did not open the connection (status {response.status})")
+                raise ProxyError(f"the proxy did not open the connection (status {response.status})")
             on_failure.pop_all()
         return connection
 
     def _parts(self) -> urllib.parse.SplitResult:
-        malformed = ProxyError("its address must have the form http://host:port")
+        malformed = ProxyError("the proxy's address must have the form http://host:port")
         try:
             parts = urllib.parse.urlsplit(self.url if "://" in self.url else f"http://{self.url}")
             if (
@@ -77,7 +81,9 @@ class Proxy(msgspec.Struct, frozen=True):
 
 
 def choose(environment: Mapping[str, str], host: str) -> Proxy | None:
-    """Return the proxy for a host, or None for a direct connection. A proxy is never used for this machine itself."""
+    """Return the proxy to use for a host, or None for a direct connection. A proxy is never used for localhost or a
+    loopback address.
+    """
     variable = next((name for name in VARIABLES if environment.get(name, "").strip()), None)
     if variable is None:
         return None
@@ -89,7 +95,9 @@ def choose(environment: Mapping[str, str], host: str) -> Proxy | None:
 
 
 def _matches(entry: str, host: str) -> bool:
-    """Return whether an entry of NO_PROXY covers a host: `*`, a domain with its subdomains, an address or a network."""
+    """Return whether an entry of NO_PROXY matches a host. An entry is `*`, a domain (which includes its
+    subdomains), an IP address or a network.
+    """
     if entry == "*":
         return True
     try:

@@ -1,7 +1,7 @@
 """Receives the identity provider's redirect on the loopback interface during `tiercast login --sso`.
 
-The listener accepts only the redirect of its own login. It logs nothing, because the address contains the
-authorization code.
+The listener accepts only the redirect that belongs to the login in progress. The listener logs nothing, because the
+redirect's URL contains the authorization code.
 """
 
 import contextlib
@@ -20,7 +20,9 @@ _UNKNOWN = "This address does not belong to the login that is in progress."
 
 
 class Listener(socketserver.ThreadingTCPServer):
-    """Listens on 127.0.0.1, and passes the query of each redirect that `accept` approves to `deliver`."""
+    """An HTTP server on 127.0.0.1 that waits for the login redirect. If the callback `accept` returns true for a
+    redirect's query string, the server passes the query string to the callback `deliver`.
+    """
 
     allow_reuse_address = True
     daemon_threads = True  # browsers open spare connections, on which they may never send a request

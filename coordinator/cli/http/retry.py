@@ -1,7 +1,8 @@
-"""Retries refused connections briefly, because the web server restarts when a revision adds a role to its worker
-process.
+"""Retries refused connections to the API for a short time.
 
-A retry happens only before the first byte of a request is sent, so no request is sent twice.
+A connection can be refused during normal operation, because the web role restarts when a revision adds a role to
+the same worker process. A retry happens only before the first byte of a request is sent, so no request is sent
+twice.
 """
 
 import ssl
@@ -15,7 +16,9 @@ PASSING = (ConnectionRefusedError, ConnectionResetError, ssl.SSLEOFError)
 
 
 class Patience:
-    """Limits the retries of one request. `for_s` is 0 if the caller does its own retries."""
+    """Limits how long the connection attempts for one request may continue. `for_s` is the limit in seconds, and is
+    0 if the caller does its own retries.
+    """
 
     def __init__(self, clock: effects.Clock, sleep: Callable[[float], None], for_s: float) -> None:
         self._clock = clock
@@ -33,7 +36,9 @@ class Patience:
         return True
 
     def duration(self) -> str:
-        """Return how long the attempts took, for the error message, or an empty string after a single attempt."""
+        """Return a suffix for the error message that says how long the connection was attempted. If there was only
+        one attempt, return an empty string.
+        """
         if self.tries == 1:
             return ""
         return f", tried for {durations.written(self._clock.monotonic() - self._begun)}"

@@ -42,11 +42,11 @@ def _stored(environment: Mapping[str, str], name: str, server: str) -> contexts.
     if not known.contexts:
         raise errors.UsageError(
             f"no system is configured: there is no context in {place}",
-            hint="run `tiercast server init`, or copy that file from the machine on which it was run",
+            hint="run `tiercast server init`, or copy the contexts file from the machine on which the system was initialised",
         )
     raise errors.UsageError(
         f"there is no context {name!r} (known contexts: {', '.join(sorted(known.contexts))})",
-        hint="tiercast context use NAME",
+        hint="run `tiercast context use NAME` to select one of the known contexts",
     )
 
 

@@ -1,4 +1,6 @@
-"""Formats artifacts, their use by site, and the versions that roles run."""
+"""Formats artifacts for the terminal: the list of artifacts, the sites that use an artifact, and the artifact
+versions that roles run.
+"""
 
 from collections.abc import Mapping, Sequence
 
@@ -26,7 +28,7 @@ def listing(stored: Sequence[artifacts.Artifact]) -> list[str]:
 
 
 def sites(uses: Sequence[artifacts.SiteUse]) -> list[str]:
-    """Return the table of an artifact's sites. Sites that still wait for the artifact come first."""
+    """Return a table of the sites that use an artifact. Sites that are still waiting for the artifact come first."""
     ordered = sorted(uses, key=lambda use: (not use.waiting, use.site))
     rows = [
         (use.site, _counted(use.counts, name_states=True), _counted(use.waiting), use.detail)
@@ -36,7 +38,7 @@ def sites(uses: Sequence[artifacts.SiteUse]) -> list[str]:
 
 
 def versions(counts: artifacts.Versions) -> str:
-    """Summarise the versions that the roles run, as in `shop/2: 243 roles; shop/1: 5 offline, 2 fell back`."""
+    """Summarise how many roles run each artifact, as in `shop/2: 243 roles; shop/1: 5 offline, 2 fell back`."""
     return "; ".join(f"{name}: {_counted(by_state)}" for name, by_state in counts.items())
 
 

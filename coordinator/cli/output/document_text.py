@@ -1,7 +1,8 @@
-"""Writes a document as text, with sections and keys in their standard order and names in the order of the input.
+"""Formats a configuration document as YAML or JSON.
 
-PyYAML's writer is not used, because it escapes emoji and tabs and takes ten times as long. Any YAML reader reads
-the text back as the same data.
+Sections and fields are written in their standard order. The names that the user has chosen, such as those of sites
+and roles, stay in the order of the input. PyYAML's writer is not used, because it escapes emoji and tabs and takes
+ten times as long. Any YAML parser reads the output back as the same data.
 """
 
 import re
@@ -19,7 +20,7 @@ _UNSEEN = (
     "\x00-\x08\x0b-\x1f\x7f-\xa0\xad\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff\ufff0-\uffff"
     "\U0010f900-\U0010f90f"
 )
-"""Characters that are invisible or that a reader takes for a line break. They are written as escapes."""
+"""The characters that are written as escapes, because they are invisible or a YAML parser treats them as line breaks."""
 _ESCAPED = re.compile(f'["\\\\\t\n{_UNSEEN}]')
 _NOT_IN_BLOCK = re.compile(f"[{_UNSEEN}]")
 _SHORT = {'"': '\\"', "\\": "\\\\", "\t": "\\t", "\n": "\\n", "\r": "\\r"}
@@ -38,7 +39,9 @@ def json_text(document: model.Document) -> str:
 
 
 def _ordered(document: model.Document) -> dict[str, Any]:
-    """Return the document as plain data without defaults, in the order in which the structs declare their fields."""
+    """Convert a document to dictionaries and lists, and omit the fields that have their default values. Fields are
+    in the order in which the document's types declare them.
+    """
     plain: dict[str, Any] = msgspec.to_builtins(
         document if isinstance(document, source.SourceDocument) else upgrade.printable(document)
     )
@@ -49,7 +52,7 @@ def _ordered(document: model.Document) -> dict[str, Any]:
 
 
 def _map(value: Mapping[str, Any], margin: str) -> Iterator[str]:
-    """Yield the lines of a map."""
+    """Yield the YAML lines of a mapping, each indented by `margin`."""
     for key, item in value.items():
         written = _word(key)
         head = f"{margin}{written}:" if len(written) <= _KEY_CHARACTERS else f"{margin}? {written}\n{margin}:"
@@ -67,7 +70,9 @@ def _list(value: Sequence[Any], margin: str) -> Iterator[str]:
 
 
 def _after(head: str, value: Any, margin: str) -> Iterator[str]:  # noqa: ANN401 plain data of any shape
-    """Yield the lines of a value that follows a key or dash."""
+    """Yield the YAML lines of a value. `head` is the text that introduces the value, which is either a key with its
+    colon or the dash of a list item.
+    """
     if isinstance(value, dict) and value:
         yield head
         yield from _map(value, margin + _STEP)
@@ -86,8 +91,8 @@ def _fits_a_line(values: Sequence[Any]) -> bool:
 
 
 def _block(text: str, margin: str) -> str:
-    """Format a literal block. Its header records leading spaces and trailing line breaks, which are otherwise
-    invisible.
+    """Format a multi-line string as a YAML literal block (`|`). The block's header gets the indicators that
+    preserve leading spaces and trailing line breaks.
     """
     indentation = str(len(_STEP)) if text.lstrip("\n")[0] in " \t" else ""
     ending = "" if not text.endswith("\n") else "\n"

@@ -10,7 +10,9 @@ from coordinator.config.changes import rendering
 
 
 class InvalidError(errors.TiercastError):
-    """The document is invalid. The validation errors are printed instead of a message."""
+    """The document is invalid. The command line prints each validation error with its source line, followed by a
+    summary.
+    """
 
     code = "invalid"
 
@@ -24,8 +26,8 @@ class InvalidError(errors.TiercastError):
 
 
 class ForbiddenError(InvalidError):
-    """The document is valid, but a change rule rejects it. The findings list the violated rules with their manual
-    steps.
+    """The document is valid, but changing the running system to it would violate a change rule. `findings` lists
+    each violated rule with the steps that make the change by hand.
     """
 
     code = "refused"
@@ -37,8 +39,8 @@ class ForbiddenError(InvalidError):
 
 
 def lines(items: Sequence[faults.Finding], texts: Mapping[str, str]) -> str:
-    """Format every validation error and warning. Include its source line if the file's text is known or the
-    server has sent the line.
+    """Format validation errors and warnings for the terminal. Each one includes its source line if `texts` contains
+    the file's text or the server has sent the line.
     """
     return "\n".join(_rendered(finding, texts.get(finding.file, "")) for finding in items)
 

@@ -1,4 +1,4 @@
-"""Prints a plan or a difference with colours, followed by the command that shows what was omitted."""
+"""Prints a plan or a diff in colour. If the text was shortened, also prints the command that shows all of it."""
 
 import re
 
@@ -21,7 +21,9 @@ step. Released coordinators write `hot` instead of `reload`.
 
 
 def say(console: session.Session, text: str, left_out: int = 0, whole: str = "") -> None:
-    """Print a plan or difference to standard output. `whole` is the command that shows it in full."""
+    """Print a plan or a diff to standard output. If `left_out` items were omitted from the text, suggest the
+    command `whole`, which shows everything.
+    """
     console.say(text, paint=_painted)
     _hint(console, left_out, whole)
 

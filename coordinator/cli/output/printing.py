@@ -1,7 +1,8 @@
-"""Formats responses as tables, JSON, YAML or names. JSON output is the API's own response, so its fields are stable.
+"""Formats API responses as tables, JSON, YAML or lists of names. JSON output is the API's own response, so its
+fields are stable.
 
-Columns are aligned with spaces. In a pipe each row is one line, so that any tool can process it. On a terminal a table is
-fitted to the width of the window without breaking words.
+Table columns are aligned with spaces. If stdout is a pipe, each row is one line, so that other tools can process
+the table. If stdout is a terminal, the table is fitted to the width of the window without breaking words.
 """
 
 import datetime as dt
@@ -25,7 +26,9 @@ DIGEST_CHARACTERS = 12
 
 
 def output(*forms: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """Return the option `-o` with these formats. The first format is the default."""
+    """Return a decorator that adds the option `-o`, which chooses one of these output formats. The first format is
+    the default.
+    """
     return click.option(
         "-o",
         "--output",
@@ -63,10 +66,11 @@ def table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
 
 
 def table_rows(head: Sequence[str], rows: Sequence[Sequence[str]], indent: int = 0) -> list[list[str]]:
-    """Return the lines of the header and of each row, fitted to the terminal's width minus `indent` columns.
+    """Format a table, and return one list of lines for the header and for each row. The table is fitted to the
+    terminal's width minus `indent` columns.
 
-    If a table is too wide, its last column is wrapped. If that leaves too little space, the columns that do not
-    fit are printed below their row as `name: value`.
+    If the table is too wide, its last column is wrapped. If too little space remains for wrapping, the columns that
+    do not fit are printed below their row as `name: value`.
     """
     cells = [list(head), *([session.clean(cell).replace("\n", " ") or EMPTY for cell in row] for row in rows)]
     widths = [max(len(row[index]) for row in cells) for index in range(len(head))]

@@ -52,7 +52,9 @@ def described(console: session.Session, view: programs.RoleDescribed) -> Iterato
 
 
 def state_of(role: base.RoleView) -> str:
-    """Return the state of a role, with the same word for rejected parameters as `tiercast roles`."""
+    """Return the state to display for a role: `refused` if the role has rejected its parameters, as in `tiercast
+    roles`, and the role's health otherwise.
+    """
     return "refused" if role.refused else role.health
 
 
@@ -63,7 +65,7 @@ def restarts(view: programs.RoleDescribed) -> str:
 
 
 def ending(one: programs.Exit) -> str:
-    """Format one exit, as in `exited with status 1 after 3.2 s: crash`."""
+    """Describe how a role's program exited, as in `exited with status 1 after 3.2 s: crash`."""
     how = "ended"
     if one.signal:
         how = f"ended by {one.signal}"

@@ -1,7 +1,8 @@
 """Summarises the status of a system of any size on one screen.
 
-Sites that have not converged are listed with the servers that delay them. Converged sites are counted, and offline sites
-share one line. This module only formats a response; it sends no requests and prints nothing.
+Each site that has not converged is listed, together with the servers that delay it. Converged sites are only
+counted, and all offline sites are named on a single line. This module only formats a response; it sends no requests
+and prints nothing.
 """
 
 from collections.abc import Iterable, Iterator
@@ -25,7 +26,9 @@ _WORST_FIRST = (
 
 
 def overall(view: base.StatusView) -> tuple[str, str]:
-    """Return the state and the server counts for the headline, which include the canaries of a staged rollout."""
+    """Return the overall state and the server counts for the first line of `tiercast status`. The counts include
+    the servers that already have the revision of a staged rollout.
+    """
     active, staged = view.rollout, view.next_revision
     if active is None:
         return "", ""
@@ -47,7 +50,9 @@ def away(site: base.SiteView) -> bool:
 
 
 def site_rows(view: base.StatusView, *, every: bool) -> list[tuple[str, str, str, str]]:
-    """Return a row for each site, worst first. In a large system, converged sites are omitted unless `every` is set."""
+    """Return a table row for each site that is not offline, with the worst state first. If there are more than
+    `SITES_SHOWN` sites, converged sites are omitted unless `every` is set.
+    """
     sites = [site for site in view.sites if not away(site)]
     if len(view.sites) > SITES_SHOWN and not every:
         sites = [site for site in sites if site.sync != "converged"]
@@ -65,7 +70,9 @@ def _site_row(site: base.SiteView) -> tuple[str, str, str, str]:
 
 
 def server_rows(view: base.StatusView) -> list[tuple[str, str, str, str, str]]:
-    """Return rows for the servers that are not ready, are offline in a reachable site, or have a warning."""
+    """Return table rows for the servers that need attention. A server is included if it is not ready, if it has a
+    warning, or if it is offline while the rest of its site is reachable.
+    """
     late = [
         (blocking.server, blocking.sync, blocking.site, durations.written(blocking.since_s), blocking.reason)
         for blocking in _waited(view)[:NAMED]
@@ -75,7 +82,7 @@ def server_rows(view: base.StatusView) -> list[tuple[str, str, str, str, str]]:
 
 
 def _waited(view: base.StatusView) -> list[base.Blocking]:
-    """Return the servers that delay a rollout, starting with those in a staged rollout."""
+    """Return the servers that a rollout is waiting for. The servers that delay a staged rollout come first."""
     if view.rollout is None:
         return []
     following, gone = view.next_revision, {site.site for site in view.sites if away(site)}
@@ -99,7 +106,9 @@ def _span(server: base.ServerView) -> str:
 
 
 def remarks(view: base.StatusView, *, every: bool) -> Iterator[str]:
-    """Yield the lines that follow the tables."""
+    """Yield the notes that `tiercast status` prints below its tables, for example about offline sites, failed jobs
+    and freezes.
+    """
     settled = [site for site in view.sites if site.sync == "converged"]
     if len(view.sites) > SITES_SHOWN and settled and not every:
         count = sum(sum(site.counts.values()) for site in settled)
@@ -159,7 +168,7 @@ def _failed_jobs(view: base.StatusView) -> Iterator[str]:
 
 def _compatibility(view: base.StatusView) -> Iterator[str]:
     if view.compatibility:
-        yield f"compatibility mode {view.compatibility} is on; to review the switch, run `tiercast compat off --dry-run`"
+        yield f"compatibility mode {view.compatibility} is on; to see what turning it off would change, run `tiercast compat off --dry-run`"
 
 
 def hold_lines(held: Iterable[holds.Hold]) -> Iterator[str]:
@@ -171,11 +180,14 @@ def hold_lines(held: Iterable[holds.Hold]) -> Iterator[str]:
 
 
 def unnamed(view: base.StatusView) -> str:
-    """Return a line that says how many more servers have problems than the tables show. Servers of offline sites
-    are not included in that number. A limited account receives no such table, so the line refers it to the list.
+    """Return a line that counts the servers that have problems but did not fit into the status table. Servers at
+    offline sites are not counted.
+
+    An account that is limited to some sites receives no table of servers. For such an account, the line suggests
+    `tiercast status --not-converged` instead.
     """
     if view.rollout is None and any(site.sync != "converged" and not away(site) for site in view.sites):
-        return "for the servers and the reasons, see `tiercast status --not-converged`"  # a limited account
+        return "to list the servers that have not converged, with the reasons, run `tiercast status --not-converged`"  # a limited account
     counted = [one for one in (view.rollout, view.next_revision) if one is not None]
     late = sum(one.asked - one.ready for one in counted) if view.rollout else 0
     gone = sum(sum(site.counts.values()) for site in view.sites if away(site)) if late else 0

@@ -24,7 +24,9 @@ _WORDS = {
 
 
 def lines(console: session.Session, view: traces.TraceView) -> list[str]:
-    """Return the steps on the rollout's slowest path, followed by a table of sites."""
+    """Format a rollout's trace as two tables: the steps on the path to the slowest server, and the timing of each
+    site.
+    """
     head = f"revision {view.version.revision}  {console.coloured(view.state)} after {_ms(view.total_ms)}"
     steps = [
         (step.tier, step.name, _WORDS.get(step.what, step.what), _ms(step.took_ms)) for step in view.critical
@@ -49,8 +51,10 @@ def _ms(took_ms: float) -> str:
 
 
 def otlp(view: traces.TraceView) -> str:
-    """Return the trace for a collector's `/v1/traces`. All times use the coordinator's clock, with the steps of a
-    path placed one after another.
+    """Format a rollout's trace as OTLP JSON, which can be posted to `/v1/traces` of an OpenTelemetry collector.
+
+    All timestamps are based on the coordinator's clock. Each step starts at the time when the previous step on the
+    same path ends.
     """
     scope = {"name": "tiercast", "version": program.VERSION}
     spans = {"scopeSpans": [{"scope": scope, "spans": list(_spans(view))}]}

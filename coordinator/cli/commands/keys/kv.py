@@ -1,7 +1,7 @@
-"""Defines `tiercast kv`, which reads, writes and watches the users' own keys and leases.
+"""Defines `tiercast kv`, which reads, writes and watches the keys that users store, and manages their leases.
 
-A name that starts with `/` is an absolute key, and any other name is relative to `/kv/`. Values are printed byte
-for byte. A newline is added only on a terminal or between several values.
+A key name that starts with `/` is absolute. Any other key name is relative to `/kv/`. Values are printed byte for
+byte. A newline is added after a value only on a terminal or between several values.
 """
 
 import pathlib
@@ -21,7 +21,9 @@ from coordinator.host import command_group
 from coordinator.support import decoding, redaction
 
 SHOWN_CHARACTERS = 60  # longest value shown in a table
-_PREFIX = click.option("--prefix", is_flag=True, help="Use all keys that start with KEY.")
+_PREFIX = click.option(
+    "--prefix", is_flag=True, help="Treat KEY as a prefix, and act on all keys that start with it."
+)
 _STRUCTURED = ("json", "yaml")
 
 
@@ -29,7 +31,7 @@ _STRUCTURED = ("json", "yaml")
 def kv() -> None:
     """Read, write, watch and lock keys in the coordinator's key-value store.
 
-    Reads and writes are linearizable.
+    Reads and writes at the coordinator are linearizable, so a read always sees every write that finished before it.
     """
 
 
@@ -47,7 +49,7 @@ for _command in (kv_lock.lock, kv_copy.export, kv_copy.import_):
     default=None,
     help="Read the keys as they were at this store revision.",
 )
-@click.option("--keys-only", is_flag=True, help="No values.")
+@click.option("--keys-only", is_flag=True, help="Print only the keys, without their values.")
 @kv_published.local
 @options.system
 @printing.output("plain", "table", "value", "name", "json", "yaml")
@@ -63,14 +65,18 @@ def get(  # noqa: PLR0913 one for each option
 ) -> int:
     """Read one key, or all keys with a prefix.
 
-    A single key is printed as its value, and several keys as a table. `--prefix` without KEY reads all keys. `-o
-    value > FILE` saves a value byte for byte. The exit code is 1 if the key does not exist.
+    For a single key, the command prints only the value. With --prefix, the command prints a table of keys and
+    values. To read all keys, give --prefix without KEY. To save a value byte for byte, use `-o value > FILE`. If
+    you read a single key that does not exist, the exit code is 1.
 
-    With --local, a published key is read from this server's own copy, which needs no token and no network.
+    With --local, the command reads a published key from the local server's copy, and needs neither a token nor a
+    network connection.
     """
     console = session.current()
     if not key and not prefix:
-        raise errors.UsageError("no key was specified", hint="to read all keys: tiercast kv get --prefix")
+        raise errors.UsageError(
+            "no key was specified", hint="name a key, or run `tiercast kv get --prefix` to read all keys"
+        )
     if socket is None:
         wanted = {"key": key, "prefix": prefix, "keys_only": keys_only}
         pages = key_requests.pages(console.client(), wanted, limit, rev or 0)
@@ -112,7 +118,10 @@ def _row(item: apitypes_kv.Item) -> tuple[str, ...]:
 @click.argument("key")
 @click.argument("value", required=False)
 @click.option(
-    "--lease", type=click.IntRange(min=0), default=0, help="Delete the key when this lease expires."
+    "--lease",
+    type=click.IntRange(min=0),
+    default=0,
+    help="Attach the key to the lease with this ID, so that the key is deleted when the lease expires.",
 )
 @click.option("--if-absent", is_flag=True, help="Write only if the key does not exist.")
 @click.option(
@@ -137,11 +146,12 @@ def put(  # noqa: PLR0913 one for each option
 ) -> int:
     """Set the value of a key.
 
-    If VALUE is `-` or missing, it is read from standard input. If --if-absent or --if-revision does not hold,
-    nothing is changed and the exit code is 4.
+    If VALUE is `-` or is omitted, the value is read from standard input. If the condition of --if-absent or
+    --if-revision is not met, nothing is changed and the exit code is 4.
 
-    With --wait, the command returns when every reachable server has stored the published key, and names the servers
-    that have not. The exit code is 6 if a reachable server is still missing after the timeout.
+    With --wait, the command waits until every reachable server has stored the published key, and lists the servers
+    that have not stored it. If a reachable server still has not stored the key after the timeout, the exit code is
+    6.
     """
     console = session.current()
     if if_absent and if_revision is not None:
@@ -170,8 +180,8 @@ def put(  # noqa: PLR0913 one for each option
 
 
 def _put_if(console: session.Session, put: dict[str, Any], revision: int) -> api_client.Answer:
-    """Write the key if it has this revision, where 0 means that it does not exist. Raises `ConflictError`
-    otherwise.
+    """Write a key only if it was last modified at `revision`. A `revision` of 0 requires that the key does not
+    exist. Raises `ConflictError` if the condition is not met.
     """
     encoding, key = put.pop("encoding", ""), put["key"]
     content = {
@@ -186,7 +196,8 @@ def _put_if(console: session.Session, put: dict[str, Any], revision: int) -> api
         item = next((item for response in done.responses for item in response.items), None)
         state = "the key does not exist" if item is None else f"the key has revision {item.mod_revision}"
         raise errors.ConflictError(
-            f"nothing was changed: {state}", hint="read the current value with `tiercast kv get KEY -o json`"
+            f"nothing was changed, because the condition of the write does not hold: {state}",
+            hint="read the current value with `tiercast kv get KEY -o json`",
         )
     return answer
 
@@ -201,7 +212,9 @@ def delete(key: str, form: str, *, prefix: bool, yes: bool) -> int:
     """Delete one key, or all keys with a prefix, and print how many were deleted."""
     console = session.current()
     if not key and not prefix:
-        raise errors.UsageError("no key was specified", hint="to delete all keys: tiercast kv del --prefix")
+        raise errors.UsageError(
+            "no key was specified", hint="name a key, or run `tiercast kv del --prefix` to delete all keys"
+        )
     if prefix and not yes and not console.confirmed(f"delete every key that starts with {key or '/kv/'}?"):
         console.message("nothing was deleted")
         return exits.Exit.INTERRUPTED
@@ -218,12 +231,16 @@ def delete(key: str, form: str, *, prefix: bool, yes: bool) -> int:
 @options.system
 @printing.output("plain", *_STRUCTURED)
 def txn(source: str, form: str, *, detailed_exitcode: bool) -> int:
-    """Run a transaction: several operations at one revision, under conditions.
+    """Run several key operations atomically, depending on conditions.
 
-    The input is JSON of the form {"compare": [], "success": [], "failure": []}. For example: {"compare": [{"key":
-    "lock", "target": "version", "relation": "=", "number": 0}], "success": [{"op": "put", "key": "lock", "value":
-    "me"}], "failure": [{"op": "get", "key": "lock"}]}. The exit code is 0 for either branch, unless
-    --detailed-exitcode is given.
+    The input is JSON of the form {"compare": [], "success": [], "failure": []}. If all conditions in `compare` are
+    true, the operations in `success` run. If any condition is false, the operations in `failure` run. All
+    operations of a transaction take effect at the same store revision. The exit code is 0 whichever list of
+    operations runs, unless you give --detailed-exitcode.
+
+    The following transaction creates the key `lock` if the key does not exist, and reads the key otherwise:
+    {"compare": [{"key": "lock", "target": "version", "relation": "=", "number": 0}], "success": [{"op": "put",
+    "key": "lock", "value": "me"}], "failure": [{"op": "get", "key": "lock"}]}
     """
     console = session.current()
     try:
@@ -236,7 +253,8 @@ def txn(source: str, form: str, *, detailed_exitcode: bool) -> int:
         ) from error
     except (msgspec.DecodeError, decoding.NotTextError) as error:
         raise errors.UsageError(
-            f"{source} is not a JSON object: {redaction.reason(error)}", hint="tiercast kv txn --help"
+            f"{source} is not a JSON object: {redaction.reason(error)}",
+            hint="run `tiercast kv txn --help` to see the format of a transaction",
         ) from None
     answer = kv_requests.post(console, "txn", content)
     done = answer.as_(apitypes_kv.Done)
@@ -264,25 +282,31 @@ def _branch(done: apitypes_kv.Done) -> Iterator[str]:
 @kv.command(cls=kv_programs.Command)
 @click.argument("key", default="")
 @_PREFIX
-@click.option("--rev", type=click.IntRange(min=0), default=0, help="Start at this store revision.")
+@click.option(
+    "--rev", type=click.IntRange(min=0), default=0, help="Report the changes from this store revision on."
+)
 @kv_published.local
 @options.system
 @printing.output("plain", "json")
 def watch(key: str, rev: int, form: str, *, prefix: bool, socket: str | None) -> int:
     """Print every change of a key, or run COMMAND for each change.
 
-    The watch runs until you press Ctrl-C, and it misses no change while the coordinator restarts. COMMAND runs
-    for one change at a time. It receives the new value on standard input, or the whole change with `-o json`. Its
-    environment contains TIERCAST_EVENT (`put` or `delete`), TIERCAST_KEY and TIERCAST_REVISION. If COMMAND fails,
-    the watch stops with the same exit code. If the watch is stopped, COMMAND is stopped with all the processes
-    that it started.
+    The watch runs until you press Ctrl-C. A restart of the coordinator does not make the watch miss any change.
 
-    With --local, published keys are watched on this server. A local watch always reports the latest value, but it may
-    skip values that were replaced quickly or while the server was offline.
+    COMMAND runs for one change at a time. COMMAND receives the key's new value on standard input, or the whole
+    change as JSON if you give `-o json`. The environment of COMMAND contains TIERCAST_EVENT (`put` or `delete`),
+    TIERCAST_KEY and TIERCAST_REVISION. If COMMAND fails, the watch stops and exits with the exit code of COMMAND.
+    If you stop the watch, COMMAND and all the processes that it started are stopped too.
+
+    With --local, the command watches the local server's copy of the published keys. A local watch always reports
+    the latest value of a key. However, a local watch may skip a value that was overwritten quickly, or that was
+    overwritten while the server was offline.
     """
     console = session.current()
     if not key and not prefix:
-        raise errors.UsageError("no key was specified", hint="to watch all keys: tiercast kv watch --prefix")
+        raise errors.UsageError(
+            "no key was specified", hint="name a key, or run `tiercast kv watch --prefix` to watch all keys"
+        )
     program = kv_programs.program()
     if not program:
         click.get_current_context().with_resource(console.streaming())
@@ -308,8 +332,8 @@ def watch(key: str, rev: int, form: str, *, prefix: bool, socket: str | None) ->
 def _events(
     console: session.Session, key: str, revision: int, *, prefix: bool, reread: bool
 ) -> Iterator[apitypes_kv.Event]:
-    """Yield the changes that the coordinator reports. If `reread` is set and some changes are no longer stored,
-    yield the current keys instead.
+    """Yield the changes of a key or prefix as the coordinator reports them. If some changes were missed because
+    they are no longer stored, and `reread` is set, yield the keys' current values in their place.
     """
     for report in kv_requests.changes(console, key, revision, prefix=prefix):
         yield from report.events
@@ -324,8 +348,8 @@ def _events(
 def _current(
     console: session.Session, key: str, revision: int, *, prefix: bool
 ) -> tuple[apitypes_kv.Event, ...]:
-    """Return the current keys as events, to replace changes that are no longer stored. A missing single key
-    becomes a deletion.
+    """Return the current values of the watched keys as `put` events, for a watch that has missed changes. If the
+    watch is for a single key that no longer exists, return a `delete` event.
     """
     pages = key_requests.pages(console.client(), {"key": key, "prefix": prefix})
     items = [item for page, _ in pages for item in page.items]
@@ -371,9 +395,10 @@ def lease() -> None:
 @options.system
 @printing.output("plain", *_STRUCTURED)
 def grant(ttl: float, form: str) -> int:
-    """Create a lease and print its id.
+    """Create a lease and print its ID.
 
-    The lease expires when it has not been renewed for TTL, such as 30s or 5m.
+    TTL is the lease's time to live, such as 30s or 5m. The lease expires if it is not renewed within its time to
+    live.
     """
     console = session.current()
     answer = kv_requests.post(console, "leases", {"ttl_s": ttl})
@@ -383,12 +408,12 @@ def grant(ttl: float, form: str) -> int:
 
 @lease.command("keep-alive")
 @click.argument("number", metavar="LEASE", type=click.IntRange(min=1))
-@click.option("--once", is_flag=True, help="Renew only once.")
+@click.option("--once", is_flag=True, help="Renew the lease once, and then exit.")
 @options.system
 def keep_alive(number: int, *, once: bool) -> int:
     """Keep renewing a lease until you press Ctrl-C.
 
-    The lease is renewed after each third of its TTL.
+    The command renews the lease each time that a third of the lease's time to live has passed.
     """
     console = session.current()
     try:

@@ -1,7 +1,8 @@
 """Defines `tiercast kv export` and `kv import`, which copy keys as JSON lines.
 
-Each line is `{"key": ..., "value": ...}`, in base64 if the key or value is not text. The whole file is validated
-before anything is written, and a key is overwritten only if it has not changed since the user confirmed.
+Each line is `{"key": ..., "value": ...}`. If the key or the value is not text, both are encoded as base64. An
+import validates the whole file before it writes anything. An import overwrites a key only if the key has not
+changed since the user confirmed the import.
 """
 
 import base64
@@ -29,7 +30,7 @@ AREA: Final = b"/kv/"  # the prefix of relative keys
 
 
 class Line(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """One line of an export. The items of the key-value API have the same fields."""
+    """One line of a `tiercast kv export` file. The items that the key-value API returns have the same fields."""
 
     key: str
     value: str = ""
@@ -37,7 +38,9 @@ class Line(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
 
 
 class Pair(msgspec.Struct, frozen=True):
-    """A key to write, with the revision that it had when it was compared, or 0 if it did not exist."""
+    """A key and value to import. `found` is the key's revision at the time when the import compared the key with
+    the file, or 0 if the key did not exist.
+    """
 
     key: bytes
     value: bytes
@@ -48,10 +51,10 @@ class Pair(msgspec.Struct, frozen=True):
 @click.argument("prefix", default="")
 @options.system
 def export(prefix: str) -> int:
-    """Print keys as JSON lines for `tiercast kv import`.
+    """Print keys and their values as JSON lines, which `tiercast kv import` can read.
 
-    Without PREFIX, all keys are printed. All keys are read at the same revision. Keys that are attached to a
-    lease are skipped, because they expire with the lease.
+    If you omit PREFIX, all keys are printed. The export is consistent, because all keys are read at the same store
+    revision. Keys that are attached to a lease are skipped, because they expire with the lease.
     """
     console = session.current()
     wanted = {"key": key_requests.coded(prefix.encode()), "prefix": True, "encoding": "base64"}
@@ -64,7 +67,7 @@ def export(prefix: str) -> int:
             count += 1
             console.raw(msgspec.json.encode(_line(key_requests.key_bytes(item), item.data)).decode() + "\n")
     left = f"; skipped {printing.count(leased, 'key')} attached to a lease" if leased else ""
-    console.message(f"{printing.count(count, 'key')}{left}")
+    console.message(f"exported {printing.count(count, 'key')}{left}")
     return exits.Exit.OK
 
 
@@ -76,7 +79,8 @@ def export(prefix: str) -> int:
 def import_(source: str, *, dry_run: bool, yes: bool) -> int:
     """Write the keys from a file that `tiercast kv export` created.
 
-    The command asks for confirmation before it overwrites a key. Keys that are not in the file are not changed.
+    The import asks for confirmation before it overwrites existing keys. Keys that are not in the file are not
+    changed.
     """
     console = session.current()
     if source == "-":
@@ -96,7 +100,7 @@ def import_(source: str, *, dry_run: bool, yes: bool) -> int:
         console.message(f"  {wording.and_more(len(changed) - NAMED)}")
     if dry_run:
         return exits.Exit.OK
-    if changed and not yes and not console.confirmed("overwrite them?"):
+    if changed and not yes and not console.confirmed("overwrite these keys?"):
         console.message("nothing was written")
         return exits.Exit.INTERRUPTED
     written = 0
@@ -118,14 +122,16 @@ def _line(key: bytes, value: bytes) -> Line:
 
 
 def _read(source: BinaryIO) -> list[Pair]:
-    """Parse an export. Raises `UsageError` with the number of the first invalid line."""
+    """Parse a file that `tiercast kv export` wrote. If the file is invalid, raises `UsageError` with the number of
+    the first invalid line.
+    """
     data = source.read(FILE_BYTES + 1)
     if len(data) > FILE_BYTES:
-        raise errors.UsageError(f"the file is too large (limit {FILE_BYTES} bytes)")
+        raise errors.UsageError(f"the file to import is too large (limit {FILE_BYTES} bytes)")
     try:
         text = decoding.document(data)
     except decoding.NotTextError as error:
-        raise errors.UsageError(f"the file is {error.message}", hint=error.hint) from None
+        raise errors.UsageError(f"the file to import is {error.message}", hint=error.hint) from None
     found: dict[bytes, Pair] = {}
     for number, line in enumerate(text.split("\n"), 1):
         if not line.strip():
@@ -133,7 +139,7 @@ def _read(source: BinaryIO) -> list[Pair]:
         pair = _parsed(line, number)
         key = _checked(pair.key, number)
         if key in found:
-            raise errors.UsageError(f"line {number} repeats the key {_name(pair.key)}")
+            raise errors.UsageError(f"line {number} of the file repeats the key {_name(pair.key)}")
         found[key] = pair
     return list(found.values())
 
@@ -147,12 +153,12 @@ def _parsed(line: str, number: int) -> Pair:
             key, value = one.key.encode(), one.value.encode()
     except binascii.Error:
         raise errors.UsageError(
-            f"line {number} is invalid: its key or value is not base64",
+            f"line {number} of the file is invalid: its key or value is not base64",
             hint="omit `encoding` if the key and value are plain text",
         ) from None
     except (msgspec.MsgspecError, ValueError) as error:
         raise errors.UsageError(
-            f"line {number} is invalid: {redaction.reason(error)}",
+            f"line {number} of the file is invalid: {redaction.reason(error)}",
             hint="use the format that `tiercast kv export` writes",
         ) from None
     if len(value) > limits.STORE_VALUE_BYTES:
@@ -163,12 +169,12 @@ def _parsed(line: str, number: int) -> Pair:
 
 
 def _checked(name: bytes, number: int) -> bytes:
-    """Return the absolute key for a name. Raises `UsageError`, `NotAllowedError` or `TooLargeError`, as the
-    coordinator would.
+    """Validate the key name on line `number` of an import file, and return the absolute key. For an invalid name,
+    raises the same error as the coordinator would: `UsageError`, `NotAllowedError` or `TooLargeError`.
     """
     key = name if name.startswith(b"/") else AREA + name
     if key == AREA:
-        raise errors.UsageError(f"line {number} has an empty key")
+        raise errors.UsageError(f"line {number} of the file has an empty key")
     if not key.startswith(AREA):
         raise errors.NotAllowedError(
             f"the key {_name(key[:NAMED_BYTES])!r} on line {number} is not below /kv/",
@@ -177,7 +183,7 @@ def _checked(name: bytes, number: int) -> bytes:
     if len(key) > limits.STORE_KEY_BYTES:
         raise errors.TooLargeError(
             f"the key on line {number} is too long: {len(key)} bytes (limit {limits.STORE_KEY_BYTES})",
-            hint="the length includes the prefix /kv/",
+            hint="shorten the key; the prefix /kv/ counts towards its length",
         )
     return key
 
@@ -205,7 +211,9 @@ def _batches(pairs: Iterable[Pair]) -> Iterator[tuple[Pair, ...]]:
 
 
 def _compared(console: session.Session, pairs: Sequence[Pair]) -> tuple[list[Pair], list[Pair]]:
-    """Return the keys that do not exist yet, and the keys whose stored value differs."""
+    """Compare the keys of an import with the store. Return two lists: the keys that do not exist yet, and the keys
+    whose stored value differs from the file.
+    """
     fresh: list[Pair] = []
     changed: list[Pair] = []
     for batch in _batches(pairs):
@@ -226,7 +234,10 @@ def _compared(console: session.Session, pairs: Sequence[Pair]) -> tuple[list[Pai
 
 
 def _write(console: session.Session, batch: Sequence[Pair], before: int) -> None:
-    """Write one batch. Raises `ConflictError` if one of its keys has changed since it was compared."""
+    """Write one batch of imported keys in a transaction. Raises `ConflictError` if one of the keys has changed
+    since the import compared it with the file. `before` is the number of keys already written, for the error
+    message.
+    """
     wanted = {
         "compare": [
             {"key": key_requests.coded(one.key), "target": "mod", "number": one.found} for one in batch
@@ -238,8 +249,8 @@ def _write(console: session.Session, batch: Sequence[Pair], before: int) -> None
     }
     if not _txn(console, wanted).succeeded:
         raise errors.ConflictError(
-            f"a key was changed during the import; the import stopped after writing {before} of the keys",
-            hint="run the import again; it skips the keys that are already written",
+            f"another client changed a key during the import, so the import stopped after writing {before} of the keys",
+            hint="run the import again; keys that were already written are skipped",
         )
 
 

@@ -1,8 +1,13 @@
 """Defines `tiercast kv lock`, which runs a command while holding a lock.
 
-Each waiter writes a leased key below KEY, and the oldest of these keys holds the lock. `etcdctl lock` and etcd's
-client libraries use the same scheme, so they share these locks. Unless this process dies, the command and its
-descendants exit before the lease can expire, and the lock is released only after they have exited.
+Each client that wants the lock writes a key with a lease below the lock's name. The client with the oldest key
+holds the lock. `etcdctl lock` and etcd's client libraries use the same scheme, so they share the locks with this
+command.
+
+Unless the `tiercast` process itself dies, two guarantees hold:
+
+- The user's command and its descendants exit before the lease can expire.
+- The lock is released only after the command and its descendants have exited.
 """
 
 import contextlib
@@ -29,11 +34,13 @@ _GONE: Final = frozenset({exits.Exit.NO_COORDINATOR, exits.Exit.TIMED_OUT})
 
 
 class _LostError(errors.ConflictError):
-    """The lease has expired, or the key was deleted."""
+    """The lock was lost, because its lease has expired or its key was deleted."""
 
 
 class _Lease:
-    """The lease of one lock request, together with its key in the lock's queue."""
+    """The lease of one client that holds or waits for a lock, together with the key that marks the client's place
+    in the lock's queue.
+    """
 
     def __init__(self, console: session.Session, key: str, ttl_s: float) -> None:
         self._console = console
@@ -66,12 +73,12 @@ class _Lease:
         except (api_client.ProblemError, errors.UnreachableError, errors.UnknownOutcomeError) as error:
             code = api_client.code_of(error)
             if code == errors.NotFoundError.code:
-                raise _LostError("its lease has expired") from error
+                raise _LostError("the lock's lease has expired") from error
             if exits.of_code(code) not in _GONE:
                 raise
             return
         if not items or items[0].create_revision != self.revision:
-            raise _LostError("its key was deleted")
+            raise _LostError("the lock's key was deleted")
         self.until = begun + self.ttl_s
 
     def _asked(self, ask: api_client.Ask) -> api_client.Answer:
@@ -86,8 +93,8 @@ class _Lease:
 
 
 class _Deadline:
-    """Stops the command before the lease expires, with SIGTERM and then SIGKILL, even while a request is
-    blocking.
+    """Stops the user's command with SIGTERM and then SIGKILL before the lock's lease expires. Timer threads send
+    the signals, so a blocked renewal request cannot delay them.
     """
 
     def __init__(self, command: user_command.UserCommand) -> None:
@@ -96,8 +103,8 @@ class _Deadline:
         self.passed = False
 
     def set(self, left_s: float, grace_s: float) -> None:
-        """Kill the command in `left_s` seconds, and send it SIGTERM `grace_s` seconds earlier. The new deadline
-        replaces the previous one.
+        """Schedule SIGKILL for the command in `left_s` seconds, and SIGTERM `grace_s` seconds before the SIGKILL.
+        Any signals that were scheduled earlier are cancelled.
         """
         self.clear()
         terminate = threading.Timer(max(0.0, left_s - grace_s), self._ask)
@@ -123,7 +130,7 @@ class _Deadline:
     type=options.Duration(),
     default="30s",
     show_default=True,
-    help="Keep the lock for this long if this process is killed. Must be at least 5s.",
+    help="Set the time to live of the lock, which is how long the lock stays taken if this process is killed. The minimum is 5s.",
 )
 @click.option(
     "--timeout",
@@ -135,13 +142,15 @@ class _Deadline:
 def lock(key: str, ttl: float, timeout: float | None) -> int:
     """Run COMMAND while holding the lock KEY.
 
-    Other callers wait and get the lock in the order in which they asked. The exit code is that of COMMAND. The
-    lock is released only after COMMAND and the processes that it started have stopped; if COMMAND exits on its
-    own, a daemon that started its own session keeps running.
+    If the lock is taken, the callers wait and get the lock in the order in which they requested it. `tiercast kv
+    lock` exits with the exit code of COMMAND. The lock is released only after COMMAND and the processes that it
+    started have stopped. However, if COMMAND exits on its own, a daemon that COMMAND started in a separate session
+    keeps running after the lock is released.
 
-    If the lock cannot be renewed, COMMAND is stopped (SIGTERM, then SIGKILL) before another holder can start, and
-    the exit code is 4. The environment of COMMAND contains TIERCAST_LOCK_KEY and TIERCAST_LOCK_REVISION, which
-    increases with every holder. `etcdctl lock` uses the same locks.
+    If the lock cannot be renewed, COMMAND is stopped (SIGTERM, then SIGKILL) before another caller can get the
+    lock, and the exit code is 4. The environment of COMMAND contains TIERCAST_LOCK_KEY and TIERCAST_LOCK_REVISION.
+    TIERCAST_LOCK_REVISION is greater for each new holder of the lock. `tiercast kv lock` and `etcdctl lock` share
+    the same locks.
     """
     console, words = session.current(), kv_programs.program()
     if not key.strip("/"):
@@ -162,8 +171,8 @@ def lock(key: str, ttl: float, timeout: float | None) -> int:
 
 
 def _wait(console: session.Session, key: str, lease: _Lease, deadline_s: float | None) -> None:
-    """Wait until this lease's key is the oldest in the queue. Raises `_LostError` if the lease expires, and
-    `TimedOutError` if the lock is still taken after the timeout.
+    """Wait until this client holds the lock, which is when its key is the oldest in the lock's queue. Raises
+    `_LostError` if the client's lease expires, and `TimedOutError` if the lock is still taken at the deadline.
     """
     announced: str | None = None
     while True:
@@ -181,8 +190,8 @@ def _wait(console: session.Session, key: str, lease: _Lease, deadline_s: float |
             )
             if left_s <= 0:
                 raise errors.TimedOutError(
-                    f"{key} is still locked",
-                    hint=blocker or "`tiercast kv lease list` shows who holds its lease",
+                    f"{key} is still locked after the timeout",
+                    hint=blocker or "run `tiercast kv lease list` to see who holds the lock's lease",
                 )
             key_requests.await_turn(console.client(), before, revision, left_s)
         except (api_client.ProblemError, errors.UnreachableError) as error:
@@ -192,7 +201,7 @@ def _wait(console: session.Session, key: str, lease: _Lease, deadline_s: float |
             console.sleep(kv_requests.AGAIN_S)
         lease.renew()
         if console.clock.monotonic() >= lease.until:
-            raise _LostError("its lease has expired")
+            raise _LostError("the lock's lease has expired")
 
 
 def _ordinary_keys(key: str, queued: list[apitypes_kv.Item]) -> str:
@@ -203,7 +212,7 @@ def _ordinary_keys(key: str, queued: list[apitypes_kv.Item]) -> str:
     if not ordinary:
         return ""
     return (
-        f"the lock {key} is blocked by ordinary keys below its name: {wording.listing(ordinary)}; "
+        f"the lock {key} is blocked by ordinary keys below its name, which have no lease and never expire: {wording.listing(ordinary)}; "
         "choose a lock name that has no keys below it, or delete those keys"
     )
 
@@ -211,7 +220,9 @@ def _ordinary_keys(key: str, queued: list[apitypes_kv.Item]) -> str:
 def _watched(
     console: session.Session, command: user_command.UserCommand, lease: _Lease, deadline: _Deadline
 ) -> int:
-    """Renew the lease until the command and its descendants have exited. Raises the errors of `renew`."""
+    """Keep renewing the lock's lease until the user's command and its descendants have exited, and return the
+    command's exit status. Raises `TiercastError` if the lock is lost or a renewal is rejected.
+    """
     until = 0.0
     while True:
         now = console.clock.monotonic()
@@ -242,7 +253,7 @@ def _run(console: session.Session, key: str, words: tuple[str, ...], lease: _Lea
             deadline.clear()
     if lost or deadline.passed:
         raise errors.ConflictError(
-            f"the lock {key} was lost: {lost or 'no coordinator renewed it'}",
+            f"the lock {key} was lost: {lost or 'no coordinator renewed its lease in time'}",
             hint="the command has been stopped; run it again if its work is incomplete",
         )
     return kv_programs.exit_code(code)

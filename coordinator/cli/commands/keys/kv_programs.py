@@ -1,7 +1,7 @@
-"""Parses the command after `--` for `kv lock` and `kv watch`, forwards signals to the command, and runs it when a
-key changes.
+"""Handles the user's command that follows `--` in `kv lock` and `kv watch`: parses it, forwards signals to it, and
+runs it when a watched key changes.
 
-Keys and values reach the command only through its environment and standard input, never as arguments.
+Keys and values reach the user's command only through its environment and standard input, never as arguments.
 """
 
 import contextlib
@@ -23,7 +23,9 @@ SIGNALLED = 128  # a shell reports 128 plus the signal's number for a killed pro
 
 
 class Command(click.Command):
-    """A click command that leaves everything after `--` unparsed. `program` returns those words."""
+    """A click command that does not parse the arguments after `--`. The function `program` returns the unparsed
+    arguments.
+    """
 
     usage = "[-- COMMAND...]"
 
@@ -39,7 +41,7 @@ class Command(click.Command):
 
 
 class Runner(Command):
-    """A click command that requires a command after `--`."""
+    """A click command that fails with a usage error unless the user gives a program to run after `--`."""
 
     usage = "-- COMMAND..."
 
@@ -50,17 +52,20 @@ class Runner(Command):
 
 
 def program() -> tuple[str, ...]:
-    """Return the words after `--`, or an empty tuple if there are none."""
+    """Return the user's command, which consists of the arguments after `--`. Return an empty tuple if no command
+    was given.
+    """
     found: tuple[str, ...] = click.get_current_context().meta[__name__]
     return found
 
 
 @contextlib.contextmanager
 def passing_signals(command: user_command.UserCommand, *, terminal: bool) -> Iterator[list[int]]:
-    """Forward the signals that this process receives to the command, and yield the list of those signals.
+    """Forward SIGTERM, SIGHUP and SIGINT to the user's command during the `with` block. Yields a list to which each
+    received signal is appended.
 
-    SIGHUP goes only to the command's main process, which may treat it as a reload. Ctrl-C is not forwarded on a
-    terminal, because the terminal already sends it to the whole process group.
+    SIGHUP goes only to the command's main process, which may treat it as a request to reload. On a terminal, SIGINT
+    is not forwarded, because the terminal already sends Ctrl-C to the whole process group.
     """
     received: list[int] = []
 
@@ -98,15 +103,17 @@ def _handled(handler: Callable[[int, FrameType | None], None], *numbers: signal.
 
 
 def exit_code(returned: int) -> int:
-    """Return the exit code that a shell would report for this status."""
+    """Convert a subprocess's return code to the exit code that a shell would report, which is 128 plus the signal
+    number for a killed process.
+    """
     return returned if returned >= 0 else SIGNALLED - returned
 
 
 def run_for(
     console: session.Session, words: Sequence[str], event: apitypes_kv.Event, *, structured: bool
 ) -> int:
-    """Run the command with one change as its input. Returns its exit code, or 128 plus the signal that this
-    process received.
+    """Run the user's command for one change of a watched key, and return the command's exit code. If `tiercast`
+    receives a signal while the command runs, return 128 plus the signal number instead.
     """
     key = os.fsdecode(key_requests.key_bytes(event.item).replace(b"\0", b"\\x00"))
     variables = {

@@ -20,10 +20,22 @@ NAMED = 20  # servers in one message
 
 
 def local(command: Callable[..., int]) -> Callable[..., int]:
-    """Add `--local` and `--dir`. The command receives `socket`, which is None if neither option is given."""
+    """Add the options `--local` and `--dir` to a command. The command receives the path of the server agent's
+    socket as `socket`, or None if neither option is given.
+    """
 
-    @click.option("--local", "is_local", is_flag=True, help="Use this server's copy of the published keys.")
-    @click.option("--dir", "directory", default=None, help="The server's directory. It implies --local.")
+    @click.option(
+        "--local",
+        "is_local",
+        is_flag=True,
+        help="Read from the local server's copy of the published keys instead of from the coordinator.",
+    )
+    @click.option(
+        "--dir",
+        "directory",
+        default=None,
+        help="Read from the local server whose data is in this directory. This option implies --local.",
+    )
     @functools.wraps(command)
     def wrapped(*, is_local: bool, directory: str | None, **arguments: object) -> int:
         is_local |= directory is not None
@@ -34,16 +46,21 @@ def local(command: Callable[..., int]) -> Callable[..., int]:
 
 
 def wait(command: Callable[..., int]) -> Callable[..., int]:
-    """Add `--wait` and `--timeout`. The command receives `wait_s`, which is None if neither option is given."""
+    """Add the options `--wait` and `--timeout` to a command. The command receives the number of seconds to wait as
+    `wait_s`, or None without `--wait`.
+    """
 
     @click.option(
-        "--wait", "waits", is_flag=True, help="Wait until every reachable server has the published key."
+        "--wait",
+        "waits",
+        is_flag=True,
+        help="Wait until every reachable server has stored the new value. The key must be a published key.",
     )
     @click.option(
         "--timeout",
         type=options.Duration(),
         default=None,
-        help="Stop waiting after this time [default: 60s].",
+        help="With --wait, stop waiting for the servers after this time [default: 60s].",
     )
     @functools.wraps(command)
     def wrapped(*, waits: bool, timeout: float | None, **arguments: object) -> int:
@@ -57,7 +74,7 @@ def wait(command: Callable[..., int]) -> Callable[..., int]:
 def reject_revision(revision: int | None) -> None:
     if revision:
         raise errors.UsageError(
-            "--rev cannot be used with --local, because a server keeps only the latest keys",
+            "--rev cannot be used with --local, because a server keeps only the latest value of each key",
             hint="omit --local to read the history from the coordinator",
         )
 
@@ -65,13 +82,13 @@ def reject_revision(revision: int | None) -> None:
 def page(
     socket: str, key: str, limit: int | None, *, prefix: bool, keys_only: bool
 ) -> tuple[kv.Ranged, bytes]:
-    """Read keys from this server's copy, and return them as one page in the API's format. Warn if the copy is
-    stale.
+    """Read published keys from the local server's copy, and return them in the same format as a page from the API.
+    Print a warning if the copy is stale.
     """
     keys = local_socket.read(socket, key, prefix=prefix)
     if keys.age_s > limits.STALE_S:
         session.current().message(
-            f"this server's copy is from revision {keys.revision}, and was last confirmed {durations.written(keys.age_s)} ago"
+            f"this server's copy of the keys is from revision {keys.revision}, and was last confirmed to be current {durations.written(keys.age_s)} ago"
         )
     items = tuple(
         msgspec.structs.replace(item, value="") if keys_only else item for item in keys.items[:limit]
@@ -83,7 +100,9 @@ def page(
 def events(
     console: session.Session, socket: str, key: str, *, prefix: bool
 ) -> Iterator[tuple[kv.Event, object]]:
-    """Yield each change to this server's copy from now on, together with its representation for `-o json`."""
+    """Yield each future change to the local server's copy of the published keys. Each change is paired with the
+    object that `-o json` prints for it.
+    """
     known: dict[bytes, kv.Item] | None = None
     for changes in local_socket.watch(
         socket, key, prefix=prefix, on_outage=lambda reason: console.progress(f"{reason}; retrying")
@@ -101,7 +120,9 @@ def events(
 
 
 def _missed(known: dict[bytes, kv.Item], reset: kv.LocalChanges) -> list[kv.Event]:
-    """Return what changed while the server agent was restarting."""
+    """Return the key changes that a local watch missed while the server agent was restarting, by comparing the
+    `known` keys with the complete list in `reset`.
+    """
     current = {key_requests.key_bytes(event.item): event for event in reset.events}
     deleted = (
         kv.Event(
@@ -114,19 +135,19 @@ def _missed(known: dict[bytes, kv.Item], reset: kv.LocalChanges) -> list[kv.Even
 
 
 def check(console: session.Session, key: str) -> None:
-    """Fail before anything is written if the key is not published."""
+    """Raise an error if the key is not published. `kv put --wait` calls this function before it writes the key."""
     key_requests.delivery(console.client(), key, 1, 0.0, console.clock.monotonic)
 
 
 def await_delivery(console: session.Session, key: str, done: kv.Done, wait_s: float, form: str) -> int:
-    """Wait for the servers, print the outcome, and return the exit code."""
+    """Wait until the reachable servers have stored a newly written key, print the result, and return the exit code."""
     if form == "plain":
         console.say(f"revision {done.revision}")
     try:
         state = key_requests.delivery(console.client(), key, done.revision, wait_s, console.clock.monotonic)
     except errors.TiercastError:
         console.message(
-            f"the key was written at revision {done.revision}, but its delivery could not be checked"
+            f"the key was written at revision {done.revision}, but its delivery to the servers could not be checked"
         )
         raise
     whole: dict[str, Any] = msgspec.structs.asdict(done) | {"delivery": state}

@@ -1,4 +1,4 @@
-"""Sends the writes and watches of the `tiercast kv` commands through a session."""
+"""Sends the write and watch requests of the `tiercast kv` commands to the coordinator."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -14,7 +14,7 @@ AGAIN_S = 1.0
 
 
 def post(console: session.Session, path: str, parameters: dict[str, Any] | None = None) -> api_client.Answer:
-    """Send a change. The body is empty if `parameters` is None."""
+    """Send a POST request to the key-value API. If `parameters` is None, the request has no body."""
     body = b"" if parameters is None else msgspec.json.encode(parameters)
     ask = api_client.post(f"{key_requests.KV}/{path}", body, console.random.token(16))
     return console.client().call(ask)
@@ -23,7 +23,9 @@ def post(console: session.Session, path: str, parameters: dict[str, Any] | None 
 def changes(
     console: session.Session, key: str, revision: int, *, prefix: bool
 ) -> Iterator[apitypes_kv.Watched]:
-    """Yield changes until interrupted, without missing any while the coordinator restarts."""
+    """Yield batches of key changes until the user interrupts the command. If the coordinator restarts, the watch
+    resumes without missing a change.
+    """
     client = console.client()
     while True:
         try:

@@ -1,7 +1,8 @@
-"""Runs a user's command for `kv lock` and `kv watch`, and stops it together with every process that it started.
+"""Runs a user's command for `kv lock` and `kv watch`, and stops the command together with every process that it
+started.
 
-The command stays in the caller's process group, so it can use the terminal. This process adopts the command's orphans
-while the command runs, so a descendant is still found after its parent has exited.
+The command stays in the process group of `tiercast`, so the command can use the terminal. While the command runs,
+`tiercast` adopts its orphaned descendants, so that a descendant can still be found after its parent has exited.
 """
 
 import contextlib
@@ -37,11 +38,12 @@ class UserCommand:
         self._send(self._members(), number)
 
     def wait(self, timeout_s: float | None = None) -> int:
-        """Wait for the command to exit, stop the processes that it left behind, and return its exit status.
+        """Wait for the command to exit, stop the processes that it left behind, and return the command's exit
+        status.
 
-        Those processes get SIGTERM, and SIGKILL after `limits.STOP_TIMEOUT_S`. If the command exited on its own,
-        a daemon that moved to its own session keeps running. Raises `subprocess.TimeoutExpired`, after which
-        `wait` can be called again.
+        The remaining processes get SIGTERM, and then SIGKILL after `limits.STOP_TIMEOUT_S`. If the command exited
+        on its own, a daemon that it started in a separate session keeps running. If `timeout_s` passes first,
+        raises `subprocess.TimeoutExpired`, and the caller can call `wait` again.
         """
         deadline = None if timeout_s is None else time.monotonic() + timeout_s
         self.reap()
@@ -64,7 +66,7 @@ class UserCommand:
         self.send_signal(signal.SIGKILL)
 
     def reap(self) -> None:
-        """Reap the adopted processes that have exited."""
+        """Reap the command's orphaned descendants that have exited, so that they do not remain as zombies."""
         foreign = self._other_children - _left_running
         for pid in process_tree.exited_children() - foreign - {self.process.pid}:
             _left_running.discard(pid)

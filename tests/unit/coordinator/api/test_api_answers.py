@@ -58,8 +58,8 @@ def test_a_finding_of_a_new_severity_is_read():
             "not_found",
             "the system runs an older version that does not support this command",
         ),
-        ("/api/admin/v1/cfg/roles//logs", "usage", "a name must not be empty"),
-        ("/api/admin/v1/cfg/servers/", "usage", "a name must not be empty"),
+        ("/api/admin/v1/cfg/roles//logs", "usage", "a name in the command's arguments must not be empty"),
+        ("/api/admin/v1/cfg/servers/", "usage", "a name in the command's arguments must not be empty"),
     ],
 )
 def test_a_path_that_a_server_lacks_is_explained_to_people(path, code, told):

@@ -125,11 +125,11 @@ def test_a_page_of_the_history_is_bounded() -> None:
         (lambda: built("UPLOAD", raw(media_type="image/png")), "media_type", "media type 'image/png'"),
         (lambda: built("UPLOAD", raw(media_type="")), "media_type", "media type 'none'"),
         (lambda: built("ENROLL", raw()), "media_type", "media type 'application/yaml'"),
-        (lambda: built("PLAN", given({"source": {}})), "usage", "but it has 0"),
+        (lambda: built("PLAN", given({"source": {}})), "usage", "but it contains 0"),
         (
             lambda: built("APPLY", given({"source": {"draft": "d-1", "revision": 4}})),
             "usage",
-            "but it has 2",
+            "but it contains 2",
         ),
         (
             lambda: built("APPLY", raw(if_match="abc")),

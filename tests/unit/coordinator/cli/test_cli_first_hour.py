@@ -81,7 +81,7 @@ def test_a_name_in_place_of_an_address_is_told_what_to_write(monkeypatch: pytest
     monkeypatch.setattr(https, "_pinned", lambda _ca: None)
     with pytest.raises(errors.UnreachableError) as told:
         https.HttpsClient(contexts.Context("c1", "ca")).call(api_client.Ask(path="/"))
-    assert told.value.hint.startswith("write an address such as https://10.1.0.11:8443")
+    assert told.value.hint.startswith("check the host name, or use an address such as https://10.1.0.11:8443")
 
 
 def test_a_file_that_does_not_exist_is_told_before_the_missing_confirmation(

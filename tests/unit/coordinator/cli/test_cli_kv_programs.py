@@ -160,7 +160,7 @@ def test_a_command_is_ended_once_its_lock_is_lost(driven: terminal.Terminal) -> 
     }
     ended = "import time; time.sleep(60)"
     done = driven.run("kv", "lock", "job", "--ttl", "5s", *script(ended))
-    assert (done.exit, "its key was deleted" in done.talk) == (4, True)
+    assert (done.exit, "the lock's key was deleted" in done.talk) == (4, True)
     assert driven.run("kv", "lock", "job").exit == 64
     assert driven.run("kv", "lock", "job", "--ttl", "2s", "--", "true").exit == 64
 
@@ -244,16 +244,19 @@ def test_an_import_names_what_it_would_overwrite_and_asks(driven: terminal.Termi
     put = driven.system.request(Verb.KV_TXN)
     assert [(one.key, one.number) for one in put.compare] == [(coded(b"b"), 4)]
     changed = driven.run("kv", "import", "--yes", stdin=lines)
-    assert (changed.exit, "changed during the import" in changed.talk) == (4, True)
+    assert (changed.exit, "changed a key during the import" in changed.talk) == (4, True)
 
 
 @pytest.mark.parametrize(
     ("data", "told"),
     [
         (b'{"key": "a"}\nnothing\n', "line 2"),
-        (b'{"key": "a"}\n{"key": "a"}\n', "line 2 repeats the key"),
-        (b'{"key": "a"}\n{"key": "/kv/a"}\n', "line 2 repeats the key"),
-        (b'{"key": "_", "encoding": "base64"}', "line 1 is invalid: its key or value is not base64"),
+        (b'{"key": "a"}\n{"key": "a"}\n', "line 2 of the file repeats the key"),
+        (b'{"key": "a"}\n{"key": "/kv/a"}\n', "line 2 of the file repeats the key"),
+        (
+            b'{"key": "_", "encoding": "base64"}',
+            "line 1 of the file is invalid: its key or value is not base64",
+        ),
         (b'{"key": "/kv/"}', "empty key"),
         (b'{"key": ""}', "empty key"),
         (b'{"key": "a", "value": "\xff"}', "UTF-8"),

@@ -111,7 +111,9 @@ def test_a_role_that_does_not_come_back_is_the_last_one(driven: terminal.Termina
     done = driven.run("restart", "web1", "web2", "web3")
     assert done.exit == 5
     assert "error: web1 on n1 failed after the restart: exited with status 1" in done.talk
-    assert "hint: tiercast describe web1" in done.talk  # it answers for a program that has never run too
+    assert (
+        "hint: run `tiercast describe web1`" in done.talk
+    )  # it answers for a program that has never run too
     assert done.talk.endswith("not restarted: web2, web3\n")
     assert [verb for verb, _ in driven.system.asked].count(Verb.RESTART) == 1
 

@@ -55,7 +55,7 @@ START = "import sys; from coordinator.cli import start; start.main()"
             "drain n1",
             "unknown command 'drain'",
             (
-                "move its roles to another server in the document with `tiercast edit`; while it is offline, "
+                "to empty a server, move its roles to another server in the document with `tiercast edit`; while the server is offline, "
                 "use `tiercast maintenance SERVER --until 2h`"
             ),
         ),

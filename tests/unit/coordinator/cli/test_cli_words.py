@@ -134,8 +134,8 @@ def test_a_file_that_is_not_utf8_is_shown_where(folder: pathlib.Path) -> None:
 @pytest.mark.parametrize(
     ("words", "told"),
     [
-        (("plan",), "specify exactly one document"),
-        (("apply", "a.yaml", "--draft", "d-1", "--yes"), "specify exactly one document"),
+        (("plan",), "needs exactly one document"),
+        (("apply", "a.yaml", "--draft", "d-1", "--yes"), "needs exactly one document"),
         (("plan", "nowhere.yaml"), "cannot read nowhere.yaml"),
         (("upload",), "FILES is missing"),
         (("apply", "42", "--yes", "--timeout", "soon"), "not a duration"),

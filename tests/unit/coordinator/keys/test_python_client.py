@@ -156,3 +156,19 @@ def test_wait_follows_the_stages_and_then_the_servers():
 def test_importing_the_client_loads_no_heavy_library():
     code = "import sys, tiercast; print(*{'asyncio', 'anyio', 'aiohttp', 'click', 'cryptography', 'yaml'} & set(sys.modules))"
     assert subprocess.check_output([sys.executable, "-c", code], text=True).strip() == ""
+
+
+@pytest.mark.parametrize(
+    "value", [b"x" * (2 * 1024 * 1024), "é" * (1024 * 1024)], ids=["bytes", "text counted as UTF-8"]
+)
+def test_an_oversized_put_names_the_value_and_sends_nothing(value):
+    api = Api({"revision": 7})
+    with pytest.raises(
+        errors.TooLargeError, match=r"^the value is too large: 2097152 bytes \(limit 1572864\)$"
+    ):
+        client_of(api).put("a", value)
+    assert not api.asks
+
+
+def test_a_put_of_the_largest_value_is_sent():
+    assert client_of(Api({"revision": 7})).put("a", b"x" * 1572864) == 7
