@@ -45,8 +45,8 @@ class Client:
 
         `ca` is the path of a PEM file. If no coordinator responds, a request is retried for `retry` seconds.
         """
-        given = {selection.CA: os.fspath(ca), selection.TOKEN: token}
-        environment = {**os.environ, **{name: value for name, value in given.items() if value}}
+        overrides = {selection.CA: os.fspath(ca), selection.TOKEN: token}
+        environment = {**os.environ, **{name: value for name, value in overrides.items() if value}}
         addresses = servers if isinstance(servers, str) else ",".join(servers)
         self._system, self._retry_s = selection.system(environment, context, addresses), retry
         self._api = transport.Transport(https.HttpsClient(self._system), retry)

@@ -37,7 +37,7 @@ class Lease:
         if self._until - _now() < ttl_s / 2:  # the grant took long, so most of that time was not the lease's
             self._until = _now() + ttl_s
             api.post(f"{key_requests.KV}/leases/{self.id}/keepalive")
-        threading.Thread(target=self._keep, name=f"tiercast lease {self.id}", daemon=True).start()
+        threading.Thread(target=self._keep_alive, name=f"tiercast lease {self.id}", daemon=True).start()
 
     @property
     def alive(self) -> bool:
@@ -67,7 +67,7 @@ class Lease:
         with contextlib.suppress(errors.TiercastError):
             self._prompt.post(f"{key_requests.KV}/leases/{self.id}/revoke")
 
-    def _keep(self) -> None:
+    def _keep_alive(self) -> None:
         due = self._until - self.ttl_s + self.ttl_s / RENEWALS
         while not self.wait_lost(due - _now()):
             sent = _now()

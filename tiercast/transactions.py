@@ -47,7 +47,7 @@ def check_key(key: object) -> None:
     """Raise `UsageError` unless the key is text that UTF-8 can encode."""
     if not isinstance(key, str):
         raise errors.UsageError(f"a key must be a str, not {type(key).__name__}")
-    _coded(key, "a key")
+    _encode(key, "a key")
 
 
 def check_value_size(value: object) -> None:
@@ -61,32 +61,32 @@ def check_value_size(value: object) -> None:
         )
 
 
-def _coded(data: object, what: str) -> str:
+def _encode(data: object, description: str) -> str:
     if isinstance(data, bytes | bytearray | memoryview):
         return key_requests.coded(bytes(data))
     if not isinstance(data, str):
         raise errors.UsageError(
-            f"{what} must be a str or bytes, not {type(data).__name__}",
+            f"{description} must be a str or bytes, not {type(data).__name__}",
             hint="convert the object first, for example with str() or json.dumps()",
         )
     try:
         return key_requests.coded(data.encode())
     except UnicodeEncodeError as error:
         raise errors.UsageError(
-            f"{what} is not valid Unicode text at position {error.start}", hint="pass bytes instead"
+            f"{description} is not valid Unicode text at position {error.start}", hint="pass bytes instead"
         ) from error
 
 
-def _number(number: object, what: str) -> int:
+def _number(number: object, description: str) -> int:
     if not isinstance(number, int):
-        raise errors.UsageError(f"{what} must be an int, not {type(number).__name__}")
+        raise errors.UsageError(f"{description} must be an int, not {type(number).__name__}")
     return int(number)
 
 
-def _check_choice(word: object, choices: tuple[str, ...], what: str) -> None:
+def _check_choice(word: object, choices: tuple[str, ...], description: str) -> None:
     if word not in choices:
         raise errors.UsageError(
-            f"{word!r} is not a valid {what} (use one of {', '.join(map(repr, choices))})"
+            f"{word!r} is not a valid {description} (use one of {', '.join(map(repr, choices))})"
         )
 
 
@@ -95,13 +95,13 @@ def _condition(compare: object) -> kv.Compare:
         raise errors.UsageError(f"a condition must be a tiercast.Compare, not {type(compare).__name__}")
     _check_choice(compare.target, get_args(_Target), "target of a comparison")
     _check_choice(compare.relation, get_args(_Relation), "relation of a comparison")
-    what, is_value = f"the operand of a comparison with `{compare.target}`", compare.target == "value"
+    description, is_value = f"the operand of a comparison with `{compare.target}`", compare.target == "value"
     return kv.Compare(
-        key=_coded(compare.key, "a key"),
+        key=_encode(compare.key, "a key"),
         target=compare.target,
         relation=compare.relation,
-        number=0 if is_value else _number(compare.operand, what),
-        value=_coded(compare.operand, what) if is_value else "",
+        number=0 if is_value else _number(compare.operand, description),
+        value=_encode(compare.operand, description) if is_value else "",
     )
 
 
@@ -110,9 +110,9 @@ def _operation(operation: object) -> kv.Operation:
         raise errors.UsageError(
             f"an operation must be a tiercast.Put, Delete or Get, not {type(operation).__name__}"
         )
-    key = _coded(operation.key, "a key")
+    key = _encode(operation.key, "a key")
     if isinstance(operation, Put):
-        value, lease = _coded(operation.value, "a value"), _number(operation.lease, "the id of a lease")
+        value, lease = _encode(operation.value, "a value"), _number(operation.lease, "the id of a lease")
         return kv.Operation(op="put", key=key, value=value, lease=lease)
     return kv.Operation(
         op="get" if isinstance(operation, Get) else "delete", key=key, prefix=operation.prefix

@@ -44,7 +44,7 @@ def _typed(error: errors.TiercastError) -> errors.TiercastError:
     return _CLASSES.get(error.problem.code, fallback)(error.message, hint=error.hint)
 
 
-def _current(answer: api_client.Answer) -> api_client.Answer:
+def _reject_cached(answer: api_client.Answer) -> api_client.Answer:
     """Return the response if it comes from the coordinator. If it comes from the web role's cache, raise
     `NoCoordinatorError`, because a program would mistake cached data for the current state.
     """
@@ -82,7 +82,7 @@ class Transport:
         doubt: errors.TiercastError | None = None
         while True:
             try:
-                return _current(self._client.call(ask))
+                return _reject_cached(self._client.call(ask))
             except errors.TiercastError as cause:
                 error = _typed(cause)
             if isinstance(error, errors.UnknownOutcomeError):

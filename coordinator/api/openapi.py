@@ -201,13 +201,13 @@ def _responses(route: routes.Route, known: _Known) -> dict[str, Any]:
     return {**responses, **_problems(route.problems, known)}
 
 
-def _problems(named: Iterable[str], known: _Known) -> dict[str, Any]:
+def _problems(problem_codes: Iterable[str], known: _Known) -> dict[str, Any]:
     """Return the error responses for these problem codes, by HTTP status."""
     problem = {problems.MEDIA_TYPE: {"schema": known[problems.Document]}}
     codes: dict[int, list[str]] = {}
-    for code in named:
+    for code in problem_codes:
         codes.setdefault(statuses.row(code).status, []).append(code)
     return {
-        str(status): {"description": ", ".join(some), "content": problem}
-        for status, some in sorted(codes.items())
+        str(status): {"description": ", ".join(status_codes), "content": problem}
+        for status, status_codes in sorted(codes.items())
     }

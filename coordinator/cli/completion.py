@@ -27,7 +27,7 @@ def sites(context: click.Context, _parameter: click.Parameter, begun: str) -> li
         view = client.call(_ask(f"{api_client.CFG}/status")).as_(base.StatusView)
         return (site.site for site in view.sites)
 
-    return _named(context, begun, found)
+    return _complete(context, begun, found)
 
 
 def servers(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
@@ -36,7 +36,7 @@ def servers(context: click.Context, _parameter: click.Parameter, begun: str) -> 
         view = client.call(_ask(f"{api_client.CFG}/servers?{query}")).as_(views.ServersView)
         return (server.server for server in view.servers)
 
-    return _named(context, begun, found)
+    return _complete(context, begun, found)
 
 
 def roles(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
@@ -45,7 +45,7 @@ def roles(context: click.Context, _parameter: click.Parameter, begun: str) -> li
         view = client.call(_ask(f"{api_client.CFG}/roles?{query}")).as_(views.RolesView)
         return (row.role for row in view.roles)
 
-    return _named(context, begun, found)
+    return _complete(context, begun, found)
 
 
 def known_contexts(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
@@ -65,14 +65,14 @@ def revisions(context: click.Context, _parameter: click.Parameter, begun: str) -
         view = client.call(_ask(f"{api_client.CFG}/revisions")).as_(base.HistoryView)
         return (str(revision.version.revision) for revision in view.revisions)
 
-    return _named(context, begun, found)
+    return _complete(context, begun, found)
 
 
 def _ask(path: str) -> api_client.Ask:
     return api_client.Ask(path=path, timeout_s=PATIENCE_S, patient=False)
 
 
-def _named(
+def _complete(
     context: click.Context, begun: str, result: Callable[[api_client.Client], Iterable[str]]
 ) -> list[str]:
     console = context.find_object(session.Session)

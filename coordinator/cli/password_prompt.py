@@ -28,8 +28,8 @@ def present(console: session.Session, *, from_stdin: bool, question: str = "pass
     """
     if from_stdin:
         return _readings(console, new=False)
-    _somebody(console)
-    return (_typed(console, question),)
+    _require_terminal(console)
+    return (_read_hidden(console, question),)
 
 
 def proven(readings: Sequence[str], ask: Callable[[str], api_client.Answer]) -> api_client.Answer:
@@ -55,14 +55,14 @@ def chosen(console: session.Session, *, from_stdin: bool, whose: str) -> str:
         if odd := secret_input.oddity(password):
             console.message(f"warning about the new password: {odd}")
         return password
-    _somebody(console)
-    first = _typed(console, f"new password for {whose}: ")
+    _require_terminal(console)
+    first = _read_hidden(console, f"new password for {whose}: ")
     if len(first) < limits.PASSWORD_CHARACTERS_MIN:  # checked here so that the user need not type it twice
         raise errors.UsageError(
             f"the password must have at least {limits.PASSWORD_CHARACTERS_MIN} characters",
             hint="try again with a longer password, such as a phrase of several words; nothing was changed",
         )
-    if _typed(console, "again: ") != first:
+    if _read_hidden(console, "again: ") != first:
         raise errors.UsageError("the two passwords do not match", hint="nothing was changed; try again")
     return first
 
@@ -71,8 +71,8 @@ def typed_twice(console: session.Session, question: str) -> bytes:
     """Prompt for a secret value twice, without echo, and return the value. Raises `UsageError` if the two entries
     differ.
     """
-    first = _typed(console, question)
-    if _typed(console, "again: ") != first:
+    first = _read_hidden(console, question)
+    if _read_hidden(console, "again: ") != first:
         raise errors.UsageError("the two values do not match", hint="nothing was changed; try again")
     return first.encode(errors="surrogateescape")
 
@@ -81,12 +81,12 @@ def prompt(console: session.Session, question: str, otherwise: str = "") -> str:
     """Ask a question whose answer is not secret, and return the answer, or `otherwise` if the answer is empty.
     Raises `UsageError` if stdin is not a terminal.
     """
-    _somebody(console)
+    _require_terminal(console)
     console.ask(f"{question} [{otherwise}]: " if otherwise else f"{question}: ")
     return _line(console) or otherwise
 
 
-def _somebody(console: session.Session) -> None:
+def _require_terminal(console: session.Session) -> None:
     if not console.terminal:
         raise errors.UsageError(
             "cannot prompt for a password, because there is no terminal",
@@ -94,7 +94,7 @@ def _somebody(console: session.Session) -> None:
         )
 
 
-def _typed(console: session.Session, question: str) -> str:
+def _read_hidden(console: session.Session, question: str) -> str:
     if console.stdin is sys.stdin.buffer:
         return decoding.composed(getpass.getpass(question, stream=sys.stderr))
     console.ask(question)

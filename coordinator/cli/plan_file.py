@@ -89,8 +89,8 @@ def write(path: str, plan: Saved) -> None:
         raise errors.UsageError(f"there is no directory {place.parent}", hint="choose another path")
     try:
         disk.DirectoryDisk(place.parent).write(place.name, msgspec.json.encode(plan) + b"\n")
-    except OSError as wrong:
-        raise errors.UsageError(f"cannot write {path}: {redaction.reason(wrong)}") from wrong
+    except OSError as error:
+        raise errors.UsageError(f"cannot write {path}: {redaction.reason(error)}") from error
 
 
 def read(words: Sequence[str]) -> Saved | None:
@@ -111,11 +111,11 @@ def read(words: Sequence[str]) -> Saved | None:
         text = decoding.document(data)
         _check_format(words[0], text)
         plan = msgspec.json.decode(text, type=Saved)
-    except OSError as wrong:
-        raise errors.UsageError(f"cannot read {words[0]}: {redaction.reason(wrong)}") from wrong
-    except (msgspec.DecodeError, decoding.NotTextError) as wrong:
+    except OSError as error:
+        raise errors.UsageError(f"cannot read {words[0]}: {redaction.reason(error)}") from error
+    except (msgspec.DecodeError, decoding.NotTextError) as error:
         raise errors.UsageError(
-            f"the plan file {words[0]} is damaged: {redaction.reason(wrong)}",
+            f"the plan file {words[0]} is damaged: {redaction.reason(error)}",
             hint="run `tiercast plan --out` again to create a new plan file",
         ) from None
     if plan.tiercast_plan not in {FORMAT, WITH_OPTIONS}:

@@ -125,9 +125,9 @@ class Session:
         If `alone` is set and stdout is not a terminal, no newline is added. Control characters are never written to
         a terminal.
         """
-        stream, person = getattr(self._out, "buffer", None), self._out.isatty()
-        end = b"" if value.endswith(b"\n") or (alone and not person) else b"\n"
-        if stream is None or person:
+        stream, is_terminal = getattr(self._out, "buffer", None), self._out.isatty()
+        end = b"" if value.endswith(b"\n") or (alone and not is_terminal) else b"\n"
+        if stream is None or is_terminal:
             self._out.write(clean((value + end).decode("utf-8", "backslashreplace")))
         else:
             stream.write(value + end)
@@ -173,7 +173,7 @@ class Session:
         """
         self._clear()
         text = "".join(f"{line.rstrip()}\n" for line in lines)
-        self._out.write(text if _draws(self._out) else text.translate(_BRANCHES))
+        self._out.write(text if _supports_line_drawing(self._out) else text.translate(_BRANCHES))
         self._out.flush()
 
     def ask(self, question: str) -> None:
@@ -203,7 +203,7 @@ class Session:
         """Return a client for `system`, or for the system that the options, variables or context select. Raises
         `UsageError` if no system is configured.
         """
-        return _Noting(self._connect(system or self.system()), self)
+        return _NotifyingClient(self._connect(system or self.system()), self)
 
     def learn(self, url: str) -> None:
         """Add a new address of the system to the context that is in use, and tell the user. Do nothing if the user
@@ -236,7 +236,7 @@ class Session:
         return selection.system(self.environment, self.context, self.server)
 
 
-class _Noting:
+class _NotifyingClient:
     """Wraps an API client to tell the user when a response comes from a cache, or when the system has moved to a
     new address. Each of the two notices is printed at most once.
     """
@@ -319,7 +319,7 @@ def here() -> Session:
     )
 
 
-def _draws(stream: TextIO) -> bool:
+def _supports_line_drawing(stream: TextIO) -> bool:
     """Return whether the stream's encoding has the line-drawing characters that a tree needs."""
     try:
         "├".encode(getattr(stream, "encoding", None) or "utf-8")
@@ -329,9 +329,9 @@ def _draws(stream: TextIO) -> bool:
 
 
 def _columns(environment: Mapping[str, str], descriptor: int) -> int:
-    given = environment.get("COLUMNS", "")
-    if given.isdecimal() and int(given) > 1:
-        return int(given)
+    columns = environment.get("COLUMNS", "")
+    if columns.isdecimal() and int(columns) > 1:
+        return int(columns)
     try:
         return os.get_terminal_size(descriptor).columns or 80
     except OSError:

@@ -14,12 +14,12 @@ INTERRUPTED = 130
 def main() -> NoReturn:
     """Run the `tiercast` command."""
     # keep SIGINT ignored where the parent process has set that
-    heard = signal.getsignal(signal.SIGINT) is signal.default_int_handler
-    if heard:
+    handles_sigint = signal.getsignal(signal.SIGINT) is signal.default_int_handler
+    if handles_sigint:
         signal.signal(signal.SIGINT, _end)
     from coordinator.cli import main as command  # noqa: PLC0415 half of what there is to wait for
 
-    if heard:
+    if handles_sigint:
         signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         command.main()

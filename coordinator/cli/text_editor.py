@@ -49,7 +49,7 @@ class Texts:
         are inserted as comments. Raises `UsageError` if the editor cannot be started or fails.
         """
         for file in self.files:
-            text = _remarked(file, [one for one in found if one.file == file.name])
+            text = _insert_comments(file, [one for one in found if one.file == file.name])
             path = self._paths[file.name]
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_bytes(text.encode())
@@ -73,21 +73,25 @@ class Texts:
         shutil.rmtree(self.folder, ignore_errors=True)
 
     def _open(self) -> None:
-        named = self._console.environment.get("VISUAL") or self._console.environment.get("EDITOR") or FALLBACK
+        editor = (
+            self._console.environment.get("VISUAL") or self._console.environment.get("EDITOR") or FALLBACK
+        )
         try:
-            words = shlex.split(named)
-            called = [*words, *map(str, self._paths.values())]
+            words = shlex.split(editor)
+            command = [*words, *map(str, self._paths.values())]
             with _keys_left_to_the_editor():
-                ended = subprocess.run(called, check=False).returncode  # noqa: S603 the user's own editor
+                exit_code = subprocess.run(command, check=False).returncode  # noqa: S603 the user's own editor
         except (OSError, ValueError) as error:
             raise errors.UsageError(
-                f"the editor {named!r} cannot be started: {redaction.reason(error)}",
+                f"the editor {editor!r} cannot be started: {redaction.reason(error)}",
                 hint="choose another editor, as in `VISUAL=nano tiercast edit`",
             ) from None
-        if ended:
+        if exit_code:
             raise errors.UsageError(
-                f"the editor {named!r} "
-                + (f"exited with code {ended}" if ended > 0 else f"was killed by signal {-ended}"),
+                f"the editor {editor!r} "
+                + (
+                    f"exited with code {exit_code}" if exit_code > 0 else f"was killed by signal {-exit_code}"
+                ),
                 hint="nothing was applied",
             )
 
@@ -131,14 +135,14 @@ def _paths(folder: pathlib.Path, files: Sequence[File]) -> Mapping[str, pathlib.
     }
 
 
-def _remarked(file: File, found: Sequence[faults.Finding]) -> str:
+def _insert_comments(file: File, findings: Sequence[faults.Finding]) -> str:
     """Return a file's text with each validation error inserted as a comment above its line. A JSON file is returned
     unchanged, because JSON has no comments.
     """
-    if not found or file.name.endswith(".json"):
+    if not findings or file.name.endswith(".json"):
         return file.text
     lines = file.text.split("\n")
-    for one in sorted(found, key=lambda one: one.line, reverse=True):
+    for one in sorted(findings, key=lambda one: one.line, reverse=True):
         hint = f"; {one.hint}" if one.hint else ""
         comment = " ".join(f"{REMARK}{one.severity} {one.rule}: {one.message}{hint}".split())
         lines.insert(max(0, one.line - 1), session.clean(comment))

@@ -30,12 +30,12 @@ def explained(error: click.ClickException, root: click.Group, arguments: Sequenc
         case click.MissingParameter():
             others = _missing_too(error, arguments)
             if others:
-                return f"{', '.join((_called(error.param), *others))} are missing", help_of
-            return f"{_called(error.param)} is missing{_choices(error.param)}", help_of
+                return f"{', '.join((_display_name(error.param), *others))} are missing", help_of
+            return f"{_display_name(error.param)} is missing{_choices(error.param)}", help_of
         case click.BadParameter():
             chosen = _CHOSEN.match(error.message)
             near = usage_hints.choice(error.param, chosen[1]) if chosen else ""
-            return f"{_called(error.param)}: {plain(error.message)}", near or help_of
+            return f"{_display_name(error.param)}: {plain(error.message)}", near or help_of
         case click.UsageError():
             near = usage_hints.argument(error, root, path, arguments)
             return plain(error.format_message()), near or help_of
@@ -49,7 +49,7 @@ def plain(message: str) -> str:
     return text[:1].lower() + text[1:] if text[:2].istitle() else text
 
 
-def _called(parameter: click.Parameter | None) -> str:
+def _display_name(parameter: click.Parameter | None) -> str:
     """Return a parameter's name as the user sees it, such as `--timeout` or `SERVER`."""
     if parameter is None:
         return "an argument"
@@ -64,14 +64,14 @@ def _missing_too(error: click.MissingParameter, arguments: Sequence[str]) -> lis
     the first missing option.
     """
     command = error.ctx.command if error.ctx is not None else None
-    given = {word.partition("=")[0] for word in arguments}
+    typed_options = {word.partition("=")[0] for word in arguments}
     return [
-        _called(one)
+        _display_name(one)
         for one in (command.params if command is not None else ())
         if isinstance(one, click.Option)
         and one.required
         and one is not error.param
-        and not given & set(one.opts)
+        and not typed_options & set(one.opts)
     ]
 
 

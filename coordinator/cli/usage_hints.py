@@ -109,29 +109,29 @@ def command(error: click.NoSuchCommand, root: click.Group, path: str, arguments:
         or _ELSEWHERE.get(word)
     )
     if other:
-        return _meant(f"{root.name} {other}")
+        return _did_you_mean(f"{root.name} {other}")
     if not own and word in _BY_DOCUMENT and (following or word not in {"start", "stop"}):
         return _BY_DOCUMENT[word].format(root.name)
     if own:
         if root.get_command(top, word) is not None:
-            return _meant(f"{root.name} {word}")
+            return _did_you_mean(f"{root.name} {word}")
         if word in {"list", "ls"} and not error.possibilities and root.get_command(top, f"{own}s"):
-            return _meant(f"{root.name} {own}s")
+            return _did_you_mean(f"{root.name} {own}s")
     elif following and root.get_command(top, following) is not None:
-        return _meant(f"{root.name} {following}")
+        return _did_you_mean(f"{root.name} {following}")
     else:
-        within = list(_within(root, top, word))
+        within = list(_find_in_groups(root, top, word))
         if len(within) == 1:
-            return _meant(within[0])
-    return _meant(f"{path} {error.possibilities[0]}") if error.possibilities else ""
+            return _did_you_mean(within[0])
+    return _did_you_mean(f"{path} {error.possibilities[0]}") if error.possibilities else ""
 
 
 def option(error: click.NoSuchOption, root: click.Group, path: str, arguments: Sequence[str]) -> str:
     """Return a hint for an unknown option, or an empty string."""
     name, context = error.option_name, error.ctx
-    for here in _OPTIONS_ELSEWHERE.get(_in_full(name, arguments), ()):
-        if context is not None and any(here in one.opts for one in context.command.params):
-            return f"did you mean {here}?"
+    for equivalent in _OPTIONS_ELSEWHERE.get(_in_full(name, arguments), ()):
+        if context is not None and any(equivalent in one.opts for one in context.command.params):
+            return f"did you mean {equivalent}?"
     if error.possibilities:
         return f"did you mean {error.possibilities[0]}?"
     if context is None:
@@ -152,16 +152,16 @@ def option(error: click.NoSuchOption, root: click.Group, path: str, arguments: S
 
 def argument(error: click.UsageError, root: click.Group, path: str, arguments: Sequence[str]) -> str:
     """Return a hint for an unexpected argument, or an empty string."""
-    found = _EXTRA.search(error.message)
-    if found is None:
+    match = _EXTRA.search(error.message)
+    if match is None:
         return ""
-    word, own = found[1], path.removeprefix(root.name or "").strip()
+    word, own = match[1], path.removeprefix(root.name or "").strip()
     if word in _LISTING_WORDS and own in _LISTS:
-        return _meant(path)
+        return _did_you_mean(path)
     if own in _OPTION_OF:
         return f"did you mean {_OPTION_OF[own]} {word}?"
     kind = next((one for one, after in itertools.pairwise(arguments) if after == word), "")
-    return _meant(f"{path} {word}") if kind in _KINDS else ""
+    return _did_you_mean(f"{path} {word}") if kind in _KINDS else ""
 
 
 def choice(parameter: click.Parameter | None, value: str) -> str:
@@ -182,10 +182,10 @@ def in_directory(hint: str, arguments: Sequence[str]) -> str:
     directory = _after(words, "--dir") if "--dir" in words else ""
     if not directory:
         return hint
-    return _OF_A_SERVER.sub(lambda found: f"{found[1]} --dir {shlex.quote(directory)}", hint)
+    return _OF_A_SERVER.sub(lambda match: f"{match[1]} --dir {shlex.quote(directory)}", hint)
 
 
-def _meant(words: str) -> str:
+def _did_you_mean(words: str) -> str:
     return f"did you mean `{words}`?"
 
 
@@ -204,7 +204,7 @@ def _after(arguments: Sequence[str], word: str) -> str:
     return "" if following.startswith("-") else following
 
 
-def _within(root: click.Group, top: click.Context, word: str) -> Iterator[str]:
+def _find_in_groups(root: click.Group, top: click.Context, word: str) -> Iterator[str]:
     for name in _GROUPS:
         group = root.get_command(top, name)
         if isinstance(group, click.Group) and word in group.list_commands(top):

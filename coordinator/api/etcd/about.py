@@ -24,25 +24,25 @@ async def status(call: service.Call) -> Any:
     """Handle etcd's `Status` request. The response describes the store, and names the active coordinator as the
     leader.
     """
-    now = await call.ctx.store.status()
+    store_status = await call.ctx.store.status()
     header = await service.header(call.ctx, rpc_pb2.ResponseHeader)
     return rpc_pb2.StatusResponse(
         header=header,
         version=VERSION,
-        dbSize=now.size_bytes,
-        dbSizeInUse=now.size_bytes,
+        dbSize=store_status.size_bytes,
+        dbSizeInUse=store_status.size_bytes,
         leader=header.member_id,
-        raftIndex=now.committed,
-        raftAppliedIndex=now.applied,
-        raftTerm=now.term,
+        raftIndex=store_status.committed,
+        raftAppliedIndex=store_status.applied,
+        raftTerm=store_status.term,
     )
 
 
 async def alarm(call: service.Call) -> Any:
     """List the alarms of the store. Alarms cannot be raised or cleared through this API."""
-    now = await call.ctx.store.status()
+    store_status = await call.ctx.store.status()
     header = await service.header(call.ctx, rpc_pb2.ResponseHeader)
-    kinds = {_ALARMS[word] for alarm in now.alarms for word in _ALARMS if word in alarm.upper()}
+    kinds = {_ALARMS[word] for alarm in store_status.alarms for word in _ALARMS if word in alarm.upper()}
     wanted = call.request.alarm
     result = [
         rpc_pb2.AlarmMember(memberID=header.member_id, alarm=kind)

@@ -52,11 +52,11 @@ class ClientCertificates:
         if not self.required:
             return ""
         pems = context.auth_context().get(AUTH_PROPERTY, ())
-        shown = self._read(pems[0] if pems else b"")
-        if isinstance(shown, peers.ProgramIdentity):
-            self._check_issuer(shown.issuer, f"token {shown.token}")
-            return shown.token
-        self._check_server(shown)
+        identity = self._read(pems[0] if pems else b"")
+        if isinstance(identity, peers.ProgramIdentity):
+            self._check_issuer(identity.issuer, f"token {identity.token}")
+            return identity.token
+        self._check_server(identity)
         return ""
 
     def _read(self, pem: bytes) -> peers.PeerIdentity | peers.ProgramIdentity:
@@ -75,20 +75,20 @@ class ClientCertificates:
         except errors.UnauthenticatedError as error:
             raise errors.NotAllowedError(f"{error.message} (token {identifier})") from error
 
-    def _check_server(self, shown: peers.PeerIdentity) -> None:
-        content, server = self._at.state.content, shown.server_id
-        if self._accepted[0] is shown and self._accepted[1] is content:
+    def _check_server(self, identity: peers.PeerIdentity) -> None:
+        content, server = self._at.state.content, identity.server_id
+        if self._accepted[0] is identity and self._accepted[1] is content:
             return
-        own = content.admissions.get(server)
-        known = own is not None and own.content.state is not objects.AdmissionState.EXPELLED
-        if own is None or not known or server in content.trust.content.revoked:
+        membership = content.admissions.get(server)
+        is_member = membership is not None and membership.content.state is not objects.AdmissionState.EXPELLED
+        if membership is None or not is_member or server in content.trust.content.revoked:
             raise errors.NotAllowedError(f"server {server} is not a member of this system")
-        if not own.content.names_key(shown.key):
+        if not membership.content.names_key(identity.key):
             raise errors.NotAllowedError(
                 f"the client certificate's key does not match the membership record of server {server}"
             )
-        self._check_issuer(shown.issuer, f"server {server}")
-        self._accepted = shown, content
+        self._check_issuer(identity.issuer, f"server {server}")
+        self._accepted = identity, content
 
     def _check_issuer(self, issuer: str, owner: str) -> None:
         check_issuer(issuer, self._at.state.content.trust.content.roots, owner)

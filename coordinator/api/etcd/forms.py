@@ -35,17 +35,17 @@ def check(request: Any) -> None:
     """
     if request.ByteSize() > limits.KV_TXN_BYTES:
         raise refusals.refused(_INVALID, refusals.TOO_LARGE)
-    _shaped(request, limits.KV_TXN_OPERATIONS)
+    _check_structure(request, limits.KV_TXN_OPERATIONS)
     for branch in (request.success, request.failure):
         _changes(branch)
 
 
-def _shaped(request: Any, room: int) -> None:
-    most = max(len(request.compare), len(request.success), len(request.failure))
-    if most > room:
+def _check_structure(request: Any, max_operations: int) -> None:
+    count = max(len(request.compare), len(request.success), len(request.failure))
+    if count > max_operations:
         raise refusals.refused(_INVALID, refusals.TOO_MANY_OPERATIONS)
     for item in request.compare:
-        _filled(item.key)
+        _require_key(item.key)
         if item.target not in TARGETS or item.result not in RELATIONS:
             raise refusals.refused(
                 _INVALID, f"tiercast: unknown comparison: target {item.target}, result {item.result}"
@@ -53,24 +53,24 @@ def _shaped(request: Any, room: int) -> None:
     for item in (*request.success, *request.failure):
         match item.WhichOneof("request"):
             case "request_txn":
-                _shaped(item.request_txn, room - most)
+                _check_structure(item.request_txn, max_operations - count)
             case "request_range":
                 ranges.check(item.request_range)
             case "request_put":
-                _put(item.request_put)
+                _check_put(item.request_put)
             case "request_delete_range":
-                _filled(item.request_delete_range.key)
+                _require_key(item.request_delete_range.key)
             case _:
                 raise refusals.refused(_INVALID, refusals.KEY_NOT_FOUND)
 
 
-def _filled(key: bytes) -> None:
+def _require_key(key: bytes) -> None:
     if not key:
         raise refusals.refused(_INVALID, refusals.KEY_MISSING)
 
 
-def _put(request: Any) -> None:
-    _filled(request.key)
+def _check_put(request: Any) -> None:
+    _require_key(request.key)
     if request.ignore_value and request.value:
         raise refusals.refused(_INVALID, refusals.VALUE_PROVIDED)
     if request.ignore_lease and request.lease:
@@ -90,22 +90,22 @@ def _changes(operations: Sequence[Any]) -> tuple[set[bytes], list[spans.Span]]:
     for operation in operations:
         if operation.WhichOneof("request") != "request_txn":
             continue
-        (then, gone), (other, lost) = (
+        (success_puts, success_deletes), (failure_puts, failure_deletes) = (
             _changes(operation.request_txn.success),
             _changes(operation.request_txn.failure),
         )
-        _apart(then | other, puts, deleted)
-        puts |= then | other
-        deleted += gone + lost
+        _reject_duplicates(success_puts | failure_puts, puts, deleted)
+        puts |= success_puts | failure_puts
+        deleted += success_deletes + failure_deletes
     for operation in operations:
         if operation.WhichOneof("request") == "request_put":
             key = spans.span(operation.request_put.key, b"").start
-            _apart({key}, puts, deleted)
+            _reject_duplicates({key}, puts, deleted)
             puts.add(key)
     return puts, deleted
 
 
-def _apart(fresh: set[bytes], puts: set[bytes], deleted: Sequence[spans.Span]) -> None:
+def _reject_duplicates(fresh: set[bytes], puts: set[bytes], deleted: Sequence[spans.Span]) -> None:
     if fresh & puts or any(span.has(key) for key in fresh for span in deleted):
         raise refusals.refused(_INVALID, refusals.DUPLICATE)
 
@@ -125,8 +125,8 @@ def allowed(rights: key_access.Rights, request: Any) -> None:
             case "request_put":
                 rights.may_write(spans.span(item.request_put.key, b"").start)
             case _:
-                gone = item.request_delete_range
-                rights.may_write(spans.span(gone.key, gone.range_end).within)
+                delete = item.request_delete_range
+                rights.may_write(spans.span(delete.key, delete.range_end).within)
 
 
 def _operations(request: Any) -> Iterator[Any]:

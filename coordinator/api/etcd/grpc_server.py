@@ -292,14 +292,14 @@ class Call:
         cancelled, the whole message is still sent.
         """
         self._send(response)
-        await self._drained()
+        await self._drain()
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Any:
         received = self._stream.received
-        if len(received) < _PREFIX.size and not await self._filled(_PREFIX.size):
+        if len(received) < _PREFIX.size and not await self._wait_for_data(_PREFIX.size):
             raise StopAsyncIteration
         is_compressed, size = _PREFIX.unpack_from(received)
         _check_size(size)
@@ -307,9 +307,9 @@ class Call:
         if end > http2.WINDOW_BYTES:
             await self._method.authorize(self)
             async with self._connection.large_messages:
-                await self._filled(end)
+                await self._wait_for_data(end)
         elif len(received) < end:
-            await self._filled(end)
+            await self._wait_for_data(end)
         data = bytes(received[_PREFIX.size : end])
         del received[:end]
         if is_compressed:
@@ -334,7 +334,7 @@ class Call:
         except Exception:  # noqa: BLE001 the handler has logged it, and a client never sees a stack trace
             trailers = _trailers(_CODE.UNKNOWN, "tiercast: an unexpected error occurred")
         if self._stream.unsent and not self._is_cancelled:
-            await self._drained()
+            await self._drain()
         if not self._is_cancelled:
             self._connection.http2.finish(
                 self._stream, trailers if self._has_responded else _RESPONSE + trailers
@@ -375,7 +375,7 @@ class Call:
         connection.http2.send_data(self._stream, _PREFIX.pack(0, len(data)) + data)
         connection.flush_soon()
 
-    async def _filled(self, size_bytes: int) -> bool:
+    async def _wait_for_data(self, size_bytes: int) -> bool:
         """Wait until `size_bytes` bytes of request data have arrived, and return True. Return False if the client
         ends the stream cleanly, between two messages.
         """
@@ -392,7 +392,7 @@ class Call:
             await self._progress()
         return True
 
-    async def _drained(self) -> None:
+    async def _drain(self) -> None:
         while self._stream.unsent or self._connection.is_paused:
             await self._progress()
 

@@ -126,10 +126,12 @@ class _Call:
         return self._request.remote or ""
 
     def auth_context(self) -> dict[str, list[bytes]]:
-        held: ssl.SSLObject | None = self._request.get_extra_info("ssl_object")
-        shown = held.getpeercert(binary_form=True) if held is not None else None
+        ssl_object: ssl.SSLObject | None = self._request.get_extra_info("ssl_object")
+        certificate = ssl_object.getpeercert(binary_form=True) if ssl_object is not None else None
         return (
-            {client_certificates.AUTH_PROPERTY: [ssl.DER_cert_to_PEM_cert(shown).encode()]} if shown else {}
+            {client_certificates.AUTH_PROPERTY: [ssl.DER_cert_to_PEM_cert(certificate).encode()]}
+            if certificate
+            else {}
         )
 
     def invocation_metadata(self) -> tuple[tuple[str, str], ...]:
@@ -143,7 +145,7 @@ class _Call:
         raise _RefusedError(status, message)
 
     async def write(self, answer: Any) -> None:
-        await self._say(b'{"result":' + await _written(answer) + b"}\n")
+        await self._write_line(b'{"result":' + await _encode(answer) + b"}\n")
 
     async def end_with_error(self, refused: _RefusedError) -> web.StreamResponse:
         """End a stream with an error."""
@@ -156,10 +158,10 @@ class _Call:
         line = msgspec.json.encode({"error": report}) + b"\n"
         if self.begun is None:
             return web.Response(body=line, status=refused.http, content_type=JSON)
-        await self._say(line)
+        await self._write_line(line)
         return self.begun
 
-    async def _say(self, line: bytes) -> None:
+    async def _write_line(self, line: bytes) -> None:
         if self.begun is None:
             self.begun = web.StreamResponse(headers={hdrs.CONTENT_TYPE: JSON})
             await self.begun.prepare(self._request)
@@ -221,7 +223,7 @@ class _Gateway:
             name, _, verb = method.partition("/")
             raise refusals.unsupported(verb, not_served.COMMANDS[f"etcdserverpb.{name}"][verb])
         if row.stream is not None:
-            return await self._streamed(row, call, request)
+            return await self._respond_with_stream(row, call, request)
         size_bytes = bodies.announced(request, routes.Body.VALUES)
         if size_bytes > bodies.SMALL_BYTES:
             await self._served.check(row, call)
@@ -229,14 +231,16 @@ class _Gateway:
             data = json_messages.read(await bodies.read(request, routes.Body.VALUES), row.takes)
             with self.guests.at_work(request.protocol):
                 answer = await self._served.behaviour(row)(data, call)
-        return web.Response(body=await _written(answer), content_type=JSON)
+        return web.Response(body=await _encode(answer), content_type=JSON)
 
     async def answer_get(self, answer: monitoring.Answer, request: web.Request) -> web.Response:
         """Handle a GET request for `/version`, `/health` or `/metrics` by calling the handler `answer`."""
         kind, body = await answer(self._served, _Call(request))
         return web.Response(body=body, headers={hdrs.CONTENT_TYPE: kind})
 
-    async def _streamed(self, row: service.Row, call: _Call, request: web.Request) -> web.StreamResponse:
+    async def _respond_with_stream(
+        self, row: service.Row, call: _Call, request: web.Request
+    ) -> web.StreamResponse:
         with self.guests.at_work(request.protocol):
             try:
                 await self._served.behaviour(row)(_requests(row, request), call)
@@ -245,7 +249,7 @@ class _Gateway:
         return call.begun or web.Response(content_type=JSON)
 
 
-async def _written(answer: Any) -> bytes:
+async def _encode(answer: Any) -> bytes:
     """Encode a protobuf response as JSON. A large response is encoded in a thread, because encoding 16 MiB of small
     keys would block the event loop for seconds.
     """

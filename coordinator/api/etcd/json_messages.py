@@ -41,12 +41,12 @@ def message(data: object, make: Any) -> Any:
     """
     if not isinstance(data, dict):
         raise UnreadableError("the request body is not a JSON object")
-    made = make()
+    empty_message = make()
     try:
-        _check(data, made.DESCRIPTOR)
-        return json_format.ParseDict(data, made, ignore_unknown_fields=True)
-    except (json_format.ParseError, TypeError, ValueError) as wrong:
-        raise UnreadableError(str(wrong)[-TOLD_CHARACTERS:]) from None
+        _check(data, empty_message.DESCRIPTOR)
+        return json_format.ParseDict(data, empty_message, ignore_unknown_fields=True)
+    except (json_format.ParseError, TypeError, ValueError) as error:
+        raise UnreadableError(str(error)[-TOLD_CHARACTERS:]) from None
     except RecursionError:
         raise UnreadableError("the request body is nested too deeply") from None
 
@@ -87,10 +87,10 @@ class Requests:
         data = self._undecoded + data
         try:
             text, self._undecoded = data.decode(), b""
-        except UnicodeDecodeError as wrong:
-            if len(data) - wrong.start > 3:
+        except UnicodeDecodeError as error:
+            if len(data) - error.start > 3:
                 raise UnreadableError("the request body is not UTF-8") from None
-            text, self._undecoded = data[: wrong.start].decode(), data[wrong.start :]
+            text, self._undecoded = data[: error.start].decode(), data[error.start :]
         self._rest = (self._rest + text).lstrip(_BLANK)
 
 

@@ -21,9 +21,9 @@ async def grant(call: service.Call) -> Any:
     if call.request.TTL > limits.KV_LEASE_MAX_S:
         raise refusals.refused(grpc.StatusCode.OUT_OF_RANGE, refusals.TTL_TOO_LARGE)
     ttl_s = max(float(call.request.TTL), limits.KV_LEASE_MIN_S)
-    made = await leases.grant(call.ctx, call.caller, kv.Grant(ttl_s=ttl_s))
+    lease = await leases.grant(call.ctx, call.caller, kv.Grant(ttl_s=ttl_s))
     header = await service.header(call.ctx, rpc_pb2.ResponseHeader)
-    return rpc_pb2.LeaseGrantResponse(header=header, ID=made.lease, TTL=int(made.ttl_s))
+    return rpc_pb2.LeaseGrantResponse(header=header, ID=lease.lease, TTL=int(lease.ttl_s))
 
 
 async def revoke(call: service.Call) -> Any:
@@ -39,17 +39,17 @@ async def keep_alive(
     """
     async for request in requests:
         try:
-            kept = await leases.keep_alive(ctx, caller, kv.LeaseAsked(lease=request.ID))
-            left = int(kept.ttl_s)
+            lease = await leases.keep_alive(ctx, caller, kv.LeaseAsked(lease=request.ID))
+            ttl_s = int(lease.ttl_s)
         except errors.NotFoundError:
-            left = 0
+            ttl_s = 0
         header = await service.header(ctx, rpc_pb2.ResponseHeader)
-        await write(rpc_pb2.LeaseKeepAliveResponse(header=header, ID=request.ID, TTL=left))
+        await write(rpc_pb2.LeaseKeepAliveResponse(header=header, ID=request.ID, TTL=ttl_s))
 
 
 async def time_to_live(call: service.Call) -> Any:
-    held = await leases.listed(call.ctx, call.caller, kv.Nothing())
-    lease = next((item for item in held.leases if item.lease == call.request.ID), None)
+    listing = await leases.listed(call.ctx, call.caller, kv.Nothing())
+    lease = next((item for item in listing.leases if item.lease == call.request.ID), None)
     header = await service.header(call.ctx, rpc_pb2.ResponseHeader)
     if lease is None:
         return rpc_pb2.LeaseTimeToLiveResponse(header=header, ID=call.request.ID, TTL=-1)
@@ -66,8 +66,8 @@ async def time_to_live(call: service.Call) -> Any:
 
 
 async def listed(call: service.Call) -> Any:
-    held = await leases.listed(call.ctx, call.caller, kv.Nothing())
+    listing = await leases.listed(call.ctx, call.caller, kv.Nothing())
     return rpc_pb2.LeaseLeasesResponse(
         header=await service.header(call.ctx, rpc_pb2.ResponseHeader),
-        leases=[rpc_pb2.LeaseStatus(ID=lease.lease) for lease in held.leases],
+        leases=[rpc_pb2.LeaseStatus(ID=lease.lease) for lease in listing.leases],
     )

@@ -103,18 +103,18 @@ class _Switch:
         return True
 
     def context(self) -> ssl.SSLContext:
-        given = self._given()
-        if self._last is None or self._last[0] != given:
-            context = tls.https_context(given.cert, given.key)
+        settings = self._given()
+        if self._last is None or self._last[0] != settings:
+            context = tls.https_context(settings.cert, settings.key)
             context.verify_mode = ssl.CERT_REQUIRED if self._certificates else ssl.CERT_NONE
-            context.load_verify_locations(cadata=given.roots.decode("ascii"))
+            context.load_verify_locations(cadata=settings.roots.decode("ascii"))
             context.set_alpn_protocols(["http/1.1", "h2"])  # in order of preference
             context.num_tickets = 0  # a resumed session would show the certificate of another day
-            self._last = given, context
+            self._last = settings, context
         return self._last[1]
 
 
-class _Shown:
+class _CertificateProvider:
     """Supplies the current TLS certificate to the `grpc` library, and remembers which settings it supplied last.
     The library asks for the settings from its own thread for every new connection.
     """
@@ -131,18 +131,18 @@ class _Shown:
 
     def changed(self) -> Any:
         """Return the new TLS settings, or None if they are unchanged."""
-        given = self._given()
-        if given == self._last:
+        settings = self._given()
+        if settings == self._last:
             return None
-        self._last = given
+        self._last = settings
         return self.now()
 
 
 def credentials(given: Callable[[], Tls], *, certificates: bool = True) -> Any:
     """Return gRPC server credentials that use the current TLS settings for each connection."""
-    shown = _Shown(given)
+    provider = _CertificateProvider(given)
     return grpc.dynamic_ssl_server_credentials(
-        shown.now(), shown.changed, require_client_authentication=certificates
+        provider.now(), provider.changed, require_client_authentication=certificates
     )
 
 

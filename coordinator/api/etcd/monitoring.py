@@ -42,7 +42,7 @@ async def metrics(served: service.Service, call: Any) -> tuple[str, bytes]:
     row = service.Row(
         "", "Status", rpc_pb2.StatusRequest, rpc_pb2.StatusResponse, base.Verb.KV_USAGE, about.status
     )
-    now = await served.behaviour(row)(rpc_pb2.StatusRequest(), call)
+    status = await served.behaviour(row)(rpc_pb2.StatusRequest(), call)
     registry = prometheus_client.CollectorRegistry()
     for name, text, value in (
         ("etcd_server_has_leader", "Whether the store has a leader", 1),
@@ -50,20 +50,20 @@ async def metrics(served: service.Service, call: Any) -> tuple[str, bytes]:
         (
             "etcd_mvcc_db_total_size_in_bytes",
             "Size of the keys and values in the store, in bytes",
-            now.dbSize,
+            status.dbSize,
         ),
         (
             "etcd_mvcc_db_total_size_in_use_in_bytes",
             "Size of the keys and values in the store, in bytes",
-            now.dbSizeInUse,
+            status.dbSizeInUse,
         ),
-        ("etcd_debugging_mvcc_current_revision", "Revision of the store", now.header.revision),
-        ("etcd_server_proposals_committed_total", "Index of the last committed entry", now.raftIndex),
-        ("etcd_server_proposals_applied_total", "Index of the last applied entry", now.raftAppliedIndex),
+        ("etcd_debugging_mvcc_current_revision", "Revision of the store", status.header.revision),
+        ("etcd_server_proposals_committed_total", "Index of the last committed entry", status.raftIndex),
+        ("etcd_server_proposals_applied_total", "Index of the last applied entry", status.raftAppliedIndex),
     ):
         prometheus_client.Gauge(name, text, registry=registry).set(value)
-    report = prometheus_client.Gauge(
+    version_gauge = prometheus_client.Gauge(
         "etcd_server_version", "Version of the API", ["server_version"], registry=registry
     )
-    report.labels(about.VERSION).set(1)
+    version_gauge.labels(about.VERSION).set(1)
     return prometheus_client.CONTENT_TYPE_LATEST, prometheus_client.generate_latest(registry)

@@ -23,9 +23,9 @@ def refused(status: grpc.StatusCode, message: str) -> EtcdError:
     """Create an error with this gRPC status and message, for the caller to raise. etcd clients identify errors by
     these two values.
     """
-    made = EtcdError(message)
-    made.status = status
-    return made
+    error = EtcdError(message)
+    error.status = status
+    return error
 
 
 def unsupported(what: str, instead: str = "") -> EtcdError:

@@ -87,7 +87,7 @@ class Service:
         }
         for name, commands in not_served.COMMANDS.items():
             for method, command in commands.items():
-                methods[f"/{name}/{method}"] = self._refusing(method, command)
+                methods[f"/{name}/{method}"] = self._unsupported_method(method, command)
         return methods
 
     @property
@@ -106,11 +106,11 @@ class Service:
     async def check(self, row: Row, context: Any) -> None:
         """Abort a gRPC call unless the caller has permission for the method that `row` describes."""
         try:
-            await self._allowed(row, context, _known)
+            await self._run_authorized(row, context, _return_caller)
         except errors.TiercastError as error:
             await context.abort(*refusals.status_and_message(error))
 
-    def _refusing(self, method: str, command: str) -> grpc_server.Method:
+    def _unsupported_method(self, method: str, command: str) -> grpc_server.Method:
         async def refuse(context: Any) -> None:
             await self.certificates.token_id(context)
             raise refusals.unsupported(method, command)
@@ -120,7 +120,7 @@ class Service:
     def _unary(self, row: Row, act: Unary) -> Callable[[Any, Any], Awaitable[Any]]:
         async def answer(request: Any, context: Any) -> Any:
             try:
-                return await self._allowed(
+                return await self._run_authorized(
                     row, context, lambda position, caller: act(Call(position, caller, request))
                 )
             except errors.TiercastError as error:
@@ -134,9 +134,9 @@ class Service:
     def _streaming(self, row: Row, act: Stream) -> Callable[[Any, Any], Awaitable[None]]:
         async def answer(requests_of: Any, context: Any) -> None:
             try:
-                ctx, caller = await self._allowed(row, context, _known)
+                ctx, caller = await self._run_authorized(row, context, _return_caller)
                 async with anyio.create_task_group() as tasks:
-                    tasks.start_soon(self._still, row, context)
+                    tasks.start_soon(self._keep_authorizing, row, context)
                     await act(ctx, caller, aiter(requests_of), context.write)
                     tasks.cancel_scope.cancel()
             except errors.TiercastError as error:
@@ -152,7 +152,7 @@ class Service:
 
         return answer
 
-    async def _still(self, row: Row, context: Any) -> None:
+    async def _keep_authorizing(self, row: Row, context: Any) -> None:
         """Recheck the permission of a long-lived stream periodically, and raise an error when the permission is
         revoked.
         """
@@ -164,7 +164,7 @@ class Service:
             if now - self._verified.get(credentials, -math.inf) < AGAIN_S * SHARED_CHECK:
                 continue
             try:
-                await self._allowed(row, context, _known)
+                await self._run_authorized(row, context, _return_caller)
                 if len(self._verified) >= limits.KV_ETCD_STREAMS:
                     self._verified.clear()
                 self._verified[credentials] = now
@@ -173,7 +173,7 @@ class Service:
             except errors.TiercastError:
                 continue  # temporary, such as a missing quorum
 
-    async def _allowed(
+    async def _run_authorized(
         self,
         row: Row,
         context: Any,
@@ -231,7 +231,7 @@ def _first(several: BaseExceptionGroup[BaseException]) -> BaseException:
     return error
 
 
-async def _known(
+async def _return_caller(
     ctx: request_context.RequestContext, caller: request_context.Caller
 ) -> tuple[request_context.RequestContext, request_context.Caller]:
     return ctx, caller

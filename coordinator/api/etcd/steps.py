@@ -71,11 +71,11 @@ def _delete(request: Any) -> Step:
     reads = (commands.Range(wanted.start, wanted.end),) if request.prev_kv else ()
 
     def reply(answered: Answered) -> Any:
-        gone = answered.responses[-1] if answered.responses else port.Deleted(0)
-        assert isinstance(gone, port.Deleted)
+        deletion = answered.responses[-1] if answered.responses else port.Deleted(0)
+        assert isinstance(deletion, port.Deleted)
         before = items(answered.responses[0]) if reads and answered.responses else ()
         report = rpc_pb2.DeleteRangeResponse(
-            header=header(answered), deleted=gone.count, prev_kvs=map(ranges.pair, before)
+            header=header(answered), deleted=deletion.count, prev_kvs=map(ranges.pair, before)
         )
         return rpc_pb2.ResponseOp(response_delete_range=report)
 

@@ -69,24 +69,24 @@ async def done(call: service.Call, request: Any) -> Any:
     access = kv_operations.Access(call.ctx, call.caller)
     forms.allowed(access.rights, request)
     if not forms.writes(request):
-        return await _looked(access, request)
+        return await _execute_read_only(access, request)
     one_branch = not request.compare and not request.failure
-    if forms.plain(request) and (one_branch or await _leases_known(access, request)):
-        return await _direct(access, request)
-    return await _decided(access, request)
+    if forms.plain(request) and (one_branch or await _all_leases_exist(access, request)):
+        return await _execute_in_store(access, request)
+    return await _execute_on_snapshot(access, request)
 
 
 # --- executed by the store ---------------------------------------------------------------------------------------------
 
 
-async def _direct(access: kv_operations.Access, request: Any) -> Any:
+async def _execute_in_store(access: kv_operations.Access, request: Any) -> Any:
     branches = [
         Taken(succeeded, tuple([await steps.made(item, None) for item in operations]))
         for succeeded, operations in ((True, request.success), (False, request.failure))
     ]
     success, failure = (_operations(branch) for branch in branches)
     whole = transactions.Branches(tuple(map(_compare, request.compare)), success, failure)
-    await _bounded(access, whole)
+    await _check_limits(access, whole)
     result = await access.space.commit(whole)
     return _answer(branches[0 if result.succeeded else 1], result)
 
@@ -100,41 +100,41 @@ def _compare(item: Any) -> commands.Compare:
 # --- evaluated here ----------------------------------------------------------------------------------------------------
 
 
-async def _looked(access: kv_operations.Access, request: Any) -> Any:
+async def _execute_read_only(access: kv_operations.Access, request: Any) -> Any:
     """Execute a read-only transaction without writing to the store's log."""
     view = await snapshot.Snapshot.take(access)
-    taken = await _taken(view, request)
+    branch = await _choose_branch(view, request)
     size, responses = 0, []
-    for operation in _operations(taken):
+    for operation in _operations(branch):
         assert isinstance(operation, commands.Range), "the transaction only reads"
         items = await view.read(spans.Span(operation.key, operation.end))
         size += sum(len(item.key) + len(item.value) for item in items)
         if size > limits.KV_QUOTA_BYTES:  # one range can be read in pages, however large it is
             ranges.bounded(size)
         responses.append(port.Ranged(tuple(items)))
-    return _answer(taken, port.TxnResult(taken.succeeded, view.revision, tuple(responses)))
+    return _answer(branch, port.TxnResult(branch.succeeded, view.revision, tuple(responses)))
 
 
-async def _decided(access: kv_operations.Access, request: Any) -> Any:
+async def _execute_on_snapshot(access: kv_operations.Access, request: Any) -> Any:
     async with access.space.alone() as commit:
         for _ in range(TRIES):
             view = await snapshot.Snapshot.take(access)
-            taken = await _taken(view, request)
-            operations = _operations(taken)
+            branch = await _choose_branch(view, request)
+            operations = _operations(branch)
             if not any(isinstance(delete, commands.Put | commands.Delete) for delete in operations):
-                return await _looked(access, request)
+                return await _execute_read_only(access, request)
             whole = transactions.Branches(view.conditions, operations)
-            await _bounded(access, whole)
+            await _check_limits(access, whole)
             result = await commit(whole)
             if result.succeeded:
-                return _answer(taken, result)
+                return _answer(branch, result)
     raise errors.ConflictError(
         "the transaction could not be committed, because other clients keep changing the keys that it compares",
         hint="nothing was written; try again",
     )
 
 
-async def _taken(view: snapshot.Snapshot, request: Any) -> Taken:
+async def _choose_branch(view: snapshot.Snapshot, request: Any) -> Taken:
     """Evaluate a transaction's conditions, and return the branch that they select. All conditions, including those
     of nested transactions, see the keys as they were before the transaction's first operation.
     """
@@ -148,18 +148,18 @@ async def _taken(view: snapshot.Snapshot, request: Any) -> Taken:
     parts: list[steps.Step | Taken] = []
     for entry in request.success if holds else request.failure:
         inner = entry.WhichOneof("request") == "request_txn"
-        parts.append(await (_taken(view, entry.request_txn) if inner else steps.made(entry, view)))
+        parts.append(await (_choose_branch(view, entry.request_txn) if inner else steps.made(entry, view)))
     return Taken(holds, tuple(parts))
 
 
 # --- bounds and answers -----------------------------------------------------------------------------------------------
 
 
-def _operations(taken: Taken) -> tuple[commands.Operation, ...]:
-    return tuple(operation for step in taken.steps() for operation in step.operations)
+def _operations(branch: Taken) -> tuple[commands.Operation, ...]:
+    return tuple(operation for step in branch.steps() for operation in step.operations)
 
 
-async def _leases_known(access: kv_operations.Access, request: Any) -> bool:
+async def _all_leases_exist(access: kv_operations.Access, request: Any) -> bool:
     """Return whether every lease that a transaction refers to exists, in both branches.
 
     If a lease is missing, the branch must be chosen before the commit, because a missing lease is an error only in
@@ -170,7 +170,7 @@ async def _leases_known(access: kv_operations.Access, request: Any) -> bool:
     return all([await access.space.store.get(keys.kv_lease(lease)) is not None for lease in wanted - {0}])
 
 
-async def _bounded(access: kv_operations.Access, whole: transactions.Branches) -> None:
+async def _check_limits(access: kv_operations.Access, whole: transactions.Branches) -> None:
     """Check the limits of both branches before anything is written. Raises `TiercastError` if a branch has too
     many operations or its response would be too large.
     """
@@ -186,16 +186,16 @@ async def _bounded(access: kv_operations.Access, whole: transactions.Branches) -
         ranges.bounded(size)
 
 
-def _answer(taken: Taken, result: port.TxnResult) -> Any:
+def _answer(branch: Taken, result: port.TxnResult) -> Any:
     """Build etcd's response from the store's result. Raises `UnknownOutcomeError` if the transaction was
     committed but its results are lost or too large.
     """
     if result.repeated:
         raise errors.UnknownOutcomeError("the transaction was committed, but its results were lost")
     changed = any(_changes(response) for response in result.responses)
-    report = _Told(iter(result.responses), result.revision - changed)
+    builder = _ResponseBuilder(iter(result.responses), result.revision - changed)
     try:
-        answer = report.whole(taken)
+        answer = builder.whole(branch)
         ranges.bounded(answer.ByteSize())
     except refusals.EtcdError as problem:
         if not changed:
@@ -207,7 +207,7 @@ def _answer(taken: Taken, result: port.TxnResult) -> Any:
     return answer
 
 
-class _Told:
+class _ResponseBuilder:
     """Builds etcd's response to a transaction by matching the store's responses, in order, to the transaction's
     operations.
     """

@@ -42,7 +42,7 @@ class Change(msgspec.Struct, frozen=True):
         return sum(len(item.key) + len(item.value) for item in items)
 
 
-class _Followed:
+class _Watch:
     """One watch, and the progress that has been reported to its client."""
 
     def __init__(self, number: int, request: Any, wanted: spans.Span, start: int) -> None:
@@ -89,7 +89,7 @@ class _Watches:
         self._ctx = ctx
         self._access = operations.Access(ctx, caller)
         self._tasks = tasks
-        self._open: dict[int, _Followed] = {}
+        self._open: dict[int, _Watch] = {}
         self._next = 0
         self._write = write
         self._turn = anyio.Lock()
@@ -123,20 +123,20 @@ class _Watches:
         """Send a progress notification to each idle watch that has asked for such notifications."""
         while True:
             await anyio.sleep(PROGRESS_S)
-            await self._present()
+            await self._current_revision()
             for item in tuple(self._open.values()):
                 if item.request.progress_notify and not item.noticed and not item.sending:
-                    await self._say(item.covered, watch_id=item.number)
+                    await self._send_locked(item.covered, watch_id=item.number)
                 item.noticed = False
 
     # --- messages -----------------------------------------------------------------------------------------------------------
 
-    async def _present(self) -> int:
+    async def _current_revision(self) -> int:
         """Return the store's current revision."""
         self._header = await service.header(self._ctx, rpc_pb2.ResponseHeader)
         return int(self._header.revision)
 
-    async def _say(self, revision: int, **fields: Any) -> None:
+    async def _send_locked(self, revision: int, **fields: Any) -> None:
         async with self._turn:  # a client that reads slowly delays only its own watches
             await self._send(revision, **fields)
 
@@ -150,8 +150,8 @@ class _Watches:
         watch is still behind the last event sent, leave the request pending.
         """
         async with self._turn:
-            present = await self._present()
-            reached = min((present, *(item.covered for item in self._open.values())))
+            current_revision = await self._current_revision()
+            reached = min((current_revision, *(item.covered for item in self._open.values())))
             if self._asked and reached >= self._newest:
                 self._asked = False
                 await self._send(reached, watch_id=WHOLE_STREAM)
@@ -159,33 +159,33 @@ class _Watches:
     # --- watches ----------------------------------------------------------------------------------------------------
 
     async def _create(self, request: Any) -> None:
-        present = await self._present()
+        current_revision = await self._current_revision()
         try:
             number = self._number(request.watch_id)
             wanted = spans.span(request.key or spans.FROM_KEY, request.range_end)
             self._access.rights.may_read(wanted.within)
         except errors.TiercastError as error:
-            await self._say(
-                present,
+            await self._send_locked(
+                current_revision,
                 watch_id=WHOLE_STREAM,
                 created=True,
                 canceled=True,
                 cancel_reason=refusals.reason(error),
             )
             return
-        start = request.start_revision if request.start_revision > 0 else present + 1
+        start = request.start_revision if request.start_revision > 0 else current_revision + 1
         if start < (oldest := self._access.space.compactions.oldest(wanted.within)):
-            await self._say(present, watch_id=number, created=True)
-            await self._say(0, watch_id=number, canceled=True, compact_revision=oldest)
+            await self._send_locked(current_revision, watch_id=number, created=True)
+            await self._send_locked(0, watch_id=number, canceled=True, compact_revision=oldest)
             return
-        made = self._open[number] = _Followed(number, request, wanted, start)
-        made.following = self._ctx.store.watch(wanted.within, start)
+        new_watch = self._open[number] = _Watch(number, request, wanted, start)
+        new_watch.following = self._ctx.store.watch(wanted.within, start)
         try:
-            await self._say(present, watch_id=number, created=True)
+            await self._send_locked(current_revision, watch_id=number, created=True)
         except BaseException:
-            made.following.close()
+            new_watch.following.close()
             raise
-        self._tasks.start_soon(self._follow, made)
+        self._tasks.start_soon(self._follow, new_watch)
 
     def _number(self, request: int) -> int:
         """Return the ID for a new watch: the ID that the client requested, or a free ID if the client requested 0.
@@ -204,15 +204,15 @@ class _Watches:
         self._next += 1
         return self._next - 1
 
-    async def _follow(self, followed: _Followed) -> None:
+    async def _follow(self, followed: _Watch) -> None:
         quiet = self._access.space.quiet
         quiet.begin(followed.range, followed, followed.quiet)
         try:
             with followed.scope:
-                while await self._sent(followed):
+                while await self._send_next_batch(followed):
                     pass
         except errors.TiercastError as error:
-            await self._say(
+            await self._send_locked(
                 followed.sent, watch_id=followed.number, canceled=True, cancel_reason=refusals.reason(error)
             )
         finally:
@@ -224,13 +224,13 @@ class _Watches:
         if self._asked:  # it may have been the last watch that was behind
             await self._progress()
 
-    async def _sent(self, followed: _Followed) -> bool:
+    async def _send_next_batch(self, followed: _Watch) -> bool:
         """Send the store's next batch of events to the client, and return whether the watch continues."""
         assert followed.following is not None, "it is there before it is followed"
         batch = await followed.following.next()
         followed.sending = True
         if batch.reset is not None:
-            if not await self._forgotten(followed, batch):
+            if not await self._handle_compaction(followed, batch):
                 return False  # and `covered` never rises over what is missing
             followed.sending = False
             return True
@@ -238,21 +238,23 @@ class _Watches:
         if events:
             followed.quiet_since = events[-1].item.mod_revision + 1
         report = [
-            await self._with_before(followed, event)
+            await self._with_previous_value(followed, event)
             for event in events
             if kind(event) not in followed.request.filters
         ]
         for some in parts(report):
             last = some[-1].event.item.mod_revision
             revision = batch.revision if some[-1] is report[-1] else last
-            await self._say(revision, watch_id=followed.number, events=[encoded(event) for event in some])
+            await self._send_locked(
+                revision, watch_id=followed.number, events=[encoded(event) for event in some]
+            )
             followed.sent, followed.noticed, self._newest = last, True, max(self._newest, last)
         followed.sent, followed.sending = max(followed.sent, batch.revision), False
         if self._asked:
             await self._progress()
         return True
 
-    async def _with_before(self, followed: _Followed, event: port.Event) -> Change:
+    async def _with_previous_value(self, followed: _Watch, event: port.Event) -> Change:
         item = event.item
         if not followed.request.prev_kv or (not event.deleted and item.create_revision == item.mod_revision):
             return Change(event)
@@ -262,16 +264,16 @@ class _Watches:
             return Change(event)
         return Change(event, next((result for result in page.items if result.key == item.key), None))
 
-    async def _forgotten(self, followed: _Followed, batch: port.Batch) -> bool:
+    async def _handle_compaction(self, followed: _Watch, batch: port.Batch) -> bool:
         """Handle a watch that has fallen behind a compaction of the store, and return whether the watch continues.
 
         The watch continues only if none of the compacted changes were in its key range. Otherwise, the watch is
         cancelled.
         """
         oldest = batch.oldest or batch.revision + 1
-        reached = await self._unchanged(followed, oldest)
+        reached = await self._unchanged_until(followed, oldest)
         if reached < oldest - 1:
-            await self._say(0, watch_id=followed.number, canceled=True, compact_revision=oldest)
+            await self._send_locked(0, watch_id=followed.number, canceled=True, compact_revision=oldest)
             return False
         assert followed.following is not None, "it has just been read"
         followed.following.close()
@@ -279,7 +281,7 @@ class _Watches:
         followed.following = self._ctx.store.watch(followed.wanted.within, reached + 1)
         return True
 
-    async def _unchanged(self, followed: _Followed, oldest: int) -> int:
+    async def _unchanged_until(self, followed: _Watch, oldest: int) -> int:
         """Find out how far a watch can skip ahead without missing an event.
 
         Return the latest revision up to which the watch's keys are known to be unchanged, counting from the last
@@ -292,10 +294,10 @@ class _Watches:
             page = await self._ctx.store.scan(followed.wanted.start, limit=1, revision=oldest)
         except errors.ConflictError:  # there was no write since
             page = await self._ctx.store.scan(followed.wanted.start, limit=1)
-        kept = any(
+        is_unchanged = any(
             item.key == followed.wanted.start and item.mod_revision <= followed.sent for item in page.items
         )
-        return page.revision if kept else 0
+        return page.revision if is_unchanged else 0
 
     async def _cancel(self, number: int) -> None:
         item = self._open.pop(number, None)
@@ -311,9 +313,9 @@ async def watch(
 ) -> None:
     """Serve the `Watch` stream until the client disconnects."""
     async with anyio.create_task_group() as tasks:
-        made = _Watches(ctx, caller, tasks, write)
-        tasks.start_soon(made.notice)
-        await made.take(requests)
+        stream = _Watches(ctx, caller, tasks, write)
+        tasks.start_soon(stream.notice)
+        await stream.take(requests)
 
 
 def parts(items: Sequence[Change]) -> Iterator[Sequence[Change]]:

@@ -51,7 +51,7 @@ class Answer(msgspec.Struct, frozen=True):
         return f"{self.version.generation}.{self.version.revision}, {self.age_s:.1f}"
 
 
-class _Kept(msgspec.Struct, frozen=True):
+class _Entry(msgspec.Struct, frozen=True):
     data: bytes
     version: names.Version
     time: float
@@ -73,7 +73,7 @@ class Kept:
 
     def __init__(self, own: Callable[[], Own | None]) -> None:
         self._own = own
-        self._answers: OrderedDict[bytes, _Kept] = OrderedDict()
+        self._answers: OrderedDict[bytes, _Entry] = OrderedDict()
         self._bytes = 0
         self._callers: OrderedDict[tuple[bytes, str], float] = OrderedDict()
         """When the coordinator last responded, by caller and operation. Nothing is served for a caller and
@@ -95,7 +95,7 @@ class Kept:
             self._newest = version
         key = _key(caller, verb, question)
         self._drop(key)
-        self._answers[key] = _Kept(data, version if version != names.NO_VERSION else self._newest, now)
+        self._answers[key] = _Entry(data, version if version != names.NO_VERSION else self._newest, now)
         self._bytes += len(data)
         while len(self._answers) > ANSWERS or self._bytes > ANSWERS_BYTES:
             self._drop(next(iter(self._answers)))
@@ -116,21 +116,21 @@ class Kept:
             del self._callers[known]
 
     def _drop(self, key: bytes) -> None:
-        gone = self._answers.pop(key, None)
-        if gone is not None:
-            self._bytes -= len(gone.data)
+        entry = self._answers.pop(key, None)
+        if entry is not None:
+            self._bytes -= len(entry.data)
 
     def recall(self, token: str, verb: str, question: bytes, now: float) -> Answer | None:
         """Return the cached response for this caller, or None if there is none."""
         caller = _caller(token)
         if now - self._callers.get((caller, verb), now - AGE_S) >= AGE_S:
             return None
-        held = self._answers.get(_key(caller, verb, question))
-        if held is not None and now - held.time < AGE_S:
-            return Answer(held.data, held.version, now - held.time)
-        return self._of_own(verb, question)
+        entry = self._answers.get(_key(caller, verb, question))
+        if entry is not None and now - entry.time < AGE_S:
+            return Answer(entry.data, entry.version, now - entry.time)
+        return self._from_local_configuration(verb, question)
 
-    def _of_own(self, verb: str, question: bytes) -> Answer | None:
+    def _from_local_configuration(self, verb: str, question: bytes) -> Answer | None:
         own = self._own()
         if own is None or own.version == names.NO_VERSION:
             return None
@@ -138,11 +138,11 @@ class Kept:
             view = base.StatusView(own.version, own.digest, None, (), (), "away")
             return Answer(msgspec.json.encode(view), own.version, own.age_s)
         if verb == base.Verb.SHOW:
-            return _shown(own, msgspec.json.decode(question, type=base.Show))
+            return _active_revision_response(own, msgspec.json.decode(question, type=base.Show))
         return None
 
 
-def _shown(own: Own, request: base.Show) -> Answer | None:
+def _active_revision_response(own: Own, request: base.Show) -> Answer | None:
     """Answer a request for the active revision while no coordinator is reachable, using only the document that this
     server has accepted. Return None for any other revision.
     """

@@ -80,14 +80,14 @@ class Guest(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         self.inner.pause_writing()
-        self._expect(None)
+        self._require_read_progress(None)
 
     def resume_writing(self) -> None:
         if self._reads is not None:
             self._reads.cancel()
         self.inner.resume_writing()
 
-    def _expect(self, before: int | None) -> None:
+    def _require_read_progress(self, before: int | None) -> None:
         """Set a timer that closes the connection unless the client reads some of the unsent data within
         `WRITE_S`.
         """
@@ -96,7 +96,7 @@ class Guest(asyncio.Protocol):
         if before is not None and left >= before:
             self._transport.abort()
             return
-        self._reads = asyncio.get_running_loop().call_later(WRITE_S, self._expect, left)
+        self._reads = asyncio.get_running_loop().call_later(WRITE_S, self._require_read_progress, left)
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self._reads is not None:
@@ -120,11 +120,11 @@ class Guests:
     def enter(self, guest: Guest) -> bool:
         """Add a connection. Return False if the limit is reached and all connections are busy."""
         if len(self._all) >= self._limit and not self._idle.push_out(guest.source):
-            self._say_full(guest.source)
+            self._log_limit_reached(guest.source)
             return False
         self._reported = self._reported and len(self._all) > self._limit // 2
         self._all[guest.inner] = guest
-        guest.ticket = self._idle.enter(guest.source, functools.partial(self._give_way, guest))
+        guest.ticket = self._idle.enter(guest.source, functools.partial(self._evict, guest))
         return True
 
     def leave(self, guest: Guest) -> None:
@@ -143,19 +143,19 @@ class Guests:
             yield
         finally:
             if guest.inner in self._all:
-                guest.ticket = self._idle.enter(guest.source, functools.partial(self._give_way, guest))
+                guest.ticket = self._idle.enter(guest.source, functools.partial(self._evict, guest))
 
     def begun(self, protocol: web.RequestHandler) -> None:
         """Record that the connection has sent a request."""
         if (guest := self._all.get(protocol)) is not None:
             guest.begun = True
 
-    def _give_way(self, guest: Guest) -> None:
-        self._say_full(guest.source)
+    def _evict(self, guest: Guest) -> None:
+        self._log_limit_reached(guest.source)
         self._all.pop(guest.inner, None)
         guest.give_way()
 
-    def _say_full(self, source: str) -> None:
+    def _log_limit_reached(self, source: str) -> None:
         """Log a warning that the connection limit was reached. The warning is not repeated until the number of
         connections has fallen to half of the limit.
         """
@@ -213,9 +213,9 @@ class Site(web.BaseSite):
         family = socket.AF_INET6 if ":" in self._address else socket.AF_INET
         listener = socket.create_server((self._address, self._port), family=family, backlog=self._backlog)
         assert isinstance(self._runner, web.AppRunner)
-        made = _Listening(listener, self._runner, self._ssl_context, self._switch)
+        acceptor = _Listening(listener, self._runner, self._ssl_context, self._switch)
         self._server = typing.cast(
-            "asyncio.AbstractServer", made
+            "asyncio.AbstractServer", acceptor
         )  # aiohttp uses only the two methods of `_Listening`
 
 
@@ -259,7 +259,7 @@ class _Listening:
         if not self._guests.enter(guest):
             connected.close()
             return
-        task = self._loop.create_task(self._attend(connected, guest))
+        task = self._loop.create_task(self._serve_connection(connected, guest))
         self._tasks[task] = guest
         task.add_done_callback(functools.partial(self._ended, connected, guest))
 
@@ -268,14 +268,14 @@ class _Listening:
         self._guests.leave(guest)
         del self._tasks[task]
 
-    async def _attend(self, connected: socket.socket, guest: Guest) -> None:
-        looks = self._loop.call_later(HEAD_S, _look, guest)
+    async def _serve_connection(self, connected: socket.socket, guest: Guest) -> None:
+        header_timer = self._loop.call_later(HEAD_S, _close_if_no_request, guest)
         try:
             if self._switch is not None and await self._switch.serve_other(connected, guest):
                 return
             context = self._context if self._switch is None else self._switch.context()
             if context is not None and (await tcp.peeked(connected, 1)).isalpha():
-                await _name_https(connected)
+                await _reject_plain_http(connected)
                 return
             await self._loop.connect_accepted_socket(
                 lambda: guest,
@@ -288,10 +288,10 @@ class _Listening:
         except OSError:  # of the handshake
             return
         finally:
-            looks.cancel()  # otherwise many short connections would each be kept for that time
+            header_timer.cancel()  # otherwise many short connections would each be kept for that time
 
 
-async def _name_https(connected: socket.socket) -> None:
+async def _reject_plain_http(connected: socket.socket) -> None:
     """Tell a client that sent plain HTTP to use HTTPS. Such a client is easy to detect, because TLS never starts
     with a letter.
     """
@@ -300,6 +300,6 @@ async def _name_https(connected: socket.socket) -> None:
     await loop.sock_sendall(connected, PLAIN)
 
 
-def _look(guest: Guest) -> None:
+def _close_if_no_request(guest: Guest) -> None:
     if not guest.begun:
         guest.give_way()

@@ -65,13 +65,13 @@ class Ring:
         """Empty the buffer, and continue with the events that follow the event ID `last`. `base` is an optional
         encoded `reset` event with the state at `last`.
         """
-        term, number = _parted(last)
+        term, number = _parse_event_id(last)
         self.last, self._term, self._first, self._base = last, term, number, base
         self._kept.clear()
 
     def add(self, events: tuple[views.Event, ...]) -> None:
         for event in events:
-            term, number = _parted(event.id)
+            term, number = _parse_event_id(event.id)
             if (term, number) != (self._term, self._first + len(self._kept) + 1):
                 continue  # added already
             self._kept.append(encoded(event.kind, event.id, msgspec.json.encode(event)))
@@ -88,13 +88,13 @@ class Ring:
         If `last` belongs to another leadership term and the buffer has a `reset` event, return the `reset` event
         followed by all buffered events.
         """
-        term, number = _parted(last)
+        term, number = _parse_event_id(last)
         if term == self._term and number >= self._first:
             return b"".join(list(self._kept)[number - self._first :])
         return self._base + b"".join(self._kept) if self._base and term != self._term else None
 
 
-def _parted(last: str) -> tuple[str, int]:
+def _parse_event_id(last: str) -> tuple[str, int]:
     term, _, number = last.partition(".")
     return term, int(number) if number.isdecimal() and len(number) <= 15 else -1
 
@@ -226,7 +226,7 @@ class _Viewer:
     async def follow(self, first: views.EventsView) -> None:
         """Send events until the client disconnects, or loses its permission."""
         try:
-            await self._caught_up(first)
+            await self._send_view(first)
             self._hub.joined(self._last)
             while True:
                 await self._hub.news(self._ask)
@@ -266,9 +266,9 @@ class _Viewer:
             await anyio.sleep(AGAIN_S)
             return
         self._checked = self._hub.now
-        await self._caught_up(view)
+        await self._send_view(view)
 
-    async def _caught_up(self, view: views.EventsView) -> None:
+    async def _send_view(self, view: views.EventsView) -> None:
         self._last = view.last
         if view.state is not None:
             kind = "reset" if view.reset else "state"

@@ -105,7 +105,7 @@ class Upward:
         """
         wait_s = getattr(request, "wait_s", 0.0)
         if wait_s <= 0:
-            return await self._kept_or_asked(route, asking, request)
+            return await self._forward_with_cache(route, asking, request)
         assert request is not None
         if self.waiting >= self._upstream.may_wait:
             raise bodies.BusyError(
@@ -114,40 +114,42 @@ class Upward:
             )
         self.waiting += 1
         try:
-            return await self._waited(route, asking, request, wait_s)
+            return await self._long_poll(route, asking, request, wait_s)
         finally:
             self.waiting -= 1
 
-    async def _waited(
+    async def _long_poll(
         self, route: routes.Route, asking: Asking, request: msgspec.Struct, wait_s: float
     ) -> Answer:
         end, index = self.clock.monotonic() + wait_s, getattr(request, "index", None)
         while True:
             left_s = max(0.0, end - self.clock.monotonic())
             part = msgspec.structs.replace(request, wait_s=min(left_s, parameters.WAIT_S))
-            code, data = await self._once(route.verb, asking, part)
+            code, data = await self._send(route.verb, asking, part)
             over = left_s <= parameters.WAIT_S or index is None
             if code or over or msgspec.json.decode(data, type=_Indexed).index > (index or 0):
                 return Answer(code, data)
 
-    async def _kept_or_asked(
+    async def _forward_with_cache(
         self, route: routes.Route, asking: Asking, request: msgspec.Struct | None
     ) -> Answer:
         if not route.cached:
-            return Answer(*await self._once(route.verb, asking, request))
+            return Answer(*await self._send(route.verb, asking, request))
         question, now = answer_cache.question(request), self.clock.monotonic()
         try:
-            code, data = await self._once(route.verb, asking, request)
+            code, data = await self._send(route.verb, asking, request)
         except errors.TiercastError as problem:
-            before = self._recalled(problem.code, route, asking, question)
+            before = self._cached_response(problem.code, route, asking, question)
             if before is None:
                 raise
             return before
         if not code:
             self._kept.keep(asking.token, route.verb, question, data, now)
-        return self._recalled(code, route, asking, question) or Answer(code, data)
+        return self._cached_response(code, route, asking, question) or Answer(code, data)
 
-    def _recalled(self, code: str, route: routes.Route, asking: Asking, question: bytes) -> Answer | None:
+    def _cached_response(
+        self, code: str, route: routes.Route, asking: Asking, question: bytes
+    ) -> Answer | None:
         if code not in answer_cache.AWAY:
             return None
         answer = self._kept.recall(asking.token, route.verb, question, self.clock.monotonic())
@@ -157,7 +159,7 @@ class Upward:
         """Fetch events for a client of the event stream. Raises `TiercastError` if the coordinator rejects the
         request or is unreachable.
         """
-        code, data = await self._once(base.Verb.EVENTS, asking, request)
+        code, data = await self._send(base.Verb.EVENTS, asking, request)
         if code:
             raise SaidNoError(problems.answered(code, data))
         return msgspec.json.decode(data, type=views.EventsView)
@@ -166,11 +168,11 @@ class Upward:
         """Ask the coordinator to verify the caller's token. Raises `SaidNoError` if the coordinator rejects the
         token, and another `TiercastError` if the coordinator cannot be reached.
         """
-        code, data = await self._once(base.Verb.WHOAMI, asking, None)
+        code, data = await self._send(base.Verb.WHOAMI, asking, None)
         if code:
             raise SaidNoError(problems.answered(code, data))
 
-    async def _once(
+    async def _send(
         self, verb: base.Verb, asking: Asking, request: msgspec.Struct | None
     ) -> tuple[str, bytes]:
         body = b"{}" if request is None else sparse.encode(request)

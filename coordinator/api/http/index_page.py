@@ -27,4 +27,4 @@ Available without a token:
 def text() -> str:
     """Return the text of the index page, which includes a list of the paths that need no authentication."""
     width = max(len(path) for path in routes.OPEN)
-    return _TEXT + "".join(f"    {path.ljust(width)}  {what}\n" for path, what in routes.OPEN.items())
+    return _TEXT + "".join(f"    {path.ljust(width)}  {summary}\n" for path, summary in routes.OPEN.items())

@@ -36,17 +36,17 @@ class Page:
 
     async def answer(self, request: web.Request, request_id: str) -> web.Response:
         """Serve the metrics. Raises `TiercastError` if the token is rejected or the server is unreachable."""
-        held = session.token(request)
-        asking = forwarding.Asking(held, request.remote or "", request_id)
+        token = session.token(request)
+        asking = forwarding.Asking(token, request.remote or "", request_id)
         if "server" in request.query:
             query = {key: request.query.getall(key) for key in request.query}
             (server,) = parameters.known_query(query, _ROUTE.query).values()
-            return _text(metrics.text(await self._asked(asking, server)))
-        if not held:
+            return _text(metrics.text(await self._fetch_metrics(asking, server)))
+        if not token:
             return _text(self._meters.text())
         families: tuple[measurements.Family, ...] = ()
         try:
-            families = await self._asked(asking, "")
+            families = await self._fetch_metrics(asking, "")
         except errors.TiercastError as problem:
             if problem.code in _REFUSED:
                 raise
@@ -75,7 +75,7 @@ class Page:
         groups = [{"targets": servers, "labels": {"site": site}} for site, servers in sites.items()]
         return web.Response(body=msgspec.json.encode(groups), content_type=parameters.JSON)
 
-    async def _asked(self, asking: forwarding.Asking, server: str) -> tuple[measurements.Family, ...]:
+    async def _fetch_metrics(self, asking: forwarding.Asking, server: str) -> tuple[measurements.Family, ...]:
         answer = await self._upward.ask(_ROUTE, asking, views.Metrics(server=server))
         return self._read(answer, views.MetricsView).families
 

@@ -52,10 +52,10 @@ class Observed:
     ) -> None:
         """Log a request and update the metrics. Call this exactly one time for every request."""
         resource = request.match_info.route.resource
-        known = resource.canonical if resource is not None else "unknown"
+        path_pattern = resource.canonical if resource is not None else "unknown"
         method = request.method if request.method in {"GET", "HEAD", "POST", "DELETE"} else "other"
-        self._requests.labels(method, known, str(response.status)).inc()
-        self._seconds.labels(known).observe(span_s)
+        self._requests.labels(method, path_pattern, str(response.status)).inc()
+        self._seconds.labels(path_pattern).observe(span_s)
         _LOG.info(
             "request answered",
             method=method,

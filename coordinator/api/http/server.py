@@ -83,33 +83,33 @@ def application(  # noqa: PLR0913 what the process gives the HTTP side, each by 
     monitoring API and the paths that need no authentication.
     """
     guests = connections.Guests()
-    asks = forwarding.Upward(upstream, clock, answer_cache.Kept(own))
-    front = _Front(asks, random, request_log.Observed(meters), guests)
+    forwarder = forwarding.Upward(upstream, clock, answer_cache.Kept(own))
+    front = _Front(forwarder, random, request_log.Observed(meters), guests)
     app = web.Application(middlewares=[front.guard], client_max_size=limits.HTTP_BODY_BYTES)
     app[connections.GUESTS] = guests
-    app.on_response_prepare.append(_harden)
+    app.on_response_prepare.append(_add_security_headers)
     for route in routes.ROUTES:
         if not admin and route.path.startswith(routes.ADMIN) and not route.path.startswith(routes.KV):
             continue
         respond = functools.partial(front.respond, route)
-        app.router.add_route(route.method, route.path, respond, expect_handler=_unhurried)
-    shown = pages.Pages()
-    app.router.add_get("/", functools.partial(_welcome, shown, index_page.text()))
-    app.router.add_get("/pages/{name}", functools.partial(_page, shown))
+        app.router.add_route(route.method, route.path, respond, expect_handler=_defer_continue)
+    web_ui = pages.Pages()
+    app.router.add_get("/", functools.partial(_serve_index, web_ui, index_page.text()))
+    app.router.add_get("/pages/{name}", functools.partial(_page, web_ui))
     if admin:
-        sessions = session.Sessions(asks, random)
-        app.router.add_get(sso.CALLBACK, functools.partial(_callback, shown))
-        app.router.add_get("/session", functools.partial(_named, sessions.shown))
-        app.router.add_post("/session", functools.partial(_named, sessions.login))
-        app.router.add_delete("/session", functools.partial(_named, sessions.logout))
-        app.router.add_post("/session/link", functools.partial(_named, sessions.link))
+        sessions = session.Sessions(forwarder, random)
+        app.router.add_get(sso.CALLBACK, functools.partial(_callback, web_ui))
+        app.router.add_get("/session", functools.partial(_with_request_id, sessions.shown))
+        app.router.add_post("/session", functools.partial(_with_request_id, sessions.login))
+        app.router.add_delete("/session", functools.partial(_with_request_id, sessions.logout))
+        app.router.add_post("/session/link", functools.partial(_with_request_id, sessions.link))
     app.router.add_get("/livez", _live)
     app.router.add_get("/readyz", functools.partial(_ready, ready))
-    measured = prometheus.Page(asks, meters)
-    app.router.add_get("/metrics", functools.partial(_named, measured.answer))
-    app.router.add_get("/metrics/servers", functools.partial(_named, measured.targets))
+    metrics_page = prometheus.Page(forwarder, meters)
+    app.router.add_get("/metrics", functools.partial(_with_request_id, metrics_page.answer))
+    app.router.add_get("/metrics/servers", functools.partial(_with_request_id, metrics_page.targets))
     app.router.add_get(
-        "/api/openapi.json", functools.partial(_described, msgspec.json.encode(openapi.document()))
+        "/api/openapi.json", functools.partial(_serve_openapi, msgspec.json.encode(openapi.document()))
     )
     return app
 
@@ -191,18 +191,18 @@ class _Front:
         begun = self._upward.clock.monotonic()
         request[_ID] = self._random.token(8)
         self._guests.begun(request.protocol)
-        response = await self._answered(request, handler)
+        response = await self._call_handler(request, handler)
         if not response.prepared:
             response.headers[REQUEST_ID] = request[_ID]
         self._observed.answered(request, request[_ID], response, self._upward.clock.monotonic() - begun)
         return response
 
-    async def _answered(self, request: web.Request, respond: _Respond) -> web.StreamResponse:
+    async def _call_handler(self, request: web.Request, respond: _Respond) -> web.StreamResponse:
         try:
-            request[_ID] = _repeatable(request) or request[_ID]
+            request[_ID] = _idempotency_key(request) or request[_ID]
             return await respond(request)
         except web.HTTPException as refused:
-            return _of_library(refused, request)
+            return _aiohttp_error_response(refused, request)
         except errors.TiercastError as error:
             return _problem(problems.of_error(error), request[_ID])
         except Exception:  # noqa: BLE001 the last line before the outside: never a stack trace to a client
@@ -216,7 +216,7 @@ class _Front:
         trace = trace[: trace_context.CHARACTERS]
         asking = forwarding.Asking(session.token(request), request.remote or "", request[_ID], trace)
         if route.streams:
-            arguments = build.request(route, await _given(route, request))
+            arguments = build.request(route, await _read_request(route, request))
             assert isinstance(arguments, views.Events)
             ask = functools.partial(self._upward.events, asking)
             with self._guests.at_work(request.protocol):
@@ -225,12 +225,12 @@ class _Front:
         if size_bytes > bodies.SMALL_BYTES:
             await self._upward.known(asking)
         with self._budget.held(size_bytes):
-            arguments = build.request(route, await _given(route, request))
+            arguments = build.request(route, await _read_request(route, request))
             with self._guests.at_work(request.protocol):
                 answer = await self._upward.ask(route, asking, arguments)
         if answer.code:
             problem = problems.answered(answer.code, answer.data)
-            return _problem(_sharpened(problem, request, route), request[_ID])
+            return _problem(_refine_problem(problem, request, route), request[_ID])
         meaning = responses_headers.meaning(route, answer.data)
         headers = {**meaning.headers, **({answer_cache.AS_OF: answer.as_of} if answer.as_of else {})}
         return web.Response(
@@ -238,7 +238,7 @@ class _Front:
         )
 
 
-async def _given(route: routes.Route, request: web.Request) -> parameters.Given:
+async def _read_request(route: routes.Route, request: web.Request) -> parameters.Given:
     parameters.check_query(request.rel_url.raw_query_string)
     query = {key: request.query.getall(key) for key in request.query}
     if (request.charset or "utf-8").lower() not in {"utf-8", "utf8"}:
@@ -257,7 +257,7 @@ async def _given(route: routes.Route, request: web.Request) -> parameters.Given:
     )
 
 
-def _repeatable(request: web.Request) -> str:
+def _idempotency_key(request: web.Request) -> str:
     """Return the client's idempotency key, which lets the coordinator detect a retry."""
     key = request.headers.get(IDEMPOTENCY_KEY, "")
     if key and not _KEY.fullmatch(key):
@@ -267,7 +267,7 @@ def _repeatable(request: web.Request) -> str:
     return key
 
 
-def _sharpened(problem: base.Problem, request: web.Request, route: routes.Route) -> base.Problem:
+def _refine_problem(problem: base.Problem, request: web.Request, route: routes.Route) -> base.Problem:
     """Replace an error code of the coordinator with a more specific code for HTTP clients.
 
     A conflict becomes `precondition` if the request had an If-Match header. For a request that makes a change, a
@@ -293,7 +293,7 @@ def _problem(problem: base.Problem, request_id: str) -> web.Response:
     return web.Response(body=body, status=row.status, headers=headers, content_type=problems.MEDIA_TYPE)
 
 
-def _of_library(refused: web.HTTPException, request: web.Request) -> web.Response:
+def _aiohttp_error_response(refused: web.HTTPException, request: web.Request) -> web.Response:
     code = statuses.code_of(refused.status)
     hint = "see /api/openapi.json for all paths and their methods" if code in {"not_found", "method"} else ""
     values = {
@@ -307,13 +307,13 @@ def _of_library(refused: web.HTTPException, request: web.Request) -> web.Respons
     return response
 
 
-async def _unhurried(_request: web.Request) -> None:
+async def _defer_continue(_request: web.Request) -> None:
     """Suppress aiohttp's automatic response to `Expect: 100-continue`. `bodies.read` sends that response later,
     after the request's headers have been checked.
     """
 
 
-async def _harden(_request: web.Request, response: web.StreamResponse) -> None:
+async def _add_security_headers(_request: web.Request, response: web.StreamResponse) -> None:
     """Add the security headers to a response. Headers that the response already has, such as the web UI's own
     content security policy, are kept.
     """
@@ -322,25 +322,25 @@ async def _harden(_request: web.Request, response: web.StreamResponse) -> None:
     response.headers[hdrs.SERVER] = _HEADERS[hdrs.SERVER]
 
 
-async def _welcome(shown: pages.Pages, text: str, request: web.Request) -> web.Response:
+async def _serve_index(web_ui: pages.Pages, text: str, request: web.Request) -> web.Response:
     """Serve the web UI to a browser, and plain text to other clients."""
-    return shown.answer(request, pages.INDEX) if pages.wanted(request) else web.Response(text=text)
+    return web_ui.answer(request, pages.INDEX) if pages.wanted(request) else web.Response(text=text)
 
 
-async def _page(shown: pages.Pages, request: web.Request) -> web.Response:
-    return shown.answer(request, request.match_info["name"])
+async def _page(web_ui: pages.Pages, request: web.Request) -> web.Response:
+    return web_ui.answer(request, request.match_info["name"])
 
 
-async def _callback(shown: pages.Pages, request: web.Request) -> web.Response:
+async def _callback(web_ui: pages.Pages, request: web.Request) -> web.Response:
     """Serve the web UI at the URL to which the identity provider redirects, so that the UI can finish the single
     sign-on login. The URL contains an authorization code, so the browser must not cache the response.
     """
-    response = shown.answer(request, pages.INDEX)
+    response = web_ui.answer(request, pages.INDEX)
     response.headers[hdrs.CACHE_CONTROL] = "no-store"
     return response
 
 
-async def _named(
+async def _with_request_id(
     act: Callable[[web.Request, str], Awaitable[web.Response]], request: web.Request
 ) -> web.Response:
     return await act(request, request[_ID])
@@ -356,5 +356,5 @@ async def _ready(ready: Callable[[], bool], request: web.Request) -> web.Respons
     return _problem(problems.answered("no_coordinator", b""), request[_ID])
 
 
-async def _described(body: bytes, _request: web.Request) -> web.Response:
+async def _serve_openapi(body: bytes, _request: web.Request) -> web.Response:
     return web.Response(body=body, content_type=parameters.JSON)

@@ -50,18 +50,18 @@ def token(request: web.Request) -> str:
     match = _BEARER.fullmatch(request.headers.get(hdrs.AUTHORIZATION, ""))
     if match is not None:
         return match[1]
-    held = _held(request)
-    if held and request.method not in _SAFE:
-        given = request.headers.get(FORGERY, "")
-        if not hmac.compare_digest(given.encode(), _word(held).encode()):
+    cookie_token = _cookie_token(request)
+    if cookie_token and request.method not in _SAFE:
+        csrf_header = request.headers.get(FORGERY, "")
+        if not hmac.compare_digest(csrf_header.encode(), _csrf_token(cookie_token).encode()):
             raise errors.NotAllowedError(
                 f"a change from the web UI must include a valid {FORGERY} header",
                 hint="reload the page and log in again",
             )
-    return held
+    return cookie_token
 
 
-def _held(request: web.Request) -> str:
+def _cookie_token(request: web.Request) -> str:
     """Return the token from the session cookie. Return an empty string if the browser reports that the request
     comes from another website.
     """
@@ -70,7 +70,7 @@ def _held(request: web.Request) -> str:
     return request.cookies.get(COOKIE, "").removeprefix(_OWN).removeprefix(_LENT)
 
 
-def _word(text: str) -> str:
+def _csrf_token(text: str) -> str:
     return hmac.new(text.encode(), b"tiercast pages", hashlib.sha256).hexdigest()
 
 
@@ -93,29 +93,33 @@ class Sessions:
             raise errors.NotAllowedError("logins are only accepted from this server's own web UI")
         arguments = await _login(request)
         if arguments.code:
-            return _let_in(_LENT + self._redeemed(arguments.code), 0.0)
+            return _session_response(_LENT + self._redeem_link(arguments.code), 0.0)
         verb = base.Verb.LOGIN if arguments.sso is None else base.Verb.SSO_FINISH
         password = people.Login(name=arguments.name, domain=arguments.domain, password=arguments.password)
-        issued = await self._asked(verb, request, ("", request_id), arguments.sso or password, people.Issued)
-        return _let_in(_OWN + issued.token, issued.expires - self._upward.clock.wall())
+        issued = await self._forward(
+            verb, request, ("", request_id), arguments.sso or password, people.Issued
+        )
+        return _session_response(_OWN + issued.token, issued.expires - self._upward.clock.wall())
 
     async def link(self, request: web.Request, request_id: str) -> web.Response:
         """Create a one-time code with which a browser can log in with the caller's token. Raises `TiercastError`
         if the caller is not authenticated.
         """
-        held = token(request)
-        await self._asked(base.Verb.WHOAMI, request, (held, request_id), kv.Nothing(), base.Who)
+        caller_token = token(request)
+        await self._forward(base.Verb.WHOAMI, request, (caller_token, request_id), kv.Nothing(), base.Who)
         code = self._random.token(CODE_BYTES)
-        self._links[code] = self._upward.clock.monotonic() + LINK_S, held
+        self._links[code] = self._upward.clock.monotonic() + LINK_S, caller_token
         if len(self._links) > LINKS:
             self._links.popitem(last=False)
         return _json(sessions.Link(code, LINK_S), 201)
 
     async def shown(self, request: web.Request, request_id: str) -> web.Response:
         """Return the current session and its account. Raises `TiercastError` if there is no valid session."""
-        held = _held(request)
-        account = await self._asked(base.Verb.WHOAMI, request, (held, request_id), kv.Nothing(), base.Who)
-        return _json(sessions.Session(account, _word(held)))
+        cookie_token = _cookie_token(request)
+        account = await self._forward(
+            base.Verb.WHOAMI, request, (cookie_token, request_id), kv.Nothing(), base.Who
+        )
+        return _json(sessions.Session(account, _csrf_token(cookie_token)))
 
     async def logout(self, request: web.Request, request_id: str) -> web.Response:
         """End a browser session and revoke its token. If the session came from a `tiercast web` login link, the
@@ -124,10 +128,12 @@ class Sessions:
         If no coordinator is reachable, the browser still discards the token, but the token remains valid until it
         expires. Raises `TiercastError` if the coordinator rejects the logout.
         """
-        held = token(request)
+        caller_token = token(request)
         if request.cookies.get(COOKIE, "").startswith(_OWN):
             try:
-                await self._asked(base.Verb.LOGOUT, request, (held, request_id), people.Logout(), people.Done)
+                await self._forward(
+                    base.Verb.LOGOUT, request, (caller_token, request_id), people.Logout(), people.Done
+                )
             except errors.TiercastError as problem:
                 if problem.code not in _FORGOTTEN:
                     raise
@@ -135,16 +141,16 @@ class Sessions:
         response.del_cookie(COOKIE, path="/", secure=True, httponly=True, samesite="Strict")
         return response
 
-    def _redeemed(self, code: str) -> str:
-        until, held = self._links.pop(code, (0.0, ""))
+    def _redeem_link(self, code: str) -> str:
+        until, link_token = self._links.pop(code, (0.0, ""))
         if self._upward.clock.monotonic() >= until:
             raise errors.UnauthenticatedError(
                 "this login link has expired or was already used",
                 hint="create a new link with `tiercast web`",
             )
-        return held
+        return link_token
 
-    async def _asked(
+    async def _forward(
         self,
         verb: base.Verb,
         request: web.Request,
@@ -173,7 +179,7 @@ def _json(answer: msgspec.Struct, status: int = 200) -> web.Response:
     return web.Response(body=msgspec.json.encode(answer), status=status, content_type=parameters.JSON)
 
 
-def _let_in(value: str, left_s: float) -> web.Response:
+def _session_response(value: str, left_s: float) -> web.Response:
     """Build the response that sets the session cookie. If `left_s` is 0, the cookie lasts until the browser is
     closed.
     """

@@ -97,9 +97,11 @@ async def read(request: web.Request, body: routes.Body) -> bytes:
     return b"".join(parts)
 
 
-def _too_large(got: int, have: int) -> errors.TooLargeError:
-    if have == 0:
+def _too_large(size_bytes: int, limit_bytes: int) -> errors.TooLargeError:
+    if limit_bytes == 0:
         return errors.TooLargeError(
-            f"this endpoint does not accept a request body, but the request has {got} bytes"
+            f"this endpoint does not accept a request body, but the request has {size_bytes} bytes"
         )
-    return errors.TooLargeError(f"the request body is too large: at least {got} bytes (limit {have})")
+    return errors.TooLargeError(
+        f"the request body is too large: at least {size_bytes} bytes (limit {limit_bytes})"
+    )

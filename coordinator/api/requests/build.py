@@ -31,7 +31,7 @@ def request(route: routes.Route, given: parameters.Given) -> msgspec.Struct:
         value = getattr(decoded, name)
         if isinstance(value, base.Source) and (field.required or value != base.Source()):
             _exactly_one(value)
-    return _repeatable(given, _compared(given, decoded))
+    return _with_idempotency_key(given, _with_if_match(given, decoded))
 
 
 @functools.cache
@@ -172,15 +172,15 @@ _SPECIAL: dict[type[msgspec.Struct], Callable[[routes.Route, parameters.Given], 
 
 
 def _exactly_one(source: base.Source) -> None:
-    given = sum(map(bool, (source.files, source.draft, source.revision)))
-    if given != 1:
+    count = sum(map(bool, (source.files, source.draft, source.revision)))
+    if count != 1:
         raise errors.UsageError(
-            f"`source` must contain exactly one of the fields `files`, `draft` and `revision`, but it contains {given}",
+            f"`source` must contain exactly one of the fields `files`, `draft` and `revision`, but it contains {count}",
             hint='set one field, as in {"source": {"draft": "d-7f3a"}}',
         )
 
 
-def _compared(given: parameters.Given, request: msgspec.Struct) -> msgspec.Struct:
+def _with_if_match(given: parameters.Given, request: msgspec.Struct) -> msgspec.Struct:
     """Copy the generation and revision from the If-Match header into the request, so that the change is made only
     if that revision is active. If there is no such header, the condition from the body is kept.
     """
@@ -195,7 +195,7 @@ def _compared(given: parameters.Given, request: msgspec.Struct) -> msgspec.Struc
     return msgspec.structs.replace(request, if_generation=int(match[1]), if_revision=int(match[2]))
 
 
-def _repeatable(given: parameters.Given, request: msgspec.Struct) -> msgspec.Struct:
+def _with_idempotency_key(given: parameters.Given, request: msgspec.Struct) -> msgspec.Struct:
     """Copy the Idempotency-Key header into the `request` field of a key-value write, so that the coordinator does
     not apply a retried write twice.
     """

@@ -68,9 +68,9 @@ def document(given: Given) -> base.File | None:
     """Return the request body as a configuration document. Return None if the body is a JSON API request rather
     than a document.
     """
-    called = given.query.get("name", "")
+    file_name = given.query.get("name", "")
     if given.media_type in YAML:
-        return base.File(called or "document.yaml", _text(given.body))
+        return base.File(file_name or "document.yaml", _text(given.body))
     if given.media_type != JSON:
         raise MediaTypeError(
             f"the request body has the unsupported media type {given.media_type[:60] or 'none'!r}",
@@ -79,11 +79,11 @@ def document(given: Given) -> base.File | None:
     try:
         text = _text(given.body)
         kind = msgspec.json.decode(text, type=_Kind)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as wrong:
-        raise _unreadable(wrong) from None
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise _unreadable(error) from None
     if kind.schema is msgspec.UNSET:
         return None
-    return base.File(called or "document.json", text)
+    return base.File(file_name or "document.json", text)
 
 
 _Request = TypeVar("_Request", bound=msgspec.Struct)
@@ -99,12 +99,12 @@ def decoded(given: Given, kind: type[_Request], *, may_be_empty: bool = False) -
         )
     try:
         return msgspec.json.decode(given.body, type=kind)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as wrong:
-        raise _unreadable(wrong) from None
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise _unreadable(error) from None
 
 
-def _unreadable(wrong: Exception) -> SyntaxFormError:
-    text = "the JSON is nested too deeply" if isinstance(wrong, RecursionError) else redaction.reason(wrong)
+def _unreadable(error: Exception) -> SyntaxFormError:
+    text = "the JSON is nested too deeply" if isinstance(error, RecursionError) else redaction.reason(error)
     return SyntaxFormError(
         f"invalid request body: {text[:300]}", hint="see /api/openapi.json for the expected format"
     )
@@ -113,8 +113,8 @@ def _unreadable(wrong: Exception) -> SyntaxFormError:
 def _text(body: bytes) -> str:
     try:
         return decoding.document(body)
-    except decoding.NotTextError as wrong:
-        raise SyntaxFormError(f"the request body is {wrong.message}", hint=wrong.hint) from None
+    except decoding.NotTextError as error:
+        raise SyntaxFormError(f"the request body is {error.message}", hint=error.hint) from None
 
 
 def number(given: Given, key: str) -> int:
@@ -175,7 +175,8 @@ def known_query(given: Mapping[str, list[str]], known: tuple[str, ...]) -> dict[
     for key, values in given.items():
         if key not in known:
             raise errors.UsageError(
-                f"unknown parameter {key[:40]!r}", hint=findings.near(key, known, _have(known))
+                f"unknown parameter {key[:40]!r}",
+                hint=findings.near(key, known, _accepted_parameters_hint(known)),
             )
         if len(values) > 1:
             raise errors.UsageError(
@@ -188,7 +189,7 @@ def known_query(given: Mapping[str, list[str]], known: tuple[str, ...]) -> dict[
     return result
 
 
-def _have(known: tuple[str, ...]) -> str:
+def _accepted_parameters_hint(known: tuple[str, ...]) -> str:
     return (
         f"this endpoint accepts: {', '.join(known)}" if known else "this endpoint accepts no query parameters"
     )

@@ -29,7 +29,7 @@ _SITE = click.option("--site", "sites", multiple=True, metavar="SITE",
                      help="Limit the account to this site, or to the sites that match a pattern. Can be repeated.")  # fmt: skip
 _LABEL = click.option("--label", "labels", multiple=True, metavar="KEY=VALUE",
                       help="Limit the account to the sites with this label. Can be repeated.")  # fmt: skip
-_DONE = ("table", "json", "yaml")
+_RESULT_FORMS = ("table", "json", "yaml")
 _FORMS = ("table", "wide", "json", "yaml", "name")
 
 
@@ -61,7 +61,7 @@ def admin() -> None:
 @_LABEL
 @password_prompt.from_stdin
 @options.system
-@printing.output(*_DONE)
+@printing.output(*_RESULT_FORMS)
 def add(  # noqa: PLR0913 one parameter per option
     *,
     name: str,
@@ -113,7 +113,7 @@ def list_people(domain: str, form: str) -> int:
     elif result:
         wide = form == "wide"
         head = ("NAME", "DOMAIN", "ROLE", "PASSWORD", "TOKENS", *(("CREATED", "BY") if wide else ()), "NOTE")
-        console.say_coloured(printing.table(head, [_person(item, wide=wide) for item in result]))
+        console.say_coloured(printing.table(head, [_account_row(item, wide=wide) for item in result]))
     else:
         console.message(
             "there are no accounts yet; run `tiercast login`, which creates the first account with the one-time secret from `server init`"
@@ -126,7 +126,7 @@ def role_at(role: str, sites: people.SiteLimit | None) -> str:
     return role if sites is None else f"{role} at {' with '.join(filter(None, (sites.site, sites.label)))}"
 
 
-def _person(person: people.PersonView, *, wide: bool) -> tuple[str, ...]:
+def _account_row(person: people.PersonView, *, wide: bool) -> tuple[str, ...]:
     created = (printing.moment(person.made), person.by) if wide else ()
     return (
         person.name,
@@ -144,7 +144,7 @@ def _person(person: people.PersonView, *, wide: bool) -> tuple[str, ...]:
 @_DOMAIN
 @options.yes
 @options.system
-@printing.output(*_DONE)
+@printing.output(*_RESULT_FORMS)
 def remove(name: str, domain: str, form: str, *, yes: bool) -> int:
     """Remove an account and revoke all its tokens immediately."""
     console = session.current()
@@ -152,8 +152,12 @@ def remove(name: str, domain: str, form: str, *, yes: bool) -> int:
     if not yes and not console.confirmed(f"remove the account {name} and revoke all its tokens?"):
         console.message("nothing was changed")
         return exits.Exit.OK
-    path = _of(client, name, domain)
-    return done(console, client.call(api_client.Ask(method="DELETE", path=path, headers=_key(console))), form)
+    path = _account_path(client, name, domain)
+    return done(
+        console,
+        client.call(api_client.Ask(method="DELETE", path=path, headers=_idempotency_header(console))),
+        form,
+    )
 
 
 @admin.command()
@@ -166,7 +170,7 @@ def remove(name: str, domain: str, form: str, *, yes: bool) -> int:
     "--all-sites", is_flag=True, help="Give the account access to all sites by removing its site restriction."
 )
 @options.system
-@printing.output(*_DONE)
+@printing.output(*_RESULT_FORMS)
 def role(  # noqa: PLR0913 one parameter per option
     *,
     name: str,
@@ -188,7 +192,7 @@ def role(  # noqa: PLR0913 one parameter per option
     body = msgspec.json.encode(
         {"role": role, **({"sites": people.SiteLimit()} if all_sites else site_limit(sites, labels))}
     )
-    ask = api_client.post(f"{_of(client, name, domain)}/role", body, console.random.token(16))
+    ask = api_client.post(f"{_account_path(client, name, domain)}/role", body, console.random.token(16))
     return done(console, client.call(ask), form)
 
 
@@ -197,7 +201,7 @@ def role(  # noqa: PLR0913 one parameter per option
 @_DOMAIN
 @password_prompt.from_stdin
 @options.system
-@printing.output(*_DONE)
+@printing.output(*_RESULT_FORMS)
 def passwd(name: str | None, domain: str, form: str, *, from_stdin: bool) -> int:
     """Change your own password or, as an administrator, the password of NAME.
 
@@ -215,7 +219,7 @@ def passwd(name: str | None, domain: str, form: str, *, from_stdin: bool) -> int
     )
     owner = name or account.name
     new = password_prompt.chosen(console, from_stdin=from_stdin, whose=owner)
-    path = f"{_of(client, owner, domain or account.domain)}/password"
+    path = f"{_account_path(client, owner, domain or account.domain)}/password"
 
     def ask(password: str) -> api_client.Answer:
         body = msgspec.json.encode({"password": new, "present": password})
@@ -313,7 +317,7 @@ def create(  # noqa: PLR0913 one parameter per option
 @click.argument(
     "folder", metavar="DIR", type=click.Path(path_type=pathlib.Path, file_okay=False, exists=True)
 )
-@printing.output(*_DONE)
+@printing.output(*_RESULT_FORMS)
 def renew(folder: pathlib.Path, form: str) -> int:
     """Renew the API token and the client certificate that are stored in DIR.
 
@@ -368,13 +372,13 @@ def list_tokens(name: str | None, domain: str, form: str) -> int:
             *(("CREATED", "BY") if wide else ()),
             "NOTE",
         )
-        console.say_coloured(printing.table(head, [_token(item, wide=wide) for item in result]))
+        console.say_coloured(printing.table(head, [_token_row(item, wide=wide) for item in result]))
     else:
         console.message("there are no API tokens")
     return exits.Exit.OK
 
 
-def _token(token: people.TokenView, *, wide: bool) -> tuple[str, ...]:
+def _token_row(token: people.TokenView, *, wide: bool) -> tuple[str, ...]:
     until = "never" if not token.expires else "expired" if token.expired else printing.moment(token.expires)
     created = (printing.moment(token.made), token.by) if wide else ()
     return (
@@ -393,13 +397,15 @@ def _token(token: people.TokenView, *, wide: bool) -> tuple[str, ...]:
 @token.command()
 @click.argument("token_id", metavar="ID")
 @options.system
-@printing.output(*_DONE)
+@printing.output(*_RESULT_FORMS)
 def revoke(token_id: str, form: str) -> int:
     """Revoke an API token immediately."""
     console = session.current()
-    named = tokens.identifier(token_id.strip()) or token_id  # if a whole token was given, only its id is sent
-    path = f"{TOKENS}/{urllib.parse.quote(named, safe='')}"
-    ask = api_client.Ask(method="DELETE", path=path, headers=_key(console))
+    identifier = (
+        tokens.identifier(token_id.strip()) or token_id
+    )  # if a whole token was given, only its id is sent
+    path = f"{TOKENS}/{urllib.parse.quote(identifier, safe='')}"
+    ask = api_client.Ask(method="DELETE", path=path, headers=_idempotency_header(console))
     return done(console, console.client().call(ask), form)
 
 
@@ -421,11 +427,11 @@ def _account(client: api_client.Client) -> base.Who:
     return client.call(api_client.Ask(path=f"{api_client.ADMIN}/whoami")).as_(base.Who)
 
 
-def _of(client: api_client.Client, name: str, domain: str) -> str:
+def _account_path(client: api_client.Client, name: str, domain: str) -> str:
     """Return the API path of an account. An empty `domain` means the caller's own domain."""
     parts = (domain or _account(client).domain, name)
     return "/".join((PEOPLE, *(urllib.parse.quote(part, safe="") for part in parts)))
 
 
-def _key(console: session.Session) -> dict[str, str]:
+def _idempotency_header(console: session.Session) -> dict[str, str]:
     return {"Idempotency-Key": console.random.token(16)}

@@ -78,7 +78,7 @@ def put(path: pathlib.Path, name: str, form: str, *, unpack: bool) -> int:
                 )
             answer = artifact_transfer.upload(console, client, source, name, pathlib.Path(scratch, "pack"))
     except OSError as error:
-        raise _unusable("read", path, error) from error
+        raise _file_error("read", path, error) from error
     stored = answer.as_(artifacts.Stored)
     assert stored.artifact is not None
     if not unpack and path.name.endswith(_ARCHIVES) and path.is_file():
@@ -105,7 +105,7 @@ def list_(form: str) -> int:
         console.say_coloured(artifact_text.listing(stored))
     else:
         console.message("there are no artifacts; upload one with `tiercast artifact put PATH --name NAME`")
-    _warn(console, stored)
+    _warn_if_unavailable(console, stored)
     return exits.Exit.OK
 
 
@@ -127,7 +127,7 @@ def status(name: str, form: str) -> int:
         console.say_coloured(
             artifact_text.sites(view.sites) if view.sites else ["no role uses this artifact"]
         )
-    _warn(console, (view.artifact,))
+    _warn_if_unavailable(console, (view.artifact,))
     return exits.Exit.OK
 
 
@@ -155,7 +155,7 @@ def get(name: str, folder: pathlib.Path) -> int:
         folder.absolute().parent.mkdir(parents=True, exist_ok=True)
         summary = _get(console, client, name, folder)
     except OSError as error:
-        raise _unusable("write", folder, error) from error
+        raise _file_error("write", folder, error) from error
     size = units.written_size(summary.size_bytes)
     console.say(f"wrote {name} to {folder}: {wording.count(summary.files, 'file')}, {size}")
     return exits.Exit.OK
@@ -194,7 +194,7 @@ def rm(names: tuple[str, ...]) -> int:
     return exits.Exit.OK
 
 
-def _warn(console: session.Session, stored: tuple[artifacts.Artifact, ...]) -> None:
+def _warn_if_unavailable(console: session.Session, stored: tuple[artifacts.Artifact, ...]) -> None:
     if missing := [one.name for one in stored if not one.available]:
         console.message(
             f"warning: the active coordinator has no intact copy of {wording.listing(missing)}; "
@@ -202,7 +202,7 @@ def _warn(console: session.Session, stored: tuple[artifacts.Artifact, ...]) -> N
         )
 
 
-def _unusable(action: str, path: pathlib.Path, error: OSError) -> errors.TiercastError:
+def _file_error(action: str, path: pathlib.Path, error: OSError) -> errors.TiercastError:
     if errors.lacking(error) == "disk_full":
         hints: Mapping[str, str] = {"read": "set TMPDIR to a folder with more free space"}
         return errors.NoSpaceError("this machine's disk is full", hint=hints.get(action, "free some space"))

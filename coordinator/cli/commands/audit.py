@@ -78,13 +78,13 @@ def audit(  # noqa: PLR0913 one parameter per option
     if follow:
         with console.streaming():
             return _follow(console, client, wanted, form, limit)
-    result = _newest(client, wanted, limit)
+    result = _fetch_newest(client, wanted, limit)
     if form in {"json", "yaml"}:
         console.say(printing.structured(form, msgspec.json.encode(result)) or "")
     else:
         _print(console, result.entries, form, head=True)
         if result.first and result.entries and result.entries[-1].number <= result.first:
-            console.message(_cut(result.first))
+            console.message(_deleted_entries_note(result.first))
     return exits.Exit.OK
 
 
@@ -93,7 +93,7 @@ def _page(client: api_client.Client, query: dict[str, str], *, patient: bool = T
     return client.call(api_client.Ask(path=path, patient=patient)).as_(people.AuditPage)
 
 
-def _newest(client: api_client.Client, wanted: dict[str, str], limit: int) -> people.AuditPage:
+def _fetch_newest(client: api_client.Client, wanted: dict[str, str], limit: int) -> people.AuditPage:
     """Return the newest `limit` entries of the audit log that match the filters in `wanted`, fetching as many pages
     as necessary.
     """
@@ -134,14 +134,14 @@ def _row(entry: people.AuditView, *, wide: bool) -> tuple[str, ...]:
     )
 
 
-def _cut(first: int) -> str:
+def _deleted_entries_note(first: int) -> str:
     return f"the audit log entries before number {first} have been deleted; to keep a complete log, run `tiercast audit --export FILE` regularly"
 
 
 # --- export and follow --------------------------------------------------------------------------------------------------
 
 
-def _oldest(client: api_client.Client, wanted: dict[str, str]) -> Iterator[people.AuditPage]:
+def _pages_oldest_first(client: api_client.Client, wanted: dict[str, str]) -> Iterator[people.AuditPage]:
     """Yield all pages of the audit log that match the filters in `wanted`, oldest first."""
     after = -1
     while True:
@@ -157,8 +157,8 @@ def _export(
     console: session.Session, client: api_client.Client, wanted: dict[str, str], output: pathlib.Path
 ) -> int:
     count, first, numbers = 0, 0, list[int]()
-    with _opened(console, output) as write:
-        for page in _oldest(client, wanted):
+    with _export_writer(console, output) as write:
+        for page in _pages_oldest_first(client, wanted):
             for entry in page.entries:
                 write(msgspec.json.encode(entry) + b"\n")
             count += len(page.entries)
@@ -167,12 +167,12 @@ def _export(
     text = f" (numbers {numbers[0]} to {numbers[-1]})" if numbers else ""
     console.message(f"wrote {count} entries{text} to {output}")
     if first:
-        console.message(_cut(first))
+        console.message(_deleted_entries_note(first))
     return exits.Exit.OK
 
 
 @contextlib.contextmanager
-def _opened(console: session.Session, output: pathlib.Path) -> Iterator[Callable[[bytes], object]]:
+def _export_writer(console: session.Session, output: pathlib.Path) -> Iterator[Callable[[bytes], object]]:
     """Yield a function that writes the audit export to `output`, or to stdout if `output` is `-`.
 
     The file is created so that only its owner can read it. Raises `InUseError` if the file exists, and `UsageError`
@@ -198,8 +198,8 @@ def _follow(
     """Print the newest entries of the audit log, and then each new entry as it appears. If no coordinator responds,
     keep retrying.
     """
-    result = _newest(client, wanted, limit)
-    _each(console, result.entries[::-1], form, head=True)
+    result = _fetch_newest(client, wanted, limit)
+    _print_streamed(console, result.entries[::-1], form, head=True)
     after = result.last
     while True:
         query = {**wanted, "oldest_first": "true", "after": str(after), "wait": f"{WAIT_S}s"}
@@ -217,11 +217,13 @@ def _follow(
             console.progress(f"no answer from {client.place}, retrying: {error.message}")
             console.sleep(PAUSE_S)
             continue
-        _each(console, page.entries, form, head=False)
+        _print_streamed(console, page.entries, form, head=False)
         after = page.next
 
 
-def _each(console: session.Session, entries: tuple[people.AuditView, ...], form: str, *, head: bool) -> None:
+def _print_streamed(
+    console: session.Session, entries: tuple[people.AuditView, ...], form: str, *, head: bool
+) -> None:
     """Print audit log entries for `--follow`. Each entry is one line in JSON output, and one document in YAML
     output. If `head` is set, a table starts with its header.
     """

@@ -81,7 +81,7 @@ def use_context(name: str) -> int:
     """Make NAME the current context, which commands use by default."""
     console = session.current()
     place = contexts.path(console.environment)
-    _known(contexts.read(place), name)
+    _require_context(contexts.read(place), name)
     contexts.change(place, lambda known: msgspec.structs.replace(known, current=name))
     console.message(f"switched to context {name}")
     return exits.Exit.OK
@@ -105,7 +105,7 @@ def set_servers(servers: tuple[str, ...], name: str) -> int:
     from coordinator.cli.http import https  # noqa: PLC0415 30 ms that nothing else here needs
 
     console = session.current()
-    chosen, _held = _chosen(console, name)
+    chosen, _held = _select_context(console, name)
     for server in servers:
         https.address(server)
     _change(console, chosen, server=servers)
@@ -131,7 +131,7 @@ def set_ca(file: BinaryIO, name: str) -> int:
     from coordinator.cli.http import https  # noqa: PLC0415 as above
 
     console = session.current()
-    chosen, known = _chosen(console, name)
+    chosen, known = _select_context(console, name)
     try:
         ca = pem.certificates(file.read(CA_BYTES))
     except errors.UsageError as error:
@@ -152,21 +152,21 @@ def set_ca(file: BinaryIO, name: str) -> int:
     return exits.Exit.OK
 
 
-def _chosen(console: session.Session, name: str) -> tuple[str, contexts.Context]:
+def _select_context(console: session.Session, name: str) -> tuple[str, contexts.Context]:
     """Return the name and the settings of the context `name`, or of the current context if `name` is empty. Raises
     `UsageError` if the context does not exist.
     """
     known = contexts.read(contexts.path(console.environment))
     chosen = name or known.current
-    return chosen, _known(known, chosen)
+    return chosen, _require_context(known, chosen)
 
 
-def _known(known: contexts.Contexts, name: str) -> contexts.Context:
+def _require_context(known: contexts.Contexts, name: str) -> contexts.Context:
     """Look up a context. Raises `UsageError` if it does not exist."""
     if name not in known.contexts:
-        have = ", ".join(sorted(known.contexts)) or "none"
+        known_names = ", ".join(sorted(known.contexts)) or "none"
         raise errors.UsageError(
-            f"there is no context {name!r} (known contexts: {have})",
+            f"there is no context {name!r} (known contexts: {known_names})",
             hint="run `tiercast context list` to see the contexts and their addresses",
         )
     return known.contexts[name]
@@ -179,7 +179,7 @@ def _change(console: session.Session, chosen: str, **changes: object) -> None:
     """
 
     def changed(known: contexts.Contexts) -> contexts.Contexts:
-        updated = msgspec.structs.replace(_known(known, chosen), **changes)
+        updated = msgspec.structs.replace(_require_context(known, chosen), **changes)
         return msgspec.structs.replace(known, contexts={**known.contexts, chosen: updated})
 
     contexts.change(contexts.path(console.environment), changed)

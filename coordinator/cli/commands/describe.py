@@ -59,8 +59,8 @@ def _lookup(client: api_client.Client, name: str) -> tuple[api_client.Answer, bo
             not_found[kind] = error
     servers = [server.server for server in fleet.servers(client, selection.Selector())]
     roles = [row["role"] for row in fleet.pages(client, "roles", selection.Selector())["roles"]]
-    meant = "roles" if findings.nearest(name, [*servers, *roles]) in roles else "servers"
-    raise errors.NotFoundError(f"there is no server or role {name}", hint=not_found[meant].hint)
+    likely_kind = "roles" if findings.nearest(name, [*servers, *roles]) in roles else "servers"
+    raise errors.NotFoundError(f"there is no server or role {name}", hint=not_found[likely_kind].hint)
 
 
 def _server_lines(console: session.Session, view: base.Described) -> Iterator[str]:

@@ -62,7 +62,9 @@ def domains() -> None:
 def list_domains(form: str, directory: str | None, *, local: bool) -> int:
     """List the domains that you are allowed to see, with their attached entities."""
     console = session.current()
-    answer = _copied(console, directory) if local else console.client().call(api_client.Ask(path=DOMAINS))
+    answer = (
+        _read_local_copy(console, directory) if local else console.client().call(api_client.Ask(path=DOMAINS))
+    )
     result = answer.as_(people.DomainsView).domains
     structured = printing.structured(form, answer.body)
     if structured is not None:
@@ -75,7 +77,7 @@ def list_domains(form: str, directory: str | None, *, local: bool) -> int:
     return exits.Exit.OK
 
 
-def _copied(console: session.Session, directory: str | None) -> api_client.Answer:
+def _read_local_copy(console: session.Session, directory: str | None) -> api_client.Answer:
     """Return the copy of the domains that the domain centre (a role of type dc) keeps on this machine. Raises
     `NotFoundError` if there is no copy, and `UsageError` or `ProtocolError` if the copy cannot be read.
     """
@@ -131,7 +133,7 @@ def attach(name: str, role: str, domain: str, note: str, form: str) -> int:
     console = session.current()
     client = console.client()
     body = msgspec.json.encode({"name": name, "role": role, "note": note})
-    ask = api_client.post(f"{_of(client, domain)}/entities", body, console.random.token(16))
+    ask = api_client.post(f"{_domain_path(client, domain)}/entities", body, console.random.token(16))
     return admin.done(console, client.call(ask), form)
 
 
@@ -144,7 +146,7 @@ def detach(name: str, domain: str, form: str) -> int:
     """Detach the entity NAME from its role, so that the entity no longer prevents moving or stopping the role."""
     console = session.current()
     client = console.client()
-    path = f"{_of(client, domain)}/entities/{urllib.parse.quote(name, safe='')}"
+    path = f"{_domain_path(client, domain)}/entities/{urllib.parse.quote(name, safe='')}"
     ask = api_client.Ask(method="DELETE", path=path, headers={"Idempotency-Key": console.random.token(16)})
     return admin.done(console, client.call(ask), form)
 
@@ -163,7 +165,7 @@ def export(domain: str | None, output: pathlib.Path) -> int:
     """
     console = session.current()
     client = console.client()
-    path = f"{_of(client, domain or '')}/export"
+    path = f"{_domain_path(client, domain or '')}/export"
     answer = client.call(api_client.post(path, b"", console.random.token(16)))
     result = answer.as_(_Export)
     text = msgspec.json.format(answer.body, indent=2) + b"\n"
@@ -226,7 +228,9 @@ def take(file: pathlib.Path, domain: str, form: str, *, replace: bool, dry_run: 
     client = console.client()
     flags = b'"replace":%s,"dry_run":%s' % (_flag(yes=replace), _flag(yes=dry_run))
     body = b'{"file":' + data.strip() + b"," + flags + b"}"
-    answer = client.call(api_client.post(f"{_of(client, into)}/import", body, console.random.token(16)))
+    answer = client.call(
+        api_client.post(f"{_domain_path(client, into)}/import", body, console.random.token(16))
+    )
     done = answer.as_(people.Imported)
     structured = printing.structured(form, answer.body)
     if structured is not None:
@@ -251,7 +255,7 @@ def _lines(done: people.Imported) -> list[str]:
     return [*lines, f"unchanged: {done.unchanged}"]
 
 
-def _of(client: api_client.Client, domain: str) -> str:
+def _domain_path(client: api_client.Client, domain: str) -> str:
     """Return the API path of a domain. An empty `domain` means the caller's own domain."""
     if not domain:
         domain = client.call(api_client.Ask(path=f"{api_client.ADMIN}/whoami")).as_(base.Who).domain

@@ -64,25 +64,25 @@ def enroll(name: str, output: pathlib.Path) -> int:
         )
     try:
         folder = disk.DirectoryDisk(output.absolute().parent)
-        kept = output.name + KEY_SUFFIX
-        key_pem = folder.read(kept)
+        key_file_name = output.name + KEY_SUFFIX
+        key_pem = folder.read(key_file_name)
         if key_pem is None:
             key_pem = certificates.new_key()
-            folder.write(kept, key_pem)
+            folder.write(key_file_name, key_pem)
     except OSError as problem:
         raise errors.UsageError(
             f"{output} cannot be written: {redaction.reason(problem)}",
             hint="choose another file name with -o",
         ) from problem
     request = {"name": name, "request_pem": certificates.signing_request(key_pem, name).decode()}
-    issued = _issued(console, msgspec.json.encode(request))
+    issued = _request_identity(console, msgspec.json.encode(request))
     server_id, cluster = names.ServerId(issued.server_id), names.ClusterId(issued.cluster)
     certificate, root = issued.certificate_pem.encode(), issued.ca_pem.encode()
     identity = authority.Identity(server_id, cluster, key_pem, certificate, root)
     parents = [(address, port) for _server, address, port in issued.parents]
     bundle = authority.bundle(identity, issued.trust, issued.admission, parents)
     folder.write(output.name, bundle)
-    folder.remove(kept)
+    folder.remove(key_file_name)
     console.message(
         f"enrolled {name} as {server_id} in cluster {cluster}; its identity is in {output}, which you must keep private"
     )
@@ -92,7 +92,7 @@ def enroll(name: str, output: pathlib.Path) -> int:
     return exits.Exit.OK
 
 
-def _issued(console: session.Session, body: bytes) -> Enrolled:
+def _request_identity(console: session.Session, body: bytes) -> Enrolled:
     client = console.client()
     ask = api_client.post(f"{api_client.ADMIN}/servers", body, console.random.token(16))
     end = console.clock.monotonic() + AGAIN_S

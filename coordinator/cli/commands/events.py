@@ -19,7 +19,7 @@ from coordinator.cli.output import printing
 
 SILENCE_S = 40.0  # the server sends a heartbeat every 15 s
 AGAIN_S = 1.0
-_OURS = frozenset({"state", "reset", "coordinator"})
+_CONTROL_EVENTS = frozenset({"state", "reset", "coordinator"})
 
 
 @click.command(
@@ -97,7 +97,7 @@ class _EventPrinter:
         self._console = console
         self._form = form
         self.last = after
-        self._waits = ""
+        self._last_failure = ""
 
     def follow(self, client: api_client.Client) -> NoReturn:
         """Print the event stream until the user interrupts the command. Raises `TiercastError` for errors that a
@@ -106,16 +106,16 @@ class _EventPrinter:
         while True:
             try:
                 for number, kind, data in events_of(client.follow(self._ask())):
-                    self._waits = ""
-                    self._take(number, kind, data)
-                why = "the event stream has ended"
+                    self._last_failure = ""
+                    self._handle_event(number, kind, data)
+                reason = "the event stream has ended"
             except errors.TiercastError as problem:
                 if api_client.code_of(problem) not in rollout_wait.PASSING:
                     raise
-                why = problem.message
-            if why != self._waits:
-                self._waits = why
-                self._console.message(f"{why}; retrying")
+                reason = problem.message
+            if reason != self._last_failure:
+                self._last_failure = reason
+                self._console.message(f"{reason}; retrying")
             self._console.sleep(AGAIN_S)
 
     def _ask(self) -> api_client.Ask:
@@ -125,8 +125,8 @@ class _EventPrinter:
             path=f"{api_client.CFG}/events{query}", headers=headers, timeout_s=SILENCE_S, patient=False
         )
 
-    def _take(self, number: str, kind: str, data: bytes) -> None:
-        if kind not in _OURS:
+    def _handle_event(self, number: str, kind: str, data: bytes) -> None:
+        if kind not in _CONTROL_EVENTS:
             self.last = number
             self._print(data)
             return
@@ -167,8 +167,8 @@ def line(console: session.Session, event: views.Event) -> str:
     clean = session.clean
     match event.kind:
         case "revision":
-            why = f": {event.message}" if event.message else ""
-            text = f"revision {event.version} by {event.author}{why}"
+            message = f": {event.message}" if event.message else ""
+            text = f"revision {event.version} by {event.author}{message}"
             return f"{moment}  {clean(text)}"
         case "rollout":
             numbers = f"{event.ready}/{event.asked} servers ready" + (
@@ -178,9 +178,9 @@ def line(console: session.Session, event: views.Event) -> str:
                 f"{moment}  rollout {clean(event.rollout)}  {console.coloured(clean(event.now))}: {numbers}"
             )
         case "server" | "job":
-            was = f"{clean(event.before)} -> " if event.before else ""
+            previous_state = f"{clean(event.before)} -> " if event.before else ""
             reason = f": {clean(event.reason)}" if event.reason else ""
-            return f"{moment}  {clean(event.server)} ({clean(event.site)})  {was}{console.coloured(clean(event.now))}{reason}"
+            return f"{moment}  {clean(event.server)} ({clean(event.site)})  {previous_state}{console.coloured(clean(event.now))}{reason}"
         case "site":
             counts = ", ".join(f"{number} {state}" for state, number in event.counts.items())
             return f"{moment}  site {clean(event.site)}: {clean(counts)}"

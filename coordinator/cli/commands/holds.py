@@ -65,11 +65,11 @@ def maintenance(
                 "no server or site was specified",
                 hint="name a server or a site, as in `tiercast maintenance n7 --until 2h`",
             )
-        return _listed(console, form, "maintenance")
+        return _print_holds(console, form, "maintenance")
     if ended and end:
         raise errors.UsageError("--until and --end cannot be used together")
     if ended:
-        return _sent(
+        return _send(
             console, form, "maintenance/end", {"names": names}, f"ended maintenance: {', '.join(names)}"
         )
     if not end:
@@ -78,7 +78,7 @@ def maintenance(
             hint=f"say when the maintenance ends, as in `tiercast maintenance {names[0]} --until 2h`",
         )
     request = {"names": names, "message": message, **until.fields(end, console.clock.wall())}
-    return _sent(console, form, "maintenance", request, "in maintenance")
+    return _send(console, form, "maintenance", request, "in maintenance")
 
 
 @click.command(
@@ -108,14 +108,14 @@ def freeze(site: str, end: str, message: str, form: str) -> int:
                 "--until is required to start a freeze",
                 hint=f"say when the freeze ends, as in `tiercast freeze --until 2h -m {shlex.quote(message)}`",
             )
-        return _listed(console, form, "freeze", site)
+        return _print_holds(console, form, "freeze", site)
     if not message:
         raise errors.UsageError(
             "a freeze needs a reason, which is shown to anyone whose change is rejected",
             hint="give the reason with -m, as in -m 'stocktaking'",
         )
     request = {"site": site, "message": message, **until.fields(end, console.clock.wall())}
-    return _sent(console, form, "freeze", request, "frozen")
+    return _send(console, form, "freeze", request, "frozen")
 
 
 @click.command(epilog=options.examples("tiercast thaw", "tiercast thaw --site north"))
@@ -130,21 +130,21 @@ def thaw(site: str, form: str) -> int:
     `tiercast unfreeze` is an alias of `tiercast thaw`.
     """
     line = f"unfrozen: {f'site {site}' if site else 'everything'}"
-    return _sent(session.current(), form, "thaw", {"site": site}, line)
+    return _send(session.current(), form, "thaw", {"site": site}, line)
 
 
-def _sent(console: session.Session, form: str, verb: str, request: dict[str, Any], line: str) -> int:
+def _send(console: session.Session, form: str, verb: str, request: dict[str, Any], line: str) -> int:
     body = msgspec.json.encode(request)
     path = f"{api_client.CFG}/{urllib.parse.quote(verb)}"
     answer = console.client().call(api_client.post(path, body, console.random.token(16)))
     structured = printing.structured(form, answer.body)
     if structured is not None:
         console.say(structured)
-    console.message(line + _ends(answer.as_(holds.Holds).holds, request))
+    console.message(line + _describe_end(answer.as_(holds.Holds).holds, request))
     return exits.Exit.OK
 
 
-def _ends(current: Sequence[holds.Hold], request: Mapping[str, Any]) -> str:
+def _describe_end(current: Sequence[holds.Hold], request: Mapping[str, Any]) -> str:
     """Return the end of the confirmation message for a new maintenance period or freeze, as in ` until TIME: n7`.
 
     The time comes from `current`, the coordinator's list of maintenance periods and freezes. If the request did not
@@ -158,13 +158,13 @@ def _ends(current: Sequence[holds.Hold], request: Mapping[str, Any]) -> str:
     return f"{'' if end is None else f' until {printing.moment(end)}'}: {subject}"
 
 
-def _listed(console: session.Session, form: str, kind: str, site: str = "") -> int:
+def _print_holds(console: session.Session, form: str, kind: str, site: str = "") -> int:
     answer = console.client().call(api_client.Ask(path=f"{api_client.CFG}/holds"))
-    found = [one for one in answer.as_(holds.Holds).holds if one.kind == kind and site in {"", one.site}]
-    structured = printing.structured(form, msgspec.json.encode({"holds": found}))
+    matching = [one for one in answer.as_(holds.Holds).holds if one.kind == kind and site in {"", one.site}]
+    structured = printing.structured(form, msgspec.json.encode({"holds": matching}))
     if structured is not None:
         console.say(structured)
-    elif found:
+    elif matching:
         rows = [
             (
                 one.kind,
@@ -173,7 +173,7 @@ def _listed(console: session.Session, form: str, kind: str, site: str = "") -> i
                 one.author,
                 one.message,
             )
-            for one in found
+            for one in matching
         ]
         console.say_coloured(printing.table(HEAD, rows))
     else:

@@ -108,11 +108,11 @@ def list_lines(form: str, *, every: bool) -> int:
 
 
 def _row(line: servers.LineView) -> tuple[str, ...]:
-    caller = line.server or "any"
+    server_name = line.server or "any"
     return (
         line.id,
         line.state,
-        f"{caller} ({line.server_id})" if line.server_id else caller,
+        f"{server_name} ({line.server_id})" if line.server_id else server_name,
         line.author,
         printing.moment(line.made),
         printing.moment(line.expires),
@@ -144,7 +144,7 @@ def accept(server_id: str, name: str, form: str) -> int:
     To find the server's ID, run `tiercast servers`.
     """
     console = session.current()
-    seat = _changed(console, f"{_of(server_id)}/accept", {"name": name}, form)
+    seat = _send_change(console, f"{_server_path(server_id)}/accept", {"name": name}, form)
     if seat is not None:
         report = (
             f"assigned to site {seat.site}"
@@ -173,7 +173,7 @@ def expel(name: str, reason: str, form: str, *, yes: bool) -> int:
     if not yes and not console.confirmed(f"remove {name} permanently? Its programs will keep running."):
         console.message("nothing was changed")
         return exits.Exit.OK
-    seat = _changed(console, f"{_of(name)}/expel", {"reason": reason}, form, client)
+    seat = _send_change(console, f"{_server_path(name)}/expel", {"reason": reason}, form, client)
     if seat is not None:
         console.message(
             f"expelled {seat.server} ({seat.server_id}); its name can now be given to another machine"
@@ -193,11 +193,11 @@ def expel(name: str, reason: str, form: str, *, yes: bool) -> int:
     return exits.Exit.OK
 
 
-def _of(name: str) -> str:
+def _server_path(name: str) -> str:
     return f"{SERVERS}/{urllib.parse.quote(name, safe='')}"
 
 
-def _changed(
+def _send_change(
     console: session.Session,
     path: str,
     body: dict[str, str],

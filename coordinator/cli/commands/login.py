@@ -81,7 +81,7 @@ def login(  # noqa: PLR0913 one parameter per option
     else:
         answer = _with_password(console, client, name, ttl, first=first, from_stdin=from_stdin)
     issued = answer.as_(people.Issued)
-    _remember(console, context, issued.token)
+    _store_token(console, context, issued.token)
     plain = {key: value for key, value in msgspec.to_builtins(issued).items() if key != HIDDEN}
     structured = printing.structured(form, msgspec.json.encode(plain))
     if structured is not None:
@@ -108,15 +108,17 @@ def _with_password(
     """
     if name is None and not (first and from_stdin):
         name = password_prompt.prompt(console, "name", FIRST_NAME if first else "")
-    given, _, domain = (name or FIRST_NAME).partition("@")
+    account_name, _, domain = (name or FIRST_NAME).partition("@")
     if first and not domain:
         console.message(
-            f"this is the first login: it creates the account {given}, and the one-time secret from `server init` then expires"
+            f"this is the first login: it creates the account {account_name}, and the one-time secret from `server init` then expires"
         )
-        path, owner = f"{LOGIN}/first", {"name": given}
-        readings: tuple[str, ...] = (password_prompt.chosen(console, from_stdin=from_stdin, whose=given),)
+        path, owner = f"{LOGIN}/first", {"name": account_name}
+        readings: tuple[str, ...] = (
+            password_prompt.chosen(console, from_stdin=from_stdin, whose=account_name),
+        )
     else:
-        path, owner = LOGIN, {"name": given, "domain": domain}
+        path, owner = LOGIN, {"name": account_name, "domain": domain}
         readings = password_prompt.present(console, from_stdin=from_stdin)
 
     def ask(password: str) -> api_client.Answer:
@@ -149,7 +151,7 @@ def logout() -> int:
         if problem.problem.code != "unauthenticated":
             raise
         console.message("the token of this context had already expired or been revoked")
-    _remember(console, context, "")
+    _store_token(console, context, "")
     console.message("logged out")
     return exits.Exit.OK
 
@@ -158,18 +160,20 @@ def _context(console: session.Session) -> str:
     """Return the name of the context in which a login stores its token. If the user selected the system by its
     address rather than by a context, the name is the system's host name.
     """
-    current = "" if _elsewhere(console) else contexts.read(contexts.path(console.environment)).current
+    current = (
+        "" if _is_selected_by_address(console) else contexts.read(contexts.path(console.environment)).current
+    )
     return console.context or current or _host(console.system())
 
 
-def _remember(console: session.Session, name: str, token: str) -> None:
+def _store_token(console: session.Session, name: str, token: str) -> None:
     """Store a token in the context called `name`. If the user selected the system by its address and CA, create the
     context from those values.
     """
     place, system_context, elsewhere = (
         contexts.path(console.environment),
         console.system(),
-        _elsewhere(console),
+        _is_selected_by_address(console),
     )
 
     def changed(known: contexts.Contexts) -> contexts.Contexts:
@@ -188,7 +192,7 @@ def _remember(console: session.Session, name: str, token: str) -> None:
         console.message(f"{session.TOKEN} is set and takes precedence over the token in the context")
 
 
-def _elsewhere(console: session.Session) -> bool:
+def _is_selected_by_address(console: session.Session) -> bool:
     """Return whether the system was given by its address and CA rather than by a context."""
     return (
         bool(console.server or console.environment.get(session.SERVER)) and session.CA in console.environment

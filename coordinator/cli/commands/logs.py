@@ -115,8 +115,8 @@ def _select(
     names = [word for word in words if not fleet.is_pattern(word)]
     one_server = not fleet.is_pattern(selector.server) and "," not in selector.server
     if len(names) == len(words) and one_server and selector == selection.Selector(server=selector.server):
-        named = [fleet.Target(name, selector.server, "", "") for name in names]
-        return named, named
+        targets = [fleet.Target(name, selector.server, "", "") for name in names]
+        return targets, targets
     for name in names:
         fleet.describe_role(client, name)  # reports a mistyped name
     selected = fleet.targets(client, words, selector)

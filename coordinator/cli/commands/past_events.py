@@ -32,8 +32,8 @@ def say(console: session.Session, form: str, on: str, wanted: Mapping[str, objec
     if view.events:
         console.say_coloured([_line(console, one) for one in view.events])
     else:
-        kept = f"; the stored events begin at {printing.moment(view.first)}" if view.first else ""
-        console.message(f"no events found{kept}")
+        retention_note = f"; the stored events begin at {printing.moment(view.first)}" if view.first else ""
+        console.message(f"no events found{retention_note}")
         empty_list.explain(console, console.client(), selection.Selector(site=str(wanted.get("site") or "")))
     if view.next:
         console.message("there are older events; increase --limit, or filter with --on or --site")
@@ -45,14 +45,14 @@ def _line(console: session.Session, one: views.Event) -> str:
     reason = f": {clean(one.reason)}" if one.reason else ""
     match one.kind:
         case "revision":
-            why = f" ({clean(one.message)})" if one.message else ""
+            message = f" ({clean(one.message)})" if one.message else ""
             changed = f": {clean(one.changed)}" if one.changed else ""
-            return f"{moment}  revision {one.version.revision} by {clean(one.author)}{why}{changed}"
+            return f"{moment}  revision {one.version.revision} by {clean(one.author)}{message}{changed}"
         case "stages" if one.now == "begun":
-            why = f" ({clean(one.message)})" if one.message else ""
+            message = f" ({clean(one.message)})" if one.message else ""
             return (
                 f"{moment}  revision {one.version.revision} in {clean(one.reason)}"
-                f" by {clean(one.author)}{why}: {clean(one.changed)}"
+                f" by {clean(one.author)}{message}: {clean(one.changed)}"
             )
         case "rollout" | "stages":
             return f"{moment}  revision {one.version.revision} {console.coloured(clean(one.now))}{reason}"
@@ -63,5 +63,5 @@ def _line(console: session.Session, one: views.Event) -> str:
         case "site":
             return f"{moment}  site {clean(one.site)}{reason}"
         case _:
-            was = f"{clean(one.before)} -> " if one.before else ""
-            return f"{moment}  {clean(one.server)} ({clean(one.site)})  {was}{console.coloured(clean(one.now))}{reason}"
+            previous_state = f"{clean(one.before)} -> " if one.before else ""
+            return f"{moment}  {clean(one.server)} ({clean(one.site)})  {previous_state}{console.coloured(clean(one.now))}{reason}"

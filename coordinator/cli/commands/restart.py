@@ -55,9 +55,9 @@ def restart(
     console = session.current()
     client, offline = console.client(), fleet.Offline()
     words = tuple(dict.fromkeys(roles)) or ("*",)
-    named = [_named(client, word) for word in words if not fleet.is_pattern(word)]
-    if len(named) == len(words) and selector == selection.Selector() and not dry_run:
-        selected = reachable = named
+    named_targets = [_find_role(client, word) for word in words if not fleet.is_pattern(word)]
+    if len(named_targets) == len(words) and selector == selection.Selector() and not dry_run:
+        selected = reachable = named_targets
     else:
         selected = _without_unnamed_jobs(fleet.targets(client, words, selector), words)
         reachable = offline.reachable(client, selected, selector)
@@ -74,16 +74,16 @@ def _without_unnamed_jobs(targets: Sequence[fleet.Target], words: Sequence[str])
     """Remove the jobs from `targets`, except those that the user has named exactly in `words`. A pattern must not
     restart a job, because the restart would interrupt the job's current run.
     """
-    kept = [target for target in targets if target.type != references.JOB or target.role in words]
-    if not kept:
+    remaining = [target for target in targets if target.type != references.JOB or target.role in words]
+    if not remaining:
         raise errors.NotFoundError(
             "only jobs were selected, but a job is restarted only if you give its exact name",
             hint="to run the jobs, use `tiercast run`",
         )
-    return kept
+    return remaining
 
 
-def _named(client: api_client.Client, role: str) -> fleet.Target:
+def _find_role(client: api_client.Client, role: str) -> fleet.Target:
     """Return the role with this name. Raises an error if the role does not exist or does not run anywhere."""
     view = fleet.describe_role(client, role)
     if not view.enabled:

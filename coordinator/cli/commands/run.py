@@ -153,7 +153,7 @@ class Runs:
                 raise
             for view in views:
                 self._active[view.role] = self._console.clock.monotonic()
-                self._take(view)
+                self._record(view)
 
     def _collect(self) -> bool:
         """Fetch the state of the job runs that are in progress, and return whether at least one run has finished."""
@@ -170,7 +170,7 @@ class Runs:
                     replace(self.views[role], state=jobs.UNKNOWN, detail=error.message) for role in wanted
                 )
             for view in views:
-                self._take(view)
+                self._record(view)
         if self._active and self._console.terminal:
             self._console.progress(f"waiting for {wording.listing(self._active)}")
         return len(self._active) < len(roles)
@@ -179,7 +179,7 @@ class Runs:
         ask = api_client.post(path, msgspec.json.encode(request), self._console.random.token(16))
         return self._client.call(ask).as_(jobs.RunsView).runs
 
-    def _take(self, view: jobs.RunView) -> None:
+    def _record(self, view: jobs.RunView) -> None:
         self.views[view.role], now = view, self._console.clock.monotonic()
         if view.state != jobs.UNKNOWN:
             self._active[view.role] = now
@@ -223,6 +223,11 @@ def describe(view: jobs.RunView) -> str:
     cause = f"exit code {view.exit_code}" if view.exit_code is not None else view.detail
     lines = [f"{view.role} on {view.server}: {view.state}{duration}" + (f" ({cause})" if cause else "")]
     if view.truncated:
-        kept, whole = units.written_size(len(view.output.encode())), units.written_size(view.output_bytes)
-        lines.append(f"  [output truncated to the last {kept} of {whole}; see `tiercast logs {view.role}`]")
+        printed_size, total_size = (
+            units.written_size(len(view.output.encode())),
+            units.written_size(view.output_bytes),
+        )
+        lines.append(
+            f"  [output truncated to the last {printed_size} of {total_size}; see `tiercast logs {view.role}`]"
+        )
     return "\n".join((*lines, *(f"  {line}" for line in view.output.splitlines())))

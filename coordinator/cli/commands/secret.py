@@ -59,7 +59,14 @@ def secret() -> None:
 @options.dry_run
 @options.system
 @printing.output("table", "json", "yaml")
-def put(name: str, misplaced: tuple[str, ...], file: str | None, *, generate: bool, **given: Any) -> int:  # noqa: ANN401 click's options, each typed where it is declared
+def put(
+    name: str,
+    misplaced: tuple[str, ...],
+    file: str | None,
+    *,
+    generate: bool,
+    **option_values: Any,  # noqa: ANN401 click's options, each typed where it is declared
+) -> int:
     """Create a secret, or change its value and roll the new value out to the roles that use the secret.
 
     By default, the command prompts for the value, or reads it from standard input if there is no terminal. If
@@ -75,10 +82,10 @@ def put(name: str, misplaced: tuple[str, ...], file: str | None, *, generate: bo
         )
     if generate and file is not None:
         raise errors.UsageError("--generate and --from-file cannot be used together")
-    rollout = rollout_options.fields(given)
-    choice = msgspec.convert({**given, "if_revision": None, "allow_removals": None}, review.Choice)
+    rollout = rollout_options.fields(option_values)
+    choice = msgspec.convert({**option_values, "if_revision": None, "allow_removals": None}, review.Choice)
     client = console.client()
-    value = _generated() if generate else _read(console, name, file)
+    value = _generate_value() if generate else _read(console, name, file)
     request = {"name": name, "value": value, "message": choice.message, "dry_run": choice.dry_run, **rollout}
     sender = change.Change(console, client, msgspec.structs.replace(choice, yes=False), change.SINCE)
     sender.undo = change.ABORT
@@ -101,7 +108,7 @@ def put(name: str, misplaced: tuple[str, ...], file: str | None, *, generate: bo
         return exits.Exit.OK
 
 
-def _generated() -> bytes:
+def _generate_value() -> bytes:
     alphabet = string.ascii_letters + string.digits
     return "".join(randomness.choice(alphabet) for _ in range(GENERATED_CHARACTERS)).encode()
 

@@ -70,7 +70,7 @@ def sso() -> None:
               help="Make each new single sign-on session expire after this time [default: 12h].")  # fmt: skip
 @options.system
 @printing.output(*_FORMS)
-def configure(form: str, ca: str | None, **given: Any) -> int:  # noqa: ANN401 the options, as click converts them
+def configure(form: str, ca: str | None, **option_values: Any) -> int:  # noqa: ANN401 the options, as click converts them
     """Turn single sign-on on, or change its settings.
 
     The coordinator contacts the identity provider before it saves the settings. If you omit an option, its setting
@@ -79,7 +79,7 @@ def configure(form: str, ca: str | None, **given: Any) -> int:  # noqa: ANN401 t
     """
     console = session.current()
     client = console.client()
-    changes = {name: value for name, value in given.items() if value not in {None, ()}}
+    changes = {name: value for name, value in option_values.items() if value not in {None, ()}}
     if ca is not None:
         changes["ca_pem"] = _certificates(ca) if ca else ""
     is_new = _current(client) is None

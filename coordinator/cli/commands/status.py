@@ -82,14 +82,14 @@ def _system_exit(view: base.StatusView) -> exits.Exit:
     The servers that have received the revision of a staged rollout are included. An unfinished staged rollout or
     migration counts as in progress, even while it is paused.
     """
-    found = {_state_exit(view.rollout)}
+    codes = {_state_exit(view.rollout)}
     if view.rollout is None:  # an account that sees only some sites receives no rollouts
-        found |= {exits.of_sync(sync) for site in view.sites for sync in site.counts}
+        codes |= {exits.of_sync(sync) for site in view.sites for sync in site.counts}
     if view.next_revision is not None:
-        found |= {exits.of_sync(view.next_revision.sync), exits.of_steps(view.next_revision.state)}
+        codes |= {exits.of_sync(view.next_revision.sync), exits.of_steps(view.next_revision.state)}
     if view.staged or view.migration:
-        found.add(exits.Exit.TIMED_OUT)
-    return exits.worst(found)
+        codes.add(exits.Exit.TIMED_OUT)
+    return exits.worst(codes)
 
 
 def of_rollout(
@@ -189,9 +189,11 @@ def _print_status(
         console.say_coloured(list(_tree(console, view)))
     else:
         every = form == "wide"
-        named = _servers(console, view) if details else _waited(console, view)
-        quiet = [session.clean(line) for line in status_summary.remarks(view, every=every)]
-        console.say_coloured([_headline(console, view), *_sites(console, view, every=every), *named, *quiet])
+        server_lines = _servers(console, view) if details else _delayed_servers_table(console, view)
+        notes = [session.clean(line) for line in status_summary.remarks(view, every=every)]
+        console.say_coloured(
+            [_headline(console, view), *_sites(console, view, every=every), *server_lines, *notes]
+        )
 
 
 def plain_headline(view: base.StatusView) -> str:
@@ -216,14 +218,14 @@ def _sites(console: session.Session, view: base.StatusView, *, every: bool) -> l
     return printing.painted(console, printing.table(status_summary.SITE_HEAD, rows), 1) if rows else []
 
 
-def _waited(console: session.Session, view: base.StatusView) -> list[str]:
+def _delayed_servers_table(console: session.Session, view: base.StatusView) -> list[str]:
     """Return a table of the servers that have not converged, which shows how long each server has been in its state
     and why.
     """
     rows = status_summary.server_rows(view)
-    named = printing.painted(console, printing.table(status_summary.SERVER_HEAD, rows), 1) if rows else []
+    table = printing.painted(console, printing.table(status_summary.SERVER_HEAD, rows), 1) if rows else []
     more = status_summary.unnamed(view)
-    return ["", *named, *([more] if more else [])] if named or more else []
+    return ["", *table, *([more] if more else [])] if table or more else []
 
 
 def _servers(console: session.Session, view: base.StatusView) -> list[str]:

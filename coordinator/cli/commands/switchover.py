@@ -51,7 +51,7 @@ def switchover(group: str, to: str, timeout: float, form: str, *, force: bool, y
     """
     console = session.current()
     client = console.client()
-    plan = _ask(console, client, programs.Switchover(group, to, rehearse=True, force=force))
+    plan = _request_switchover(console, client, programs.Switchover(group, to, rehearse=True, force=force))
     if plan.warning:
         console.message(f"{plan.to} on {plan.to_server} becomes active by force")
         console.message(f"warning: {plan.warning}")
@@ -62,11 +62,11 @@ def switchover(group: str, to: str, timeout: float, form: str, *, force: bool, y
     if not yes and not console.confirmed("switch over?"):
         console.message("nothing was changed")
         return exits.Exit.OK
-    accepted = _ask(console, client, programs.Switchover(group, to or plan.to, force=force))
+    accepted = _request_switchover(console, client, programs.Switchover(group, to or plan.to, force=force))
     return _wait(console, client, accepted, timeout, form)
 
 
-def _ask(
+def _request_switchover(
     console: session.Session, client: api_client.Client, request: programs.Switchover
 ) -> programs.Switching:
     path = f"{api_client.CFG}/groups/{urllib.parse.quote(request.group, safe='')}/switchover"
@@ -89,7 +89,7 @@ def _wait(
     place = f"{accepted.to} on {accepted.to_server}"
     while True:
         passed_s = console.clock.monotonic() - began
-        mode, waits = _look(client, accepted)
+        mode, waits = _poll_standby(client, accepted)
         if mode == "active":
             structured = printing.structured(form, msgspec.json.encode(accepted))
             console.say(structured or f"{place} is active after {durations.written(passed_s)}")
@@ -107,7 +107,7 @@ def _wait(
         console.sleep(LOOK_S)
 
 
-def _look(client: api_client.Client, accepted: programs.Switching) -> tuple[str, str]:
+def _poll_standby(client: api_client.Client, accepted: programs.Switching) -> tuple[str, str]:
     """Return the state of the standby that is being activated, and a text that says what the switchover is waiting
     for. Raises `RefusedError` if the coordinator has abandoned the switchover.
     """
@@ -121,7 +121,7 @@ def _look(client: api_client.Client, accepted: programs.Switching) -> tuple[str,
         raise errors.RefusedError(
             view.failure, hint="repair the replication between the two servers, and try again"
         )
-    found = (
+    states = (
         one.does for one in view.instances if (one.role, one.server) == (accepted.to, accepted.to_server)
     )
-    return next(found, "gone"), view.waits
+    return next(states, "gone"), view.waits

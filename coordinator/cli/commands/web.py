@@ -42,7 +42,7 @@ def web(ca: pathlib.Path | None, *, alone: bool) -> int:
         answer.place or client.place,
     )  # the link works only on the server that created it
     address = f"{place}/#login={link.code}"
-    if not alone and _opened(address):
+    if not alone and _open_browser(address):
         console.message(f"opened {place} in the browser")
         return exits.Exit.OK
     console.say(address)
@@ -60,7 +60,7 @@ def _write(console: session.Session, file: pathlib.Path) -> int:
     return exits.Exit.OK
 
 
-def _opened(address: str) -> bool:
+def _open_browser(address: str) -> bool:
     try:
         return webbrowser.open(address)
     except webbrowser.Error:

@@ -86,7 +86,7 @@ class HttpsClient:
         self._clock, self._sleep = clock, sleep
         self._environment = environment
         self._servers = [address(server) for server in context.servers]
-        self._token = _sendable(context.token)
+        self._token = _validate_token(context.token)
         self._tls = _pinned(context.ca)
         self.place = context.servers[0]
 
@@ -97,35 +97,35 @@ class HttpsClient:
         If no server can reach a coordinator, return a server's cached response. If there is no cached response
         either, raise the first error.
         """
-        lines: list[api_client.Answer | api_client.ProblemError] = []
-        silence = self._silence(ask)
+        fallbacks: list[api_client.Answer | api_client.ProblemError] = []
+        silence = self._new_failures(ask)
         for connection in self._connections(ask, silence):
             try:
                 answer = self._answer(connection, ask)
             except api_client.ProblemError as problem:
                 if problem.problem.code not in _ELSEWHERE:
                     raise
-                lines.append(problem)
+                fallbacks.append(problem)
             except (OSError, http.client.HTTPException) as error:
                 self._try_last(connection)
                 if ask.method != "GET":
-                    raise _unknown(_place(connection), error) from error
+                    raise _unknown_outcome(_place(connection), error) from error
                 silence.because(connection, error)
             else:
                 if not answer.as_of:
                     return answer
-                lines.insert(0, answer)
-        if not lines:
+                fallbacks.insert(0, answer)
+        if not fallbacks:
             raise silence.error()
-        if isinstance(lines[0], api_client.ProblemError):
-            raise lines[0]
-        return lines[0]
+        if isinstance(fallbacks[0], api_client.ProblemError):
+            raise fallbacks[0]
+        return fallbacks[0]
 
     def follow(self, ask: api_client.Ask) -> Iterator[bytes]:
         """Yield the lines of a streaming response from the first reachable server. If no data arrives for
         `ask.timeout_s` seconds, raises `UnreachableError`.
         """
-        silence = self._silence(ask)
+        silence = self._new_failures(ask)
         for connection in self._connections(ask, silence):
             try:
                 response = self._request(connection, ask)
@@ -143,17 +143,17 @@ class HttpsClient:
         failed = connection.host, connection.port
         self._servers = sorted(self._servers, key=lambda server: server == failed)
 
-    def _silence(self, ask: api_client.Ask) -> "_Silence":
+    def _new_failures(self, ask: api_client.Ask) -> "_Failures":
         for_s = min(limits.CONNECT_PATIENCE_S, ask.timeout_s) if ask.patient else 0.0
-        return _Silence(retry.Patience(self._clock, self._sleep, for_s))
+        return _Failures(retry.Patience(self._clock, self._sleep, for_s))
 
-    def _connections(self, ask: api_client.Ask, silence: "_Silence") -> Iterator[_Connection]:
+    def _connections(self, ask: api_client.Ask, silence: "_Failures") -> Iterator[_Connection]:
         """Yield an open connection to each reachable server in turn. For each server that cannot be reached, record
         the reason in `silence`.
         """
         servers, reached = self._servers, False
         while servers:
-            shut = []
+            retryable = []
             for host, port in servers:
                 timeout_s = min(CONNECT_S, ask.timeout_s)
                 connection = _Connection((host, port), timeout_s, self._tls, self._environment)
@@ -162,14 +162,14 @@ class HttpsClient:
                 except (OSError, http.client.HTTPException) as error:
                     self._try_last(connection)
                     silence.because(connection, error)
-                    shut += [(host, port)] if isinstance(error, retry.PASSING) else []
+                    retryable += [(host, port)] if isinstance(error, retry.PASSING) else []
                     continue
                 reached = True
                 try:
                     yield connection
                 finally:
                     connection.close()
-            servers = shut if not reached and shut and silence.patience.again() else []
+            servers = retryable if not reached and retryable and silence.patience.again() else []
 
     def _request(self, connection: _Connection, ask: api_client.Ask) -> http.client.HTTPResponse:
         connection.sock.settimeout(ask.timeout_s)
@@ -185,26 +185,26 @@ class HttpsClient:
         if len(body) > ANSWER_BYTES:
             raise errors.ProtocolError(f"the system's response is too large (limit {ANSWER_BYTES} bytes)")
         answer = api_client.answered(response.status, body, response.headers.get(api_client.AS_OF, ""))
-        moved = self._learned(response.headers.get(api_client.MOVED, ""))
+        moved = self._add_address(response.headers.get(api_client.MOVED, ""))
         compatible = response.headers.get(compatibility.HEADER) == compatibility.MODE
         return msgspec.structs.replace(answer, place=_place(connection), moved=moved, compatible=compatible)
 
-    def _learned(self, moved: str) -> str:
+    def _add_address(self, moved: str) -> str:
         """Add the new address that a server has announced to the addresses for later requests. Return the new
         address, or an empty string if it is missing or invalid.
         """
         try:
-            present = address(moved) if moved else None
+            new_address = address(moved) if moved else None
         except errors.UsageError:
             return ""
-        if present is None:
+        if new_address is None:
             return ""
-        if present not in self._servers:
-            self._servers = [present, *self._servers]
+        if new_address not in self._servers:
+            self._servers = [new_address, *self._servers]
         return moved
 
 
-def _sendable(token: str) -> str:
+def _validate_token(token: str) -> str:
     """Return the token as a header value. Raises `UsageError`, without revealing the token, if it is malformed."""
     token = token.strip()
     invalid = next((place for place, item in enumerate(token, 1) if not "!" <= item <= "~"), 0)
@@ -224,7 +224,7 @@ def _place(connection: _Connection) -> str:
     return f"https://{_bracketed(connection.host)}:{connection.port}"
 
 
-class _Silence:
+class _Failures:
     """Collects the reason why each server failed to respond, for the error message."""
 
     def __init__(self, waiting: retry.Patience) -> None:
@@ -356,7 +356,7 @@ def _reason(error: Exception) -> str:
     return redaction.reason(error).lower()
 
 
-def _unknown(where: str, error: Exception) -> errors.UnknownOutcomeError:
+def _unknown_outcome(where: str, error: Exception) -> errors.UnknownOutcomeError:
     return errors.UnknownOutcomeError(
         f"{where} received the request but did not respond ({_reason(error)}); the change may or may not have been made",
         hint="check `tiercast history` before you repeat the command",

@@ -38,10 +38,10 @@ def pages(
         left = None if left is None else left - len(page.items)
         if not page.more or left == 0 or not page.items:
             return
-        wanted, revision = _following(wanted, page.items[-1]), page.revision
+        wanted, revision = _next_page_query(wanted, page.items[-1]), page.revision
 
 
-def _following(wanted: dict[str, Any], last: kv.Item) -> dict[str, Any]:
+def _next_page_query(wanted: dict[str, Any], last: kv.Item) -> dict[str, Any]:
     """Return the query for the next page of keys, given the last item of the current page. If the last item's key
     is not UTF-8, this query and all later queries encode their keys as base64.
     """

@@ -80,15 +80,15 @@ def table_rows(head: Sequence[str], rows: Sequence[Sequence[str]], indent: int =
     starts = [0, *itertools.accumulate(width + len(GAP) for width in widths)]
     space = limit - starts[-2]
     wraps = space >= WRAPPED_COLUMNS and all(len(word) <= space for row in cells for word in row[-1].split())
-    kept = len(head) if wraps else max(1, sum(end - len(GAP) <= limit for end in starts[1:]))
+    column_count = len(head) if wraps else max(1, sum(end - len(GAP) <= limit for end in starts[1:]))
     result = []
     for row in cells:
-        last = _wrapped(row[kept - 1], limit - starts[kept - 1])
-        lines = [GAP.join([*map(str.ljust, row[: kept - 1], widths), last[0]])]
-        lines += [" " * starts[kept - 1] + line for line in last[1:]]
+        last = _wrapped(row[column_count - 1], limit - starts[column_count - 1])
+        lines = [GAP.join([*map(str.ljust, row[: column_count - 1], widths), last[0]])]
+        lines += [" " * starts[column_count - 1] + line for line in last[1:]]
         below = [
             f"{name.lower()}: {cell}"
-            for name, cell in zip(head[kept:], row[kept:], strict=True)
+            for name, cell in zip(head[column_count:], row[column_count:], strict=True)
             if cell != EMPTY
         ]
         if below and row is not cells[0]:

@@ -25,9 +25,9 @@ def described(console: session.Session, view: programs.RoleDescribed) -> Iterato
     """Yield the lines that describe a role, with control characters removed."""
     state = view.state
     health = "disabled" if not view.enabled else "unknown" if state is None else state_of(state)
-    said = view.reason if state is None else ": ".join(part for part in (state.code, state.detail) if part)
+    detail = view.reason if state is None else ": ".join(part for part in (state.code, state.detail) if part)
     yield f"{session.clean(view.role)}  {console.coloured(health)}" + (
-        f"  {session.clean(said)}" if said else ""
+        f"  {session.clean(detail)}" if detail else ""
     )
     facts = {
         "type": view.type,
@@ -60,16 +60,16 @@ def state_of(role: base.RoleView) -> str:
 
 def restarts(view: programs.RoleDescribed) -> str:
     """Format the restarts by cause, as in `3 (2 crash, 1 change)`."""
-    each = ", ".join(f"{count} {why}" for why, count in sorted(view.restarts.items()))
+    each = ", ".join(f"{count} {cause}" for cause, count in sorted(view.restarts.items()))
     return f"{sum(view.restarts.values())} ({each})" if each else "0"
 
 
 def ending(one: programs.Exit) -> str:
     """Describe how a role's program exited, as in `exited with status 1 after 3.2 s: crash`."""
-    how = "ended"
+    outcome = "ended"
     if one.signal:
-        how = f"ended by {one.signal}"
+        outcome = f"ended by {one.signal}"
     elif one.status is not None:
-        how = f"exited with status {one.status}"
+        outcome = f"exited with status {one.status}"
     after = f" after {durations.written(one.ran_s)}" if one.ran_s else ""
-    return f"{how}{after}: {WHY.get(one.why, one.why)}"
+    return f"{outcome}{after}: {WHY.get(one.why, one.why)}"

@@ -18,7 +18,7 @@ SITES_SHOWN = 20  # with more sites, the converged ones become one line
 NAMED = 10  # servers listed below the sites
 SITE_HEAD = ("SITE", "STATE", "READY", "OTHERS")
 SERVER_HEAD = ("SERVER", "STATE", "SITE", "FOR", "REASON")
-_AWAY = frozenset({"pending", "unknown", "maintenance"})
+_OFFLINE_STATES = frozenset({"pending", "unknown", "maintenance"})
 _WORST_FIRST = (
     "stranded", "lost", "failed", "reverted", "stale", "unknown", "pending", "held", "leaving", "applying", "maintenance",
     "converged",
@@ -46,7 +46,7 @@ def overall(view: base.StatusView) -> tuple[str, str]:
 
 def away(site: base.SiteView) -> bool:
     """Return whether all servers of a site are offline."""
-    return bool(site.counts) and set(site.counts) <= _AWAY
+    return bool(site.counts) and set(site.counts) <= _OFFLINE_STATES
 
 
 def site_rows(view: base.StatusView, *, every: bool) -> list[tuple[str, str, str, str]]:
@@ -56,10 +56,10 @@ def site_rows(view: base.StatusView, *, every: bool) -> list[tuple[str, str, str
     sites = [site for site in view.sites if not away(site)]
     if len(view.sites) > SITES_SHOWN and not every:
         sites = [site for site in sites if site.sync != "converged"]
-    return [_site_row(site) for site in sorted(sites, key=_badness)]
+    return [_site_row(site) for site in sorted(sites, key=_severity_rank)]
 
 
-def _badness(site: base.SiteView) -> int:
+def _severity_rank(site: base.SiteView) -> int:
     return _WORST_FIRST.index(site.sync) if site.sync in _WORST_FIRST else 0
 
 
@@ -75,19 +75,19 @@ def server_rows(view: base.StatusView) -> list[tuple[str, str, str, str, str]]:
     """
     late = [
         (blocking.server, blocking.sync, blocking.site, durations.written(blocking.since_s), blocking.reason)
-        for blocking in _waited(view)[:NAMED]
+        for blocking in _blocking_servers(view)[:NAMED]
     ]
     odd = view.remarked[: NAMED - len(late)]
     return late + [(server.server, server.sync, server.site, _span(server), server.reason) for server in odd]
 
 
-def _waited(view: base.StatusView) -> list[base.Blocking]:
+def _blocking_servers(view: base.StatusView) -> list[base.Blocking]:
     """Return the servers that a rollout is waiting for. The servers that delay a staged rollout come first."""
     if view.rollout is None:
         return []
-    following, gone = view.next_revision, {site.site for site in view.sites if away(site)}
+    following, offline_sites = view.next_revision, {site.site for site in view.sites if away(site)}
     early = () if following is None else (_of_revision(following, one) for one in following.blocking)
-    return [*early, *view.rollout.blocking, *(one for one in _absent(view) if one.site not in gone)]
+    return [*early, *view.rollout.blocking, *(one for one in _absent(view) if one.site not in offline_sites)]
 
 
 def _of_revision(following: base.NextRevision, one: base.Blocking) -> base.Blocking:
@@ -113,8 +113,8 @@ def remarks(view: base.StatusView, *, every: bool) -> Iterator[str]:
     if len(view.sites) > SITES_SHOWN and settled and not every:
         count = sum(sum(site.counts.values()) for site in settled)
         yield f"converged: {printing.count(len(settled), 'site')}, {printing.count(count, 'server')}"
-    if gone := [site for site in view.sites if away(site)]:
-        yield f"offline: {wording.listing([_gone(view, site) for site in gone])}"
+    if offline_sites := [site for site in view.sites if away(site)]:
+        yield f"offline: {wording.listing([_format_offline_site(view, site) for site in offline_sites])}"
     if len(view.programs) > 1:
         kinds = [
             f"{name or 'before 0.2.0'} on {wording.count(number, 'server')}"
@@ -175,8 +175,8 @@ def hold_lines(held: Iterable[holds.Hold]) -> Iterator[str]:
     """Yield a line for each maintenance period and freeze."""
     for one in held:
         subject = one.server or (f"site {one.site}" if one.site else "everything")
-        why = f": {one.message}" if one.message else ""
-        yield f"{one.kind}: {subject} until {printing.moment(one.until)} by {one.author}{why}"
+        reason = f": {one.message}" if one.message else ""
+        yield f"{one.kind}: {subject} until {printing.moment(one.until)} by {one.author}{reason}"
 
 
 def unnamed(view: base.StatusView) -> str:
@@ -190,20 +190,20 @@ def unnamed(view: base.StatusView) -> str:
         return "to list the servers that have not converged, with the reasons, run `tiercast status --not-converged`"  # a limited account
     counted = [one for one in (view.rollout, view.next_revision) if one is not None]
     late = sum(one.asked - one.ready for one in counted) if view.rollout else 0
-    gone = sum(sum(site.counts.values()) for site in view.sites if away(site)) if late else 0
-    more = late - gone + view.remarked_count - len(server_rows(view))
+    offline_count = sum(sum(site.counts.values()) for site in view.sites if away(site)) if late else 0
+    more = late - offline_count + view.remarked_count - len(server_rows(view))
     return f"{wording.and_more(more)}; see `tiercast status --not-converged`" if more > 0 else ""
 
 
-def _gone(view: base.StatusView, site: base.SiteView) -> str:
+def _format_offline_site(view: base.StatusView, site: base.SiteView) -> str:
     """Format an offline site, as in `north (3 servers, for 4 m)`. The duration and the reason are shown only if
     the response lists all of the site's servers.
     """
     total = sum(site.counts.values())
     lines = [printing.count(total, "server")]
-    named = [blocking for blocking in _absent(view) if blocking.site == site.site]
-    if len(named) == total:
-        lines.append(printing.since(min(blocking.since_s for blocking in named)))
-        reasons = {blocking.reason for blocking in named}
+    offline_servers = [blocking for blocking in _absent(view) if blocking.site == site.site]
+    if len(offline_servers) == total:
+        lines.append(printing.since(min(blocking.since_s for blocking in offline_servers)))
+        reasons = {blocking.reason for blocking in offline_servers}
         lines += reasons if len(reasons) == 1 else ()
     return f"{site.site} ({', '.join(part for part in lines if part)})"

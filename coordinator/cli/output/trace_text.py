@@ -35,13 +35,13 @@ def lines(console: session.Session, view: traces.TraceView) -> list[str]:
         (site.site, f"{site.ready} of {site.servers}", _ms(site.first_ms), _ms(site.last_ms), site.slowest)
         for site in view.sites[:SITES]
     ]
-    named = printing.table(("SITE", "READY", "FIRST", "LAST", "SLOWEST"), rows) if rows else []
+    site_table = printing.table(("SITE", "READY", "FIRST", "LAST", "SLOWEST"), rows) if rows else []
     more = len(view.sites) - len(rows)
     return [
         f"{head}  rollout {session.clean(view.rollout)}",
         *printing.table(("TIER", "NAME", "STEP", "TOOK"), steps),
-        *([""] if named else []),
-        *named,
+        *([""] if site_table else []),
+        *site_table,
         *([f"and {printing.count(more, 'faster site')}; use -o json to list all"] if more else []),
     ]
 

@@ -418,11 +418,11 @@ def keep_alive(number: int, *, once: bool) -> int:
     console = session.current()
     try:
         while True:
-            kept = kv_requests.post(console, f"leases/{number}/keepalive").as_(apitypes_kv.Lease)
-            console.message(f"lease {kept.lease} renewed for {kept.ttl_s:g} s")
+            renewed_lease = kv_requests.post(console, f"leases/{number}/keepalive").as_(apitypes_kv.Lease)
+            console.message(f"lease {renewed_lease.lease} renewed for {renewed_lease.ttl_s:g} s")
             if once:
                 return exits.Exit.OK
-            console.sleep(kept.ttl_s / 3)
+            console.sleep(renewed_lease.ttl_s / 3)
     except KeyboardInterrupt:
         return exits.Exit.INTERRUPTED
 

@@ -91,7 +91,7 @@ def import_(source: str, *, dry_run: bool, yes: bool) -> int:
                 pairs = _read(file)
         except OSError as error:
             raise errors.UsageError(f"cannot read {source}: {redaction.reason(error)}") from error
-    fresh, changed = _compared(console, pairs)
+    fresh, changed = _compare_with_store(console, pairs)
     same = len(pairs) - len(fresh) - len(changed)
     console.message(f"{len(fresh)} new, {len(changed)} to be overwritten, {same} unchanged")
     for one in changed[:NAMED]:
@@ -132,19 +132,19 @@ def _read(source: BinaryIO) -> list[Pair]:
         text = decoding.document(data)
     except decoding.NotTextError as error:
         raise errors.UsageError(f"the file to import is {error.message}", hint=error.hint) from None
-    found: dict[bytes, Pair] = {}
+    pairs_by_key: dict[bytes, Pair] = {}
     for number, line in enumerate(text.split("\n"), 1):
         if not line.strip():
             continue
-        pair = _parsed(line, number)
-        key = _checked(pair.key, number)
-        if key in found:
+        pair = _parse_line(line, number)
+        key = _absolute_key(pair.key, number)
+        if key in pairs_by_key:
             raise errors.UsageError(f"line {number} of the file repeats the key {_name(pair.key)}")
-        found[key] = pair
-    return list(found.values())
+        pairs_by_key[key] = pair
+    return list(pairs_by_key.values())
 
 
-def _parsed(line: str, number: int) -> Pair:
+def _parse_line(line: str, number: int) -> Pair:
     try:
         one = msgspec.json.decode(line, type=Line)
         if one.encoding == "base64":
@@ -168,7 +168,7 @@ def _parsed(line: str, number: int) -> Pair:
     return Pair(key, value)
 
 
-def _checked(name: bytes, number: int) -> bytes:
+def _absolute_key(name: bytes, number: int) -> bytes:
     """Validate the key name on line `number` of an import file, and return the absolute key. For an invalid name,
     raises the same error as the coordinator would: `UsageError`, `NotAllowedError` or `TooLargeError`.
     """
@@ -210,7 +210,7 @@ def _batches(pairs: Iterable[Pair]) -> Iterator[tuple[Pair, ...]]:
         yield tuple(batch)
 
 
-def _compared(console: session.Session, pairs: Sequence[Pair]) -> tuple[list[Pair], list[Pair]]:
+def _compare_with_store(console: session.Session, pairs: Sequence[Pair]) -> tuple[list[Pair], list[Pair]]:
     """Compare the keys of an import with the store. Return two lists: the keys that do not exist yet, and the keys
     whose stored value differs from the file.
     """

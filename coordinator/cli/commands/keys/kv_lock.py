@@ -29,7 +29,7 @@ from coordinator.support import wording
 LEAST_S: Final = 5.0  # a shorter lease could expire during a coordinator failover
 RENEWALS: Final = 3  # renewals per TTL
 GRACE_S: Final = 5.0  # time to exit for a command that has already lost its lock
-_GONE: Final = frozenset({exits.Exit.NO_COORDINATOR, exits.Exit.TIMED_OUT})
+_TEMPORARY: Final = frozenset({exits.Exit.NO_COORDINATOR, exits.Exit.TIMED_OUT})
 """Errors that do not mean that the lease is lost, so the renewal is retried."""
 
 
@@ -67,21 +67,21 @@ class _Lease:
         begun = self._console.clock.monotonic()
         path = f"{key_requests.KV}/leases/{self.number}/keepalive"
         try:
-            self._asked(api_client.post(path, b"", self._console.random.token(16)))
-            found = self._asked(key_requests.get("keys", {"key": self.key, "keys_only": True}))
-            items = found.as_(apitypes_kv.Ranged).items
+            self._send(api_client.post(path, b"", self._console.random.token(16)))
+            response = self._send(key_requests.get("keys", {"key": self.key, "keys_only": True}))
+            items = response.as_(apitypes_kv.Ranged).items
         except (api_client.ProblemError, errors.UnreachableError, errors.UnknownOutcomeError) as error:
             code = api_client.code_of(error)
             if code == errors.NotFoundError.code:
                 raise _LostError("the lock's lease has expired") from error
-            if exits.of_code(code) not in _GONE:
+            if exits.of_code(code) not in _TEMPORARY:
                 raise
             return
         if not items or items[0].create_revision != self.revision:
             raise _LostError("the lock's key was deleted")
         self.until = begun + self.ttl_s
 
-    def _asked(self, ask: api_client.Ask) -> api_client.Answer:
+    def _send(self, ask: api_client.Ask) -> api_client.Answer:
         """Send a request with a short timeout, so that one slow response does not use up the lease."""
         timeout_s = self.ttl_s / RENEWALS / 2
         return self._console.client().call(msgspec.structs.replace(ask, timeout_s=timeout_s, patient=False))
@@ -107,14 +107,14 @@ class _Deadline:
         Any signals that were scheduled earlier are cancelled.
         """
         self.clear()
-        terminate = threading.Timer(max(0.0, left_s - grace_s), self._ask)
+        terminate = threading.Timer(max(0.0, left_s - grace_s), self._terminate)
         kill = threading.Timer(left_s, self._command.kill)
         self._timers = (terminate, kill)
         for one in self._timers:
             one.daemon = True
             one.start()
 
-    def _ask(self) -> None:
+    def _terminate(self) -> None:
         self.passed = True
         self._command.send_signal(signal.SIGTERM)
 
@@ -195,7 +195,7 @@ def _wait(console: session.Session, key: str, lease: _Lease, deadline_s: float |
                 )
             key_requests.await_turn(console.client(), before, revision, left_s)
         except (api_client.ProblemError, errors.UnreachableError) as error:
-            if exits.of_code(api_client.code_of(error)) not in _GONE:
+            if exits.of_code(api_client.code_of(error)) not in _TEMPORARY:
                 raise
             console.progress(f"{error.message}; retrying")
             console.sleep(kv_requests.AGAIN_S)
@@ -217,7 +217,7 @@ def _ordinary_keys(key: str, queued: list[apitypes_kv.Item]) -> str:
     )
 
 
-def _watched(
+def _renew_until_exit(
     console: session.Session, command: user_command.UserCommand, lease: _Lease, deadline: _Deadline
 ) -> int:
     """Keep renewing the lock's lease until the user's command and its descendants have exited, and return the
@@ -244,7 +244,7 @@ def _run(console: session.Session, key: str, words: tuple[str, ...], lease: _Lea
     ):
         deadline, lost = _Deadline(command), ""
         try:
-            code = _watched(console, command, lease, deadline)
+            code = _renew_until_exit(console, command, lease, deadline)
         except errors.TiercastError as error:
             lost = error.message
             deadline.set(GRACE_S, GRACE_S)

@@ -55,8 +55,8 @@ def program() -> tuple[str, ...]:
     """Return the user's command, which consists of the arguments after `--`. Return an empty tuple if no command
     was given.
     """
-    found: tuple[str, ...] = click.get_current_context().meta[__name__]
-    return found
+    arguments: tuple[str, ...] = click.get_current_context().meta[__name__]
+    return arguments
 
 
 @contextlib.contextmanager
@@ -77,7 +77,7 @@ def passing_signals(command: user_command.UserCommand, *, terminal: bool) -> Ite
         elif number != signal.SIGINT or not terminal:
             command.send_signal(number)
 
-    with _handled(forward, signal.SIGTERM, signal.SIGHUP, signal.SIGINT):
+    with _signal_handler(forward, signal.SIGTERM, signal.SIGHUP, signal.SIGINT):
         yield received
 
 
@@ -88,12 +88,14 @@ def ending_by_signals() -> Iterator[None]:
     def end(number: int, _frame: FrameType | None) -> None:
         raise SystemExit(SIGNALLED + number)
 
-    with _handled(end, signal.SIGTERM, signal.SIGHUP):
+    with _signal_handler(end, signal.SIGTERM, signal.SIGHUP):
         yield
 
 
 @contextlib.contextmanager
-def _handled(handler: Callable[[int, FrameType | None], None], *numbers: signal.Signals) -> Iterator[None]:
+def _signal_handler(
+    handler: Callable[[int, FrameType | None], None], *numbers: signal.Signals
+) -> Iterator[None]:
     before = {number: signal.signal(number, handler) for number in numbers}
     try:
         yield
