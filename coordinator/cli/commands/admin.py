@@ -37,7 +37,7 @@ _FORMS = ("table", "wide", "json", "yaml", "name")
 def admin() -> None:
     """Manage user accounts, service accounts and API tokens.
 
-    `tiercast user` is an alias of `tiercast admin`.
+    The command name `user` is an alias of `admin`.
     """
 
 

@@ -127,7 +127,7 @@ def freeze(site: str, end: str, message: str, form: str) -> int:
 def thaw(site: str, form: str) -> int:
     """End the freeze of the whole system, or of one site.
 
-    `tiercast unfreeze` is an alias of `tiercast thaw`.
+    The command name `unfreeze` is an alias of `thaw`.
     """
     line = f"unfrozen: {f'site {site}' if site else 'everything'}"
     return _send(session.current(), form, "thaw", {"site": site}, line)
