@@ -21,8 +21,8 @@ HEAD = ("ID", "STATE", "SERVER", "BY", "CREATED", "EXPIRES")
 def token() -> None:
     """Create, list and revoke join tokens.
 
-    A join token lets one new machine join the system as a server. `tiercast join-token` is an alias of `tiercast
-    token`.
+    A join token lets one new machine join the system as a server. The command name `join-token` is an alias of
+    `token`.
     """
 
 

@@ -9,7 +9,7 @@ import pytest
 import tiercast
 from coordinator import errors, names
 from coordinator.apitypes import base
-from coordinator.cli import stages_wait
+from coordinator.cli import polling
 from coordinator.cli.http import api_client
 from coordinator.host import contexts
 from tiercast import rollouts, transport
@@ -42,7 +42,7 @@ def problem(code):
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
     monkeypatch.setattr(transport, "PAUSE_S", 0.001)
-    monkeypatch.setattr(stages_wait, "PAUSE_S", 0.001)
+    monkeypatch.setattr(polling, "PAUSE_MIN_S", 0.001)
 
 
 def test_a_write_is_repeated_with_the_same_idempotency_key():
