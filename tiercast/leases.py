@@ -127,7 +127,7 @@ class Lock:
 
     @property
     def condition(self) -> transactions.Compare:
-        """Return a condition that makes a transaction succeed only while the lock is held."""
+        """Return a condition for `Client.txn` that is true only while this client holds the lock."""
         return transactions.Compare(self.key, "create", "=", self.revision)
 
     def wait_lost(self, timeout: float | None = None) -> bool:

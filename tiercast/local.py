@@ -32,8 +32,8 @@ class Local:
         return next(iter(self.read(key).items), None)
 
     def watch(self, key: str, *, prefix: bool = False) -> Iterator[kv.LocalChanges]:
-        """Yield all current keys in one batch that has `reset` set, and then the changes. The watch continues
-        after a restart of the server agent.
+        """Watch published keys, and yield batches of changes. The first batch contains all current keys and has
+        `reset` set. The watch continues after a restart of the server agent.
         """
         transactions.check_key(key)
         return local_socket.watch(self.path, key, prefix=prefix)

@@ -64,7 +64,9 @@ class _Transfer:
         self._has_answered = False
 
     def call(self, ask: api_client.Ask) -> api_client.Answer:
-        """Send a request. Temporary errors are retried only after the system has responded at least once."""
+        """Send a request of the transfer. Temporary errors are retried only if an earlier request of the same
+        transfer has succeeded.
+        """
         clock, delays_s = self._console.clock, backoff.delays_s(0.2, 5.0)
         first = clock.monotonic()
         while True:

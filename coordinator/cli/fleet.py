@@ -180,7 +180,9 @@ def _roles(client: api_client.Client, selector: selection.Selector) -> tuple[vie
 
 
 def server_is_unreachable(error: errors.TiercastError) -> bool:
-    """Return whether the coordinator responded, but could not reach the server that the request was about."""
+    """Return whether an error means that the coordinator is reachable, but cannot reach the server that the request
+    was about.
+    """
     return isinstance(error, api_client.ProblemError) and error.problem.code == errors.UnreachableError.code
 
 

@@ -48,8 +48,8 @@ class Waiter:
         wanted: str = "",
         first: names.Version = names.NO_VERSION,
     ) -> None:
-        """Create the waiter. `wanted` is the id of the migration, and `first` is the migration's first revision.
-        By default, wait for the latest migration.
+        """Create a waiter for the migration with the ID `wanted`, or for the latest migration if `wanted` is empty.
+        `first` is the first revision that the migration created.
         """
         self._console = console
         self._poller = polling.Poller(console, client)

@@ -200,8 +200,8 @@ class Session:
         return self._catalogue(self.message)
 
     def client(self, system: contexts.Context | None = None) -> api_client.Client:
-        """Return a client for `system`, or for the system that the options, variables or context select. Raises
-        `UsageError` if no system is configured.
+        """Return an API client for `system`. By default, use the system that the options, the environment variables
+        or the current context select. Raises `UsageError` if no system is configured.
         """
         return _NotifyingClient(self._connect(system or self.system()), self)
 

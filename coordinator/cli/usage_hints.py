@@ -175,7 +175,9 @@ def choice(parameter: click.Parameter | None, value: str) -> str:
 
 
 def in_directory(hint: str, arguments: Sequence[str]) -> str:
-    """Add the user's `--dir` to the commands in a hint, so that they act on the same local server."""
+    """If the user ran the command with `--dir`, add the same `--dir` to each command that a hint suggests. The
+    suggested commands then act on the same local server.
+    """
     if not arguments or arguments[0] not in _ON_THIS_MACHINE or "machine" in hint:
         return hint
     words = [word for one in arguments for word in (one.split("=", 1) if one.startswith("--dir=") else [one])]

@@ -44,7 +44,7 @@ Headers = Mapping[bytes, bytes]
 
 
 class Code(enum.IntEnum):
-    """The error codes that this server sends."""
+    """The HTTP/2 error codes that this server sends."""
 
     NO_ERROR = 0
     PROTOCOL_ERROR = 1
@@ -98,7 +98,7 @@ class Events(Protocol):
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes | bytearray = b"") -> bytes:
-    """Encode a frame."""
+    """Encode an HTTP/2 frame."""
     return _HEAD.pack(len(payload) << 8 | kind, flags, stream) + payload
 
 

@@ -148,7 +148,7 @@ class _Call:
         await self._write_line(b'{"result":' + await _encode(answer) + b"}\n")
 
     async def end_with_error(self, refused: _RefusedError) -> web.StreamResponse:
-        """End a stream with an error."""
+        """Send an error as the last message of a streaming JSON response."""
         report = {
             "grpc_code": refused.code,
             "http_code": refused.http.value,
@@ -169,7 +169,7 @@ class _Call:
 
 
 def application(served: service.Service, rows: tuple[service.Row, ...]) -> web.Application:
-    """Create the HTTP application whose paths call the handlers in `rows`."""
+    """Create the HTTP application that serves etcd's JSON API. `rows` is the table of supported etcd methods."""
     gateway = _Gateway(served, {f"{row.service.partition('.')[2]}/{row.method}": row for row in rows})
     app = web.Application(middlewares=[gateway.guard], client_max_size=routes.Body.VALUES.size_bytes)
     app[connections.GUESTS] = gateway.guests

@@ -166,8 +166,9 @@ class Port:
             raise refusals.refused(_UNAVAILABLE, _NO_RESPONSE) from error
 
     async def _channel(self) -> Any:
-        """Return a connection to a coordinator. Any coordinator will do, because a standby forwards requests to
-        the leader. Raises `EtcdError` if no coordinator serves the etcd API.
+        """Return a gRPC connection to any reachable coordinator. A standby coordinator is acceptable, because it
+        forwards requests to the leader. Raises `EtcdError` if no coordinator serves the etcd API or none can be
+        reached.
         """
         targets = self._relay.coordinators()
         if not targets:

@@ -32,7 +32,7 @@ _LOG = logs.Log("etcd_api")
 
 
 class Call(msgspec.Struct, frozen=True):
-    """An authorized request."""
+    """A request to the etcd API that has been authorized, together with its caller."""
 
     ctx: request_context.RequestContext
     caller: request_context.Caller
@@ -95,8 +95,8 @@ class Service:
         return self._mic.ctx
 
     def behaviour(self, row: Row) -> Callable[[Any, Any], Awaitable[Any]]:
-        """Return the gRPC handler for one method of the table. The handler receives a request or a stream of
-        requests, and a gRPC context.
+        """Return the gRPC handler for the etcd method that `row` describes. The handler takes two arguments: the
+        request (or a stream of requests), and the gRPC context.
         """
         if row.stream is not None:
             return self._streaming(row, row.stream)

@@ -29,7 +29,9 @@ class Span(msgspec.Struct, frozen=True):
 
     @property
     def within(self) -> bytes:
-        """The longest prefix that all keys of the span share. Permissions are checked against this prefix."""
+        """The longest prefix that all keys in this range share. The caller's permissions are checked against this
+        prefix.
+        """
         if not self.end or self.end == commands.prefix_end(self.start):
             return self.start
         length = len(keys.KV)

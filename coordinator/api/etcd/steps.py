@@ -105,7 +105,9 @@ def _ranged(items: Sequence[port.KeyValue], request: Any, answered: Answered) ->
 
 
 def header(answered: Answered) -> Any:
-    """Build the header of a response inside a transaction. As in etcd, this header contains only the revision."""
+    """Build the header for the response to one operation within a transaction. As in etcd, this header contains
+    only the revision.
+    """
     return rpc_pb2.ResponseHeader(revision=answered.revision)
 
 

@@ -62,8 +62,8 @@ async def single(call: service.Call, operation: Any) -> Any:
 
 
 async def done(call: service.Call, request: Any) -> Any:
-    """Execute a transaction, and return a response whose header contains only the revision. Raises the same
-    errors as `txn`.
+    """Validate, authorize and execute an etcd transaction, and return its response. Only the revision is set in the
+    response's header, so the caller must fill in the other header fields. Raises the same errors as `txn`.
     """
     forms.check(request)
     access = kv_operations.Access(call.ctx, call.caller)
@@ -101,7 +101,7 @@ def _compare(item: Any) -> commands.Compare:
 
 
 async def _execute_read_only(access: kv_operations.Access, request: Any) -> Any:
-    """Execute a read-only transaction without writing to the store's log."""
+    """Execute a read-only transaction against a snapshot, so that nothing has to be committed to the store."""
     view = await snapshot.Snapshot.take(access)
     branch = await _choose_branch(view, request)
     size, responses = 0, []
@@ -171,8 +171,8 @@ async def _all_leases_exist(access: kv_operations.Access, request: Any) -> bool:
 
 
 async def _check_limits(access: kv_operations.Access, whole: transactions.Branches) -> None:
-    """Check the limits of both branches before anything is written. Raises `TiercastError` if a branch has too
-    many operations or its response would be too large.
+    """Check the success and failure branches of a transaction against the limits, before anything is written.
+    Raises `TiercastError` if a branch has too many operations or its response would be too large.
     """
     commands.check(commands.Txn(whole.compare, whole.success, whole.failure))
     await kv_operations.bounded(access, whole)

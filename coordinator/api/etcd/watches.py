@@ -43,7 +43,7 @@ class Change(msgspec.Struct, frozen=True):
 
 
 class _Watch:
-    """One watch, and the progress that has been reported to its client."""
+    """The state of one etcd watch: its key range, and the revision up to which its client has been informed."""
 
     def __init__(self, number: int, request: Any, wanted: spans.Span, start: int) -> None:
         self.number = number

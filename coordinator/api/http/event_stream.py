@@ -255,8 +255,8 @@ class _Viewer:
             await self._ask_again()
 
     async def _ask_again(self) -> None:
-        """Fetch missed events with the client's own token, which also verifies the token. The client stays
-        connected if the coordinator is unreachable.
+        """Fetch the events that this client has missed, using the client's own token so that the coordinator also
+        verifies the token. If the coordinator is unreachable, the client stays connected.
         """
         try:
             view = await self._ask(views.Events(after=self._last))

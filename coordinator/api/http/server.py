@@ -211,7 +211,7 @@ class _Front:
                             request[_ID])  # fmt: skip
 
     async def respond(self, route: routes.Route, request: web.Request) -> web.StreamResponse:
-        """Handle a request for one route."""
+        """Forward an API request to the coordinator, and convert the coordinator's response to an HTTP response."""
         trace = request.headers.get(trace_context.HEADER, "") if route.mutates else ""
         trace = trace[: trace_context.CHARACTERS]
         asking = forwarding.Asking(session.token(request), request.remote or "", request[_ID], trace)

@@ -58,8 +58,8 @@ def _plain(route: routes.Route, given: parameters.Given) -> msgspec.Struct:
 
 
 def _document(route: routes.Route, given: parameters.Given) -> base.File | None:
-    """Return the request body as a configuration document, if the route accepts documents and the body contains a
-    document.
+    """Return the request body as a configuration document. Return None if the route does not accept documents or
+    the body is not a document.
     """
     takes_one = _fields(route.request).keys() & {"files", "source"}
     return parameters.document(given) if takes_one else None

@@ -148,7 +148,9 @@ class _EventPrinter:
 
 
 def events_of(lines: Iterator[bytes]) -> Iterator[tuple[str, str, bytes]]:
-    """Yield the id, kind and data of each server-sent event, skipping comments."""
+    """Parse a stream of server-sent events, and yield the ID, kind and data of each event. Comment lines are
+    skipped.
+    """
     fields: dict[bytes, bytes] = {}
     for raw in lines:
         if raw:

@@ -156,8 +156,8 @@ class _Reader:
     def __init__(
         self, console: session.Session, role: str, form: tuple[str, bool], query: dict[str, str]
     ) -> None:
-        """Create the reader. `form` holds the output format and a flag that says whether each line starts with
-        the role's name.
+        """Create a reader for the log of `role`. `form` is a pair: the output format, and whether to start each
+        line with the role's name.
         """
         self.code = exits.Exit.OK
         """The exit code of the error that ended the reading, if there was one."""

@@ -95,8 +95,8 @@ def _system_exit(view: base.StatusView) -> exits.Exit:
 def of_rollout(
     console: session.Session, client: api_client.Client, rollout: str, wanted: tuple[str, bool, bool]
 ) -> int:
-    """Print one rollout. `wanted` holds the output format, whether to wait for the rollout to finish, and whether
-    to report its state in the exit code.
+    """Print the state of one rollout, and return the exit code. `wanted` holds the values of the options
+    `--output`, `--watch` and `--exit-code`.
     """
     form, watch, exit_code = wanted
     level, timeout_s = (rollout_wait.Level.ALL, FOR_EVER_S) if watch else (rollout_wait.Level.NONE, 0.0)

@@ -29,7 +29,9 @@ def say(console: session.Session, text: str, left_out: int = 0, whole: str = "")
 
 
 def tell(console: session.Session, text: str, left_out: int = 0, whole: str = "") -> None:
-    """Print a plan or difference to standard error."""
+    """Print a plan or a diff to standard error. If `left_out` items were omitted from the text, suggest the command
+    `whole`, which shows everything.
+    """
     console.message(text, paint=_painted)
     _hint(console, left_out, whole)
 

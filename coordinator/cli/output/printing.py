@@ -41,7 +41,7 @@ def output(*forms: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
 
 
 def structured(form: str, body: bytes) -> str | None:
-    """Return a response as JSON or YAML, or None for any other format."""
+    """Format a JSON response body for `-o json` or `-o yaml`. Return None if `form` is any other output format."""
     if form == "json":
         return msgspec.json.format(body, indent=2).decode()
     if form == "yaml":

@@ -96,7 +96,7 @@ def _of_revision(following: base.NextRevision, one: base.Blocking) -> base.Block
 
 
 def _absent(view: base.StatusView) -> tuple[base.Blocking, ...]:
-    """Return the offline servers, from both the staged rollout and the rollout of the active revision."""
+    """Return the offline servers that the staged rollout or the rollout of the active revision has not reached."""
     first = () if view.next_revision is None else view.next_revision.absent
     return (*first, *(() if view.rollout is None else view.rollout.absent))
 
@@ -145,7 +145,9 @@ def remarks(view: base.StatusView, *, every: bool) -> Iterator[str]:
 
 
 def _stages(following: base.NextRevision | None) -> str:
-    """Format a staged rollout's progress. Older coordinators do not report it."""
+    """Format the progress of a staged rollout. Return an empty string if the coordinator is too old to report the
+    progress.
+    """
     if following is None:
         return ""
     if not following.asked:  # no server runs the revision yet, for example because a window is closed
