@@ -1,5 +1,5 @@
-"""Requests and responses for prepared revisions. The request that prepares a revision is the same as for an
-apply.
+"""Requests and responses for prepared revisions, which servers download and check but do not run yet. A prepare
+request has the same fields as an apply request.
 """
 
 from collections.abc import Mapping
@@ -46,7 +46,7 @@ class Withdrawn(msgspec.Struct, frozen=True):
 
 
 class Look(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Requests the progress of the prepared revision."""
+    """A request for the servers' progress in checking the prepared revision."""
 
 
 class Trouble(msgspec.Struct, frozen=True):

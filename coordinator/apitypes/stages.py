@@ -43,7 +43,7 @@ class Look(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
 
 class Steering(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     revision: int = 0
-    """Act only if the rollout is that of this revision. 0 accepts any revision."""
+    """Act only if this revision is the one being rolled out. 0 accepts any revision."""
     any_kind: bool = False
     """Act on the current rollout of any kind, including a plain apply, instead of the most recent staged one."""
     now: bool = False
@@ -119,10 +119,10 @@ class StagesView(msgspec.Struct, frozen=True):
     keep: int
     index: int
     rollout: str = ""
-    """The id with which to query the servers' progress on the revision. It is set once the revision is active."""
+    """The rollout id, for querying the servers' progress. It is empty until the revision is active."""
     outcome: str = ""
-    """The result on the servers: `running`, `reached`, `converged` or `failed`, as for the active revision. It is
-    set after the last step of the rollout is complete.
+    """The state of the servers on the new revision: `running`, `reached`, `converged` or `failed`. It is empty
+    until the last step of the rollout is complete.
     """
     waiting_for: str = ""
     """A code for what the rollout is waiting for: `checks`, `servers`, `healthy_time`, `keep`, `reconnect`,

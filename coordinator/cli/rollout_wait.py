@@ -43,7 +43,9 @@ class Waiter:
     def __init__(
         self, console: session.Session, client: api_client.Client, rollout: str, *, for_window: bool = True
     ) -> None:
-        """Unless `for_window` is set, the wait ends when only closed maintenance windows delay the rollout."""
+        """Create a waiter for one rollout. If `for_window` is false, the waiter returns as soon as the remaining
+        servers are only waiting for their maintenance windows.
+        """
         self._for_window = for_window
         self._console = console
         self._poller = polling.Poller(console, client)
@@ -57,7 +59,9 @@ class Waiter:
         try:
             self._until(level, timeout_s)
         except KeyboardInterrupt:
-            self._console.message(f"detached; the rollout continues: tiercast status {self._rollout} -w")
+            self._console.message(
+                f"detached; the rollout continues; follow it with `tiercast status {self._rollout} -w`"
+            )
             return Waited(self._view, exits.Exit.INTERRUPTED, self._poller.body)
         if self._view is None:
             return Waited(None, exits.Exit.TIMED_OUT)

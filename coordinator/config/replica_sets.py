@@ -57,10 +57,12 @@ def to_keep(key: Key, keep: int, keep_per: str) -> int:
 def turns(
     expanded: expansion.Expanded, keep: int, keep_per: str, promoted: Collection[names.ServerName] = ()
 ) -> dict[names.ServerName, int]:
-    """Number the servers from 0 so that all servers with the same number can restart together.
+    """Compute the restart order for a maintenance window. Return a turn number for each server, starting at 0.
+    Servers with the same number can restart together without violating `keep`.
 
-    The server of an active instance follows the servers of its standbys, unless those run active instances too. The
-    first instance by `order` counts as active, unless another instance is on one of the `promoted` servers.
+    A server with an active instance restarts after the servers of that instance's standbys, unless those servers
+    also run active instances. The instance with the first `order` counts as active, unless another instance is on a
+    server in `promoted`.
     """
     standbys = _standbys(expanded, frozenset(promoted)) if keep else {}
     on_server = {
@@ -78,15 +80,15 @@ def turns(
     restarting, first_free = Counter[tuple[Key, int]](), Counter[Key]()
     result: dict[names.ServerName, int] = {}
     for server, counts in on_server.items():
-        room = {key: totals[key] - to_keep(key, keep, keep_per) for key in counts}
+        spare = {key: totals[key] - to_keep(key, keep, keep_per) for key in counts}
         after_standbys = (result[other] + 1 for other in standbys.get(server, ()) if other in result)
         turn = max((0, *after_standbys, *(first_free[key] for key in counts)))
-        while any(0 < restarting[key, turn] > room[key] - count for key, count in counts.items()):
+        while any(0 < restarting[key, turn] > spare[key] - count for key, count in counts.items()):
             turn += 1
         result[server] = turn
         for key, count in counts.items():
             restarting[key, turn] += count
-            while restarting[key, first_free[key]] >= max(1, room[key]):
+            while restarting[key, first_free[key]] >= max(1, spare[key]):
                 first_free[key] += 1
     return result
 

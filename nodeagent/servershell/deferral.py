@@ -1,10 +1,11 @@
 """Decides when this server starts a revision that must wait for a maintenance window. The module is pure.
 
-The decision does not depend on the coordinator. The server waits for three things in order:
+The decision does not depend on the coordinator. The server waits for three conditions, in this order:
 
 - The window must be open. The wall clock is read every second, so daylight saving time and corrections of the clock
   take effect immediately.
-- The server's turn must have come, which is measured with the monotonic clock.
+- The servers restart one after another, and this server's turn must have come. That delay is measured with the
+  monotonic clock.
 - If the site has other replicas of the server's roles, the site relay must permit the restart.
 """
 
@@ -24,7 +25,9 @@ GRACE_S = 600.0  # a server that was held for another replica still follows that
 
 
 class Schedule(msgspec.Struct, frozen=True):
-    """The conditions under which this server may start a revision."""
+    """The conditions under which this server may start a revision: its maintenance window, its position in the
+    restart order, and any permit that it needs from the site relay.
+    """
 
     revision: int
     period: str
@@ -43,8 +46,8 @@ def schedule(
     current: expansion.Expanded,
     wanted: expansion.Expanded,
 ) -> Schedule | None:
-    """Return the schedule for the change from the current to the wanted document, or None if the change can be made
-    immediately because the server runs no role or none of its roles changes.
+    """Return the conditions under which this server may switch from the `current` to the `wanted` document. Return
+    None if the server may switch immediately, because it runs no role or none of its roles changes.
     """
     nodes = topology.nodes(current, own.name)
     if not nodes or nodes == topology.nodes(wanted, own.name):
@@ -67,7 +70,9 @@ def _permit(
     current: expansion.Expanded,
     wanted: expansion.Expanded,
 ) -> restart_permits.Request | None:
-    """Return the request for the site relay's permit, or None if `--keep` protects no replica at this site."""
+    """Return the request for a restart permit that this server must send to its site relay. Return None if no
+    permit is needed, for example because the restarting roles have no other replica at the site.
+    """
     if not window.keep or window.keep_per == replica_sets.SYSTEM or own.server_id in window.exempt:
         return None
     changed = (
@@ -106,12 +111,14 @@ class Deferral:
 
     @property
     def is_undecided(self) -> bool:
-        """Whether a revision is waiting and the wall clock has not been read since it arrived."""
+        """Whether a revision has arrived, but this server has not checked yet whether its maintenance window is
+        open.
+        """
         return self.schedule is not None and self._is_open is None
 
     def follow(self, wanted: Schedule | None, now: float) -> None:
-        """Adopt the schedule of the newest target. The wait for this server's turn starts again whenever the
-        schedule changes.
+        """Replace the restart schedule after a new target has arrived. If the schedule has changed, this server's
+        wait for its turn starts again.
         """
         if wanted == self.schedule:
             return
@@ -122,16 +129,20 @@ class Deferral:
         self.deadline = None if wanted is None else now
 
     def asks_for_time(self, now: float) -> bool:
-        """Return True once each time that the wall clock must be read."""
+        """Return whether the caller should now read the wall clock and pass it to `read`. If so, also schedule the
+        next reading.
+        """
         if self.deadline is None or now < self.deadline:
             return False
         self.deadline = now + READ_S
         return True
 
     def read(self, wall: float, now: float) -> None:
-        """Check against the current wall-clock time whether the maintenance window is open. Once the servers have
-        begun to restart one after another, they continue even if the window closes. A server that has no permit
-        within `GRACE_S` of its turn waits for the next window.
+        """Check whether the maintenance window is open and this server's turn to restart has come. `wall` is the
+        wall-clock time, and `now` is the monotonic time.
+
+        Once the servers have begun to restart one after another, they continue even if the window closes. However,
+        if a server gets no restart permit within `GRACE_S` of its turn, it waits for the next window.
         """
         if self.schedule is None:
             return
@@ -149,13 +160,17 @@ class Deferral:
 
     @property
     def _turn_at(self) -> float:
-        """The monotonic time of this server's turn, or minus infinity if the turns have not begun."""
+        """The monotonic time at which this server may restart, or minus infinity if the sequence of restarts has
+        not begun.
+        """
         if self.schedule is None or self._turns_began is None:
             return -math.inf
         return self._turns_began + self.schedule.turn * TURN_S
 
     def next_request(self, now: float) -> tuple[int, restart_permits.Request] | None:
-        """Return a numbered request for the site relay, if it is time to ask for a permit."""
+        """If it is time to ask the site relay for a restart permit, return the request and its sequence number.
+        Otherwise return None.
+        """
         if (
             self.schedule is None
             or self.schedule.permit is None
@@ -167,9 +182,11 @@ class Deferral:
         return self._requests, self.schedule.permit
 
     def answered(self, number: int, replicas_down: str | None, now: float) -> None:
-        """Handle the site relay's response. `replicas_down` is empty for a permit, and None if the request failed.
+        """Handle the site relay's response to a request for a restart permit. `replicas_down` names the replicas
+        that prevent the restart. It is empty if the permit was granted, and None if the request failed.
 
-        If no relay responds for a whole turn, the server restarts without a permit, unless a relay has denied it.
+        If no relay responds for `TURN_S` seconds, the server restarts without a permit, unless a relay has denied
+        an earlier request.
         """
         if number != self._requests or self._ask_at != math.inf:
             return  # the schedule has changed, or the window has closed
@@ -184,7 +201,9 @@ class Deferral:
 
     @property
     def remark(self) -> tuple[str, str]:
-        """The code and the text with which the server's ack reports the wait. Both are empty if nothing is waiting."""
+        """The status code and message with which the server tells the coordinator why a revision is waiting. Both
+        are empty if no revision is waiting.
+        """
         if self.schedule is None or self._is_open is None:
             return "", ""
         revision, period, zone, turn, is_held, _ = msgspec.structs.astuple(self.schedule)
@@ -195,7 +214,9 @@ class Deferral:
             )
         if self._is_open:
             cause = (
-                "the rollout holds it back" if is_held else f"{turn * TURN_S:.0f} s after the first replicas"
+                "the rollout is holding this server back"
+                if is_held
+                else f"{turn * TURN_S:.0f} s after the first replicas"
             )
             return messages.TURN_PENDING, f"waiting for its turn to start revision {revision} ({cause})"
         if rollout_settings.zone_named(zone) is None:

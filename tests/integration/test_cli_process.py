@@ -263,7 +263,11 @@ async def test_ctrl_c_at_a_terminal_detaches_and_aborts_nothing(tmp_path: pathli
             screen.type("y\n")
             await until(lambda: screen.shows("n2 (north) and 1 more: applying, role web2 is not ready yet"))
             process.send_signal(signal.SIGINT)
-            await until(lambda: screen.shows("detached; the rollout continues: tiercast status ro-7 -w"))
+            await until(
+                lambda: screen.shows(
+                    "detached; the rollout continues; follow it with `tiercast status ro-7 -w`"
+                )
+            )
             out = await anyio.to_thread.run_sync(lambda: process.communicate(timeout=WITHIN_S)[0])
         screen.close()
     assert process.returncode == 130

@@ -91,4 +91,5 @@ def following(view: stages.StagesView) -> str:
         return "see the causes with `tiercast status`, or restore the previous revision with `tiercast rollout abort`"
     if view.hint or view.state not in {"stopped", "paused"}:
         return view.hint
-    return f"tiercast rollout {'retry' if view.state == 'stopped' else 'resume'}, or tiercast rollout abort"
+    action = "retry" if view.state == "stopped" else "resume"
+    return f"continue with `tiercast rollout {action}`, or undo the change with `tiercast rollout abort`"

@@ -1,1 +1,3 @@
-"""Migrations (changes that need several steps): their API operations and the task that runs them."""
+"""Support for migrations (changes that need several steps): observing the servers, running actions, and merging
+concurrent changes.
+"""

@@ -1,4 +1,6 @@
-"""The actions that a migration can perform between two documents, by name."""
+"""Maps the name of each migration action to its handler. An action is a step that performs work, such as copying
+the store, instead of rolling out a document.
+"""
 
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any

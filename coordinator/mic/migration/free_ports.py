@@ -32,8 +32,8 @@ async def fact(ctx: context.RequestContext, goal: model.Document) -> Mapping[str
 
     async def ask(server: names.ServerName, wanted: frozenset[endpoints.Endpoint]) -> None:
         with anyio.move_on_after(ASK_S):
-            for place, why in (await _held(ctx, known[server].server_id, wanted)).items():
-                result[free_ports.fact(server, place)] = why
+            for place, occupant in (await _ports_in_use(ctx, known[server].server_id, wanted)).items():
+                result[free_ports.fact(server, place)] = occupant
 
     async with anyio.create_task_group() as tasks:
         for server in sorted(places.keys() & known.keys())[:SERVERS]:
@@ -50,15 +50,15 @@ def _needed(ctx: context.RequestContext, goal: model.Document) -> free_ports.Pla
     return free_ports.needed(before, after, ctx.catalogue)
 
 
-async def _held(
+async def _ports_in_use(
     ctx: context.RequestContext, server: names.ServerId, wanted: frozenset[endpoints.Endpoint]
 ) -> Mapping[endpoints.Endpoint, str]:
-    asked = port_messages.Asked(tuple(sorted((one.host, one.port) for one in wanted)))
-    code, answer = await ctx.servers.ask(server, requests.PORTS, msgspec.json.encode(asked))
+    request = port_messages.Asked(tuple(sorted((one.host, one.port) for one in wanted)))
+    code, answer = await ctx.servers.ask(server, requests.PORTS, msgspec.json.encode(request))
     if code:  # an older server does not support this request
         return {}
     try:
-        held = msgspec.json.decode(answer, type=port_messages.Held)
+        response = msgspec.json.decode(answer, type=port_messages.Held)
     except (msgspec.DecodeError, UnicodeDecodeError):
         return {}
-    return {endpoints.Endpoint(one.address, one.port): one.why for one in held.places}
+    return {endpoints.Endpoint(one.address, one.port): one.why for one in response.places}

@@ -1,7 +1,7 @@
 """Merges other changes into a migration in progress.
 
-An ordinary change is applied to the active document, to the goal, and to the document that an abort returns to.
-The change therefore remains in effect whether the migration completes or is aborted.
+An ordinary change is applied to three documents: the active document, the migration's goal, and the document that
+an abort would restore. The change therefore remains in effect whether the migration completes or is aborted.
 """
 
 import contextlib
@@ -19,8 +19,8 @@ from coordinator.mic.request import context
 from coordinator.mic.state import migrations, rollout_record, rollout_store
 from coordinator.support import wording
 
-_NO_SOURCE_AT_END = "this source lacks the change that the migration is making, so the result of the migration will have no source"
-_NO_SOURCE_AFTER_ABORT = "this edit cannot be separated from the lines that the migration changes, so an abort of the migration would leave no source"
+_NO_SOURCE_AT_END = "your source files lack the change that the migration is making, so the migration's final revision will have no source files"
+_NO_SOURCE_AFTER_ABORT = "your edit cannot be separated from the lines that the migration changes; if the migration is aborted, the restored revision will have no source files"
 
 
 class OverlapError(errors.ConflictError):
@@ -30,8 +30,8 @@ class OverlapError(errors.ConflictError):
 async def merged(
     ctx: context.RequestContext, requested: document_source.Prepared
 ) -> tuple[migrations.Documents, document_source.Prepared]:
-    """Return the documents of the migration after a change, and the document to activate. Raises `OverlapError`
-    if the change conflicts with the migration.
+    """Merge a new change into the migration in progress. Return the migration's updated start and goal documents,
+    and the document to activate now. Raises `OverlapError` if the change conflicts with the migration.
     """
     migration, documents = ctx.state.latest_rollout.migration, ctx.state.latest_rollout.documents
     assert migration is not None
@@ -42,10 +42,12 @@ async def merged(
         functools.partial(merge.merged, ctx.state.document, destination, origin, requested.document),
     )
     if overlap:
-        raise OverlapError(f"it also changes {wording.listing(overlap)}")
-    found = await plan.beside(requested, functools.partial(validation.validate, result.active, ctx.catalogue))
-    if error := next((finding for finding in found if finding.severity == "error"), None):
-        raise OverlapError(f"its current step would be invalid with this change: {error.message}")
+        raise OverlapError(f"the migration also changes {wording.listing(overlap)}")
+    findings = await plan.beside(
+        requested, functools.partial(validation.validate, result.active, ctx.catalogue)
+    )
+    if error := next((finding for finding in findings if finding.severity == "error"), None):
+        raise OverlapError(f"this change would make the migration's current step invalid: {error.message}")
     origin_texts, destination_texts, warning = await _sources(ctx, requested, (origin, destination), result)
     if warning:
         requested = document_source.with_warning(
@@ -65,7 +67,9 @@ async def _sources(
     ends: tuple[model.Document, model.Document],
     result: merge.Merged,
 ) -> tuple[kept_source.Texts, kept_source.Texts, str]:
-    """Return the files of the migration's origin and destination after a change, and a warning if a source is lost."""
+    """Return the source files of the migration's start and goal documents after another change has been merged in.
+    The third value is a warning if either document loses its source files, and is empty otherwise.
+    """
     old_origin, old_destination = await kept_source.of_migration(ctx)
     origin = old_origin if result.base == ends[0] else ()
     if not await _describes(requested, result.goal):
@@ -86,7 +90,7 @@ async def _sources(
 
 
 async def _describes(ready: document_source.Prepared, document: model.Document) -> bool:
-    """Return whether the files of `ready` describe the same system as the document."""
+    """Return whether the source files in `ready` describe the same system as `document`."""
     return document == ready.document or (
         kept_source.is_source(ready.texts)
         and await plan.beside(ready, functools.partial(equivalence.same_system, document, ready.document))

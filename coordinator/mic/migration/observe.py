@@ -1,4 +1,6 @@
-"""Collects the observed state of the servers that a migration's preconditions and the change rules evaluate."""
+"""Collects the current state of the servers, which is needed to evaluate the change rules and the preconditions of
+each migration step.
+"""
 
 import datetime as dt
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
@@ -24,15 +26,15 @@ observation, as in `stateful.redis1`.
 
 
 async def _instances(ctx: context.RequestContext, _goal: model.Document) -> Mapping[str, str]:
-    """Observe the standby groups.
+    """Report the state of the standby groups to the migration planner, as named observations.
 
-    For example, `stateful.redis1@n2` is `synced`, and `stateful.redis1` explains why another instance is not
-    active yet.
+    For example, the observation `stateful.redis1@n2` has the value `synced` if the instance of redis1 on n2 is in
+    sync. The observation `stateful.redis1` explains why another instance has not become active yet.
     """
     board = ctx.component(failover.Board)
     modes = {stateful.fact(role, server): mode for (server, role), mode in board.instances.items()}
     failures = {stateful.failure(name): reason for name in board.sets if (reason := board.failure(name))}
-    return modes | failures | {stateful.reason(name): why for name, why in board.waits.items()}
+    return modes | failures | {stateful.reason(name): cause for name, cause in board.waits.items()}
 
 
 FACTS: tuple[Fact, ...] = (_instances, prepare.fact, ways_in.fact, free_ports.fact)
@@ -44,21 +46,23 @@ async def observe(
     stranded: frozenset[names.ServerName],
     entry: document_pair.Entry | None = None,
 ) -> kinds.Observed:
-    """Return the current observed state."""
-    away = plan.absent(ctx, goal)
+    """Collect the current state of the servers, from which the migration planner chooses the next step towards
+    `goal`. `stranded` lists the offline servers that the migration must not wait for.
+    """
+    offline = plan.absent(ctx, goal)
     facts: dict[str, str] = {}
     for fact in FACTS:
         facts |= await fact(ctx, goal)
     live = await plan.live(ctx, goal)
     return kinds.Observed(
         catalogue=ctx.catalogue,
-        live=tuple(_without(stranded, live)),
-        absent=away,
-        unenrolled=away.difference(membership.by_name(ctx.state.content)),
+        live=tuple(_live_without(stranded, live)),
+        absent=offline,
+        unenrolled=offline.difference(membership.by_name(ctx.state.content)),
         unready=_unready(ctx),
         members=await plan.members(ctx),
         stranded=stranded,
-        abandoned=tuple(_of(stranded & away, live)),
+        abandoned=tuple(_live_only_on(stranded & offline, live)),
         facts=facts,
         older=plan.older(ctx),
         today=dt.datetime.fromtimestamp(ctx.clock.wall(), dt.UTC).date(),
@@ -66,18 +70,20 @@ async def observe(
     )
 
 
-def _without(
+def _live_without(
     stranded: frozenset[names.ServerName], live: Sequence[transition.Live]
 ) -> Iterator[transition.Live]:
-    """Return the documents that servers may still run, ignoring documents that only the skipped offline servers
-    have.
+    """Yield the documents that servers may still be running, leaving out the offline servers in `stranded`. A
+    document that only those servers run is omitted.
     """
     for index, item in enumerate(live):
         if index == 0 or item.servers - stranded:
             yield msgspec.structs.replace(item, servers=item.servers - stranded)
 
 
-def _of(stranded: frozenset[names.ServerName], live: Sequence[transition.Live]) -> Iterator[transition.Live]:
+def _live_only_on(
+    stranded: frozenset[names.ServerName], live: Sequence[transition.Live]
+) -> Iterator[transition.Live]:
     """Yield the documents that the servers in `stranded` may still run."""
     for item in live:
         if item.servers & stranded:
@@ -86,10 +92,10 @@ def _of(stranded: frozenset[names.ServerName], live: Sequence[transition.Live]) 
 
 def _unready(ctx: context.RequestContext) -> dict[names.ServerName, str]:
     """Return the connected servers that have not converged on the active revision."""
-    picture = ctx.master.convergence
+    view = ctx.master.convergence
     result = {}
-    for server, item in picture.asked.items():
-        facts = picture.facts[server]
+    for server, item in view.asked.items():
+        facts = view.facts[server]
         if facts.links and facts.sync is not convergence.Sync.CONVERGED:
             result[item.name] = status.reason(ctx, server)
     return result

@@ -21,38 +21,40 @@ async def told(
     """Return one line for each CLI context and each unused join token whose address stops working when the system
     migrates from `base` to `goal`.
     """
-    result = await _join_lines(ctx, goal)
+    result = await _outdated_join_tokens(ctx, goal)
     if base is not None:
         result += await plan.beside(ctx.state, lambda: list(outdated.contexts(base, goal)))
     return tuple(result)
 
 
-async def _join_lines(ctx: context.RequestContext, goal: model.Document) -> list[str]:
+async def _outdated_join_tokens(ctx: context.RequestContext, goal: model.Document) -> list[str]:
     wall = ctx.clock.wall()
     usable = [line for line in await join_tokens.scan(ctx.store) if line.state(wall) == "open"]
-    now, result = dict[int, str](), list[str]()
+    new_addresses, result = dict[int, str](), list[str]()
     for line in usable:
         revision = _active_at(ctx, line.made)
-        if revision not in now:
-            now[revision] = await _join_address(ctx, revision, goal)
-        if now[revision]:
+        if revision not in new_addresses:
+            new_addresses[revision] = await _join_address(ctx, revision, goal)
+        if new_addresses[revision]:
             left = durations.written(line.expires - wall)
             result.append(
                 f"join token {line.id} for {line.server or 'any server'} (valid for {left}): "
-                f"use --at {now[revision]} on that machine"
+                f"use --at {new_addresses[revision]} on that machine"
             )
     more = wording.and_more(len(result) - NAMED, "join token")
     return [*result[:NAMED], f"{more}; see `tiercast token list`"] if more else result
 
 
 async def _join_address(ctx: context.RequestContext, revision: int, goal: model.Document) -> str:
-    made = await ctx.document(revision)
-    if made is None:
+    document = await ctx.document(revision)
+    if document is None:
         return ""
-    return await plan.beside(ctx.state, functools.partial(outdated.join_address, made, goal))
+    return await plan.beside(ctx.state, functools.partial(outdated.join_address, document, goal))
 
 
 def _active_at(ctx: context.RequestContext, wall: float) -> int:
-    """Return the revision that was active at this time, or else the oldest one that is kept."""
+    """Return the revision that was active at the Unix time `wall`. If that revision has been pruned, return the
+    oldest stored revision.
+    """
     issued = sorted(ctx.state.records)
     return max((one for one in issued if ctx.state.records[one].issued <= wall), default=issued[0])

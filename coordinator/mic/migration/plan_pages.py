@@ -19,19 +19,19 @@ async def page(ctx: context.RequestContext, way: steps.Way, *, full: bool) -> re
     return await _page(ctx, way, await _outdated(ctx, way), full=full)
 
 
-async def _outdated(ctx: context.RequestContext, way: steps.Way) -> tuple[str, ...]:
-    return await outdated.told(ctx, ctx.state.document, way.steps[-1].document)
+async def _outdated(ctx: context.RequestContext, migration: steps.Way) -> tuple[str, ...]:
+    return await outdated.told(ctx, ctx.state.document, migration.steps[-1].document)
 
 
 async def _page(
-    ctx: context.RequestContext, way: steps.Way, stale: tuple[str, ...], *, full: bool
+    ctx: context.RequestContext, migration: steps.Way, stale: tuple[str, ...], *, full: bool
 ) -> rendering.Rendered:
     rendered = await plan.beside(
-        ctx.state, functools.partial(way_rendering.page, way, full=full, room=limits.PLAN_TEXT_BYTES)
+        ctx.state, functools.partial(way_rendering.page, migration, full=full, room=limits.PLAN_TEXT_BYTES)
     )
     if not stale:
         return rendered
-    after = f"after step {len(way.steps)}, these need a new address:"
+    after = f"after step {len(migration.steps)}, these join tokens or CLI contexts need a new address:"
     return msgspec.structs.replace(
         rendered, text="\n".join((rendered.text, after, *(f"    {line}" for line in stale)))
     )

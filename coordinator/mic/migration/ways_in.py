@@ -13,7 +13,7 @@ from coordinator.propagation import convergence
 
 
 class Access:
-    """How administrators have reached this coordinator."""
+    """Records the API endpoints through which administrators have reached this coordinator."""
 
     endpoints: frozenset[tuple[str, int]] = frozenset()
     """The addresses and ports of the administration API at which their requests have arrived."""
@@ -33,22 +33,24 @@ def note(ctx: context.RequestContext, caller: context.Caller) -> None:
 
 
 def followed(ctx: context.RequestContext) -> None:
-    """Record that a client has received the state of the migration, and with it the current address of the API."""
+    """Record that a client has just fetched the state of the migration, and has thereby learned the current address
+    of the API.
+    """
     ctx.component(Access).followed_at = ctx.clock.monotonic()
     ctx.notifier.notify()
 
 
 async def fact(ctx: context.RequestContext, _goal: model.Document) -> Mapping[str, str]:
-    """Return the endpoints that administrators have used, and any new address that waiting clients may not know
-    yet.
+    """Report two observations to the migration planner: the API endpoints that administrators have used, and any
+    new API address that clients following the migration may not have learned yet.
     """
     result = {ways_in.fact(place): ways_in.ANSWERED for place in ctx.component(Access).endpoints}
     now, known = ctx.clock.monotonic(), membership.by_name(ctx.state.content)
-    for way in admin_access.ways(ctx.state.expanded):
-        admission = known.get(way.server) if way.former else None
+    for endpoint in admin_access.ways(ctx.state.expanded):
+        admission = known.get(endpoint.server) if endpoint.former else None
         facts = admission and ctx.master.convergence.facts.get(admission.server_id)
         if not facts or facts.sync is not convergence.Sync.CONVERGED:
             continue  # other preconditions wait for this server, unless it is stranded
         if ctx.component(Access).followed_at < facts.since and now - facts.since < ways_in.LEARN_S:
-            result[ways_in.FOLLOWED] = way.url
+            result[ways_in.FOLLOWED] = endpoint.url
     return result

@@ -39,7 +39,7 @@ class Reception:
 
     def __init__(self, ctx: context.RequestContext) -> None:
         self._ctx = ctx
-        self._met: collections.OrderedDict[tuple[str, str, str], tuple[float, int]] = (
+        self._rate_limits: collections.OrderedDict[tuple[str, str, str], tuple[float, int]] = (
             collections.OrderedDict()
         )
         """For each kind of rejection, when the next entry may be written and how many were skipped since the last
@@ -47,10 +47,11 @@ class Reception:
         """
 
     async def known(self, caller: context.Caller, token: str, certified: str = "") -> context.Caller:
-        """Return the caller with the token's account. Raises `UnauthenticatedError` if the token is invalid or
-        its domain no longer exists.
+        """Authenticate a request, and return the caller with the account filled in. Raises `UnauthenticatedError`
+        if the token is invalid or the account's domain no longer exists.
 
-        If the request has no token, the token with the id `certified` is used.
+        `certified` is the id of the token that belongs to the client's certificate. That token is used if the
+        request carries no token of its own.
         """
         ctx, wall = self._ctx, self._ctx.clock.wall()
         if certified and not token:
@@ -62,7 +63,7 @@ class Reception:
         master, domains = ctx.master_domain, ctx.state.document.domains
         if person.domain != master and person.domain not in domains:
             raise errors.UnauthenticatedError(
-                f"the domain {person.domain} is no longer in the document",
+                f"your account's domain {person.domain} is no longer in the document",
                 hint=f"ask an administrator of {master}",
             )
         return msgspec.structs.replace(caller, name=person.called(master), person=person)
@@ -74,27 +75,27 @@ class Reception:
         _LOG.info("refused", who=caller.name, source=caller.source, verb=caller.verb, code=error.code)
         if caller.name and not mutates and not isinstance(error, errors.NotAllowedError):
             return
-        more = self._more(_kind(caller, error))
+        more = self._apply_rate_limit(_kind(caller, error))
         if more is None or self._ctx.recovery or self._ctx.step_down_reason is not None:
             return
         with contextlib.suppress(errors.TiercastError):
             await self._ctx.audit_refusal(caller, error.code, error.message + more)
 
-    def _more(self, kind: tuple[str, str, str]) -> str | None:
+    def _apply_rate_limit(self, kind: tuple[str, str, str]) -> str | None:
         """Apply the rate limit to the audit entry of a rejection. Return None if the entry must be skipped.
 
         Otherwise, return a note for the entry that says how many similar entries were skipped. The note is empty
         if none were.
         """
         now = self._ctx.clock.monotonic()
-        due, passed = self._met.get(kind, (now, 0))
+        due, passed = self._rate_limits.get(kind, (now, 0))
         if now < due:
-            self._met[kind] = (due, passed + 1)
+            self._rate_limits[kind] = (due, passed + 1)
             return None
-        self._met[kind] = (now + ALIKE_AUDITED_S, 0)
-        self._met.move_to_end(kind)
-        if len(self._met) > KINDS_KEPT:
-            self._met.popitem(last=False)
+        self._rate_limits[kind] = (now + ALIKE_AUDITED_S, 0)
+        self._rate_limits.move_to_end(kind)
+        if len(self._rate_limits) > KINDS_KEPT:
+            self._rate_limits.popitem(last=False)
         return f"; {passed} similar requests before this one were not recorded" if passed else ""
 
 

@@ -1,9 +1,10 @@
-"""The core that all request handlers and controllers of the coordinator share: the state in memory, the tree of
-servers, and the commit that changes both.
+"""Defines the context that all request handlers and controllers of the coordinator share. The context holds the
+state in memory and the connections to the servers, and commits changes.
 
-A commit updates the store, then the high-water mark (the latest issued revision, kept outside the store), then
-the state in memory, and finally publishes the change. `write_lock` must be held from reading the state until the
-commit. State that only one module needs belongs in a component of that module; see `RequestContext.component`.
+- A commit first writes to the store. It then updates the high-water mark (a file outside the store that records the
+  latest revision) and the state in memory. Finally it sends the change to the servers.
+- The caller must hold `write_lock` from reading the state until the commit.
+- State that only one module needs belongs in that module; see `RequestContext.component`.
 """
 
 import contextlib
@@ -47,7 +48,9 @@ _Authority = authority.Authority  # from Python 3.14 on, a field hides the modul
 
 
 class Dependencies(msgspec.Struct, frozen=True):
-    """What the coordinator receives from the process that it runs in."""
+    """The identity, certificate authority, clock and other services that the hosting process passes to the
+    coordinator.
+    """
 
     cluster: names.ClusterId
     server_id: names.ServerId
@@ -142,7 +145,7 @@ class RequestContext:
         if past.body:
             self.bodies.add(past.content.digest, past.body)
         self.master = master.Master(deps.cluster, deps.server_id, self.served(), self.bodies)
-        self._driver: Callable[[Iterable[object]], None] = _nowhere
+        self._driver: Callable[[Iterable[object]], None] = _no_driver
         self.servers = server_requests.ServerRequests(self.master, deps.clock, self.act)
         self.settled = False
         """Whether the servers have had time to connect to this coordinator. Until then, no server counts as
@@ -166,8 +169,8 @@ class RequestContext:
     def component(self, kind: type[_Component]) -> _Component:
         """Return this coordinator's single instance of a class, and create the instance on first use.
 
-        A module that needs state in memory defines its own class for that state. No other module changes the
-        state.
+        A module that needs to keep state in memory defines its own class for that state and obtains the instance
+        here. Other modules must not change that instance.
         """
         if kind not in self._components:
             self._components[kind] = kind()
@@ -175,7 +178,9 @@ class RequestContext:
         return instance
 
     def views_changed(self) -> None:
-        """Wake the long polls after a change that neither a commit nor a server's report has announced."""
+        """Wake waiting long-poll requests after a state change. Commits and server reports wake those requests
+        automatically, so call this method only for other changes.
+        """
         self.master.convergence.index += 1
         self.notifier.notify()
 
@@ -193,8 +198,8 @@ class RequestContext:
         """The domain whose administrators configure the system. Without an active document, it is the domain from
         `server init`.
         """
-        named = self.state.document.general.master_domain
-        return named or ("" if self.fallback is None else self.fallback.domain)
+        domain = self.state.document.general.master_domain
+        return domain or ("" if self.fallback is None else self.fallback.domain)
 
     @functools.cached_property
     def catalogue(self) -> role.Catalogue:
@@ -205,7 +210,7 @@ class RequestContext:
         return self.deps.authority.signer()
 
     def rekey(self, held: authority.Authority) -> None:
-        """Replace the certificate authority, saving it before it signs anything."""
+        """Switch to the certificate authority `held`. The new authority is saved to disk before it signs anything."""
         self.deps.save_authority(held)
         self.deps = msgspec.structs.replace(self.deps, authority=held)
         self.__dict__.pop("signer", None)
@@ -214,10 +219,14 @@ class RequestContext:
         return self.signer.sign(kind, objects.encode(content))
 
     def served(self) -> master.Served:
-        past = self.state
-        request = self._last_asked.of(past.content, past.expanded) if past.content.target is not None else {}
-        excused = holds.maintained(past.holds, request, self.clock.wall())
-        return master.Served(past.content, past.expanded, past.rollout, request, excused)
+        current = self.state
+        request = (
+            self._last_asked.of(current.content, current.expanded)
+            if current.content.target is not None
+            else {}
+        )
+        excused = holds.maintained(current.holds, request, self.clock.wall())
+        return master.Served(current.content, current.expanded, current.rollout, request, excused)
 
     async def document(self, revision: int) -> model.Document | None:
         """Return the document of a revision, or None if it has been pruned."""
@@ -228,8 +237,8 @@ class RequestContext:
         record = self.state.records.get(revision)
         if record is None:
             return None
-        shelved = self.bodies.get(record.digest)
-        return shelved if shelved is not None else await state.body(self.store, record.digest)
+        cached = self.bodies.get(record.digest)
+        return cached if cached is not None else await state.body(self.store, record.digest)
 
     @functools.cached_property
     def _last_asked(self) -> membership.LastAsked:
@@ -237,8 +246,8 @@ class RequestContext:
 
     @property
     def queues(self) -> dict[str, float]:
-        """Return the numbers of changes waiting for the write lock, open requests to servers, and logins in
-        progress.
+        """Return the coordinator's queue lengths: changes waiting for the write lock, unanswered requests to
+        servers, and logins in progress.
         """
         return {
             "changes": self.write_lock.statistics().tasks_waiting,
@@ -255,8 +264,9 @@ class RequestContext:
         return (target is not None and target.content.compatible) or self.deps.server_compatible()
 
     def may_change(self) -> leadership.Office:
-        """Return the leadership under which a change may be committed. Raises `NeedsRecoveryError` if the store
-        needs recovery, and `NoCoordinatorError` if this coordinator is stepping down or moving.
+        """Check that this coordinator may commit a change, and return its leadership term. Raises
+        `NeedsRecoveryError` if the store needs recovery, and `NoCoordinatorError` if this coordinator is stepping
+        down or moving to another server.
         """
         if self.recovery or self.office is None:
             raise high_water_mark.refuse(self.recovery)
@@ -276,21 +286,21 @@ class RequestContext:
         Raises `NoSpaceError` and what `Office.commit` raises. After an `UnknownOutcomeError`, this coordinator
         steps down.
         """
-        held = self.may_change()
+        term = self.may_change()
         operations = change.operations
-        past = change.after
+        new_state = change.after
         if change.caller is not None:
             operations += self._audited(change.caller, "ok", change.detail)
-            past = msgspec.structs.replace(past, audit_next=self.state.audit_next + 1)
+            new_state = msgspec.structs.replace(new_state, audit_next=self.state.audit_next + 1)
         with anyio.CancelScope(shield=True):
-            if past.content.target != self.state.content.target:
-                await self._prepare_mark(high_water_mark.mark_of(past.content))
+            if new_state.content.target != self.state.content.target:
+                await self._prepare_mark(high_water_mark.mark_of(new_state.content))
             try:
-                revision = await held.commit(operations, change.compare)
+                revision = await term.commit(operations, change.compare)
             except (leadership.DeposedError, errors.UnknownOutcomeError) as problem:
                 self.step_down(problem)
                 raise
-            self.state = await self._issued(past, revision)
+            self.state = await self._record_high_water(new_state, revision)
             if change.publish:
                 self.publish()
             elif change.caller is not None:
@@ -300,8 +310,8 @@ class RequestContext:
         """Record a rejected change in the audit log."""
         async with self.write_lock:
             operations = self._audited(caller, code, detail)
-            past = msgspec.structs.replace(self.state, audit_next=self.state.audit_next + 1)
-            await self.commit(Change(operations, past))
+            new_state = msgspec.structs.replace(self.state, audit_next=self.state.audit_next + 1)
+            await self.commit(Change(operations, new_state))
 
     def _audited(self, caller: Caller, outcome: str, detail: str) -> tuple[commands.Operation, ...]:
         number = self.state.audit_next
@@ -335,60 +345,70 @@ class RequestContext:
             with contextlib.suppress(errors.NoSpaceError):  # the next change reports it
                 await self._prepare_mark(high_water_mark.Mark(following, after))
 
-    async def _issued(self, past: state.State, revision: int) -> state.State:
-        """Record a committed revision in the high-water mark file. If that fails, the state in memory is behind
-        the store, so this coordinator steps down.
+    async def _record_high_water(self, new_state: state.State, revision: int) -> state.State:
+        """Record a committed revision in the high-water mark file, which is used to detect an outdated store. If
+        the write fails, this coordinator steps down, because its state in memory is then older than the store.
         """
-        if past.content.target == self.state.content.target:
-            return past
+        if new_state.content.target == self.state.content.target:
+            return new_state
         try:
             if self.mark is not None:
-                await anyio.to_thread.run_sync(self.mark.raise_to, high_water_mark.mark_of(past.content))
+                await anyio.to_thread.run_sync(self.mark.raise_to, high_water_mark.mark_of(new_state.content))
                 if self.recovery:  # detected during the commit, and the new mark must not hide it
-                    newer = high_water_mark.outdated(past.content, past.content.version, self.recovery)
+                    newer = high_water_mark.outdated(
+                        new_state.content, new_state.content.version, self.recovery
+                    )
                     await anyio.to_thread.run_sync(self.mark.raise_to, newer)
-        except Exception as wrong:
+        except Exception as error:
             problem = errors.UnknownOutcomeError(
-                f"the change was committed, but the coordinator could not record it on its own disk: {redaction.reason(wrong)}",
+                f"the change was committed, but the coordinator could not record it on its own disk: {redaction.reason(error)}",
                 hint="check `tiercast history` before you try again",
             )
             self.step_down(problem)
-            raise problem from wrong
-        return msgspec.structs.replace(past, target_mod=revision)
+            raise problem from error
+        return msgspec.structs.replace(new_state, target_mod=revision)
 
     def attach(self, driver: Callable[[Iterable[object]], None]) -> None:
-        """Send the outputs of the state machine to `driver` from now on, and publish the current state."""
+        """Set the callback that sends this coordinator's messages to the servers, and publish the current state
+        through it.
+        """
         self._driver = driver
         self.publish()
 
     def act(self, outputs: Iterable[object]) -> None:
-        """Carry out outputs of the state machine, such as frames to send."""
+        """Pass the outputs of the propagation state machine, such as frames for servers, to the driver that
+        performs the I/O.
+        """
         self._driver(outputs)
 
     def settle(self) -> None:
-        """Record that the servers have had time to connect to this coordinator."""
+        """Mark the end of the startup grace period, in which servers connect to this coordinator and none counts as
+        offline.
+        """
         self.settled = True
         self.notifier.notify()
 
     def publish(self) -> None:
-        """Send the current state to the tree of servers."""
+        """Send the current state to all connected servers and site relays."""
         if self.moving:
             return  # the new members publish it once they have the whole store
-        past, now = self.state, self.clock.monotonic()
-        if past.body and past.content.digest not in self.bodies:
-            self.bodies.add(past.content.digest, past.body)
-            newest = sorted(past.records)[-BODIES_SERVED:]
-            others = () if past.content.target is None else effective.others(past.content.target.content)
-            named = (past.content.digest, *(pointer.digest for pointer in others))
-            self.bodies.keep(frozenset([*named, *(past.records[n].digest for n in newest)]))
-        if past.prepared is not None:
-            self.bodies.add(past.prepared.record.digest, past.prepared.body)
+        current, now = self.state, self.clock.monotonic()
+        if current.body and current.content.digest not in self.bodies:
+            self.bodies.add(current.content.digest, current.body)
+            newest = sorted(current.records)[-BODIES_SERVED:]
+            others = (
+                () if current.content.target is None else effective.others(current.content.target.content)
+            )
+            target_digests = (current.content.digest, *(pointer.digest for pointer in others))
+            self.bodies.keep(frozenset([*target_digests, *(current.records[n].digest for n in newest)]))
+        if current.prepared is not None:
+            self.bodies.add(current.prepared.record.digest, current.prepared.body)
         self.act(self.master.serve(self.served(), now))
         self.notifier.notify()
 
     def publish_after_response(self) -> None:
-        """Postpone publishing the last commit, because publishing may close the connection that carries the
-        response.
+        """Postpone sending the last commit to the servers until the API response has been sent. The change may
+        close the connection that carries that response.
         """
         self._publication_is_owed = True
 
@@ -399,7 +419,9 @@ class RequestContext:
             self.publish()
 
     def moves(self) -> None:
-        """Record that the last commit moves the store to other members."""
+        """Record that the last commit moves the store to other members. From now on, this coordinator rejects
+        changes.
+        """
         self.moving = True
         self.notifier.notify()
 
@@ -426,8 +448,10 @@ def _cut(detail: str) -> str:
     return detail.encode(errors="replace")[:_DETAIL_BYTES].decode(errors="ignore")
 
 
-def _nowhere(outputs: Iterable[object]) -> None:
-    """Ignore outputs before a driver is attached."""
+def _no_driver(outputs: Iterable[object]) -> None:
+    """Stand in for the driver, which sends messages to servers, until `attach` is called. There must be nothing to
+    send before then.
+    """
     assert not tuple(outputs)
 
 

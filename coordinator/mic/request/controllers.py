@@ -15,7 +15,9 @@ _LOG = logs.Log("mic")
 
 
 class Controller(msgspec.Struct, frozen=True):
-    """A background job that compares the state with what it should be, and acts on the difference."""
+    """A background task that repeatedly compares the actual state with the desired state, and corrects any
+    difference.
+    """
 
     name: str
     reconcile: Callable[[context.RequestContext], Awaitable[float | None]]

@@ -1,5 +1,5 @@
-"""Signs the coordinator's heartbeat, from which servers learn that their configuration is current and how far the
-store has advanced.
+"""Signs the coordinator's heartbeat. The heartbeat tells servers that their configuration is current, and carries
+the store's latest log position.
 """
 
 from coordinator import limits
@@ -7,7 +7,7 @@ from coordinator.mic.request import context
 from coordinator.propagation.protocol import objects
 
 
-class _Signed:
+class _LastHeartbeat:
     """The latest heartbeat that this coordinator has signed."""
 
     count = 0
@@ -19,7 +19,7 @@ async def sign(ctx: context.RequestContext) -> float:
     """Sign a new heartbeat if the store has advanced or the last heartbeat is old, and return the seconds until the
     next check. Only a coordinator that holds the leadership lease signs heartbeats.
     """
-    latest, lineage, now = ctx.component(_Signed), ctx.deps.lineage, ctx.clock.monotonic()
+    latest, lineage, now = ctx.component(_LastHeartbeat), ctx.deps.lineage, ctx.clock.monotonic()
     store_revision = None if lineage is None else lineage.revision
     is_old = not latest.count or now - latest.at >= limits.FRESH_S - limits.HEARTBEAT_S / 2
     is_due = is_old or store_revision != latest.store_revision

@@ -18,8 +18,8 @@ PREPARATIONS_KEPT = 16
 
 
 def digest(caller: context.Caller, request: msgspec.Struct) -> str:
-    """Return the digest of the operation and its content, or an empty string if the request has no idempotency
-    key.
+    """Return a digest of the request's operation and content, for comparing a retry with the first attempt. Return
+    an empty string if the request has no idempotency key.
     """
     if not caller.request:
         return ""
@@ -27,7 +27,9 @@ def digest(caller: context.Caller, request: msgspec.Struct) -> str:
 
 
 def reused(what: str) -> errors.ReusedKeyError:
-    """Return the error for a reused key. `what` describes the effect of the first request."""
+    """Return the error for an idempotency key that was reused for a different request. `what` describes the effect
+    of the first request.
+    """
     return errors.ReusedKeyError(
         f"this idempotency key was already used for a different request ({what})",
         hint="use a new Idempotency-Key for each request",
@@ -35,14 +37,14 @@ def reused(what: str) -> errors.ReusedKeyError:
 
 
 def activation(ctx: context.RequestContext, caller: context.Caller, request: str) -> records.Rollout | None:
-    """Return the rollout that an earlier attempt of this request started. Raises `ReusedKeyError` if the content
-    differs.
+    """Detect a retry of a request that activates a revision. Return the rollout that the earlier attempt started,
+    or None if there was none. Raises `ReusedKeyError` if the same idempotency key was used for different content.
     """
     for rollout in ctx.state.rollouts.values():
         if not caller.request or (rollout.request, rollout.author) != (caller.request, caller.name):
             continue
         if rollout.request_digest not in {"", request}:
-            raise reused(f"it created {rollout.version}")
+            raise reused(f"the earlier request created {rollout.version}")
         return rollout
     return None
 
@@ -50,14 +52,14 @@ def activation(ctx: context.RequestContext, caller: context.Caller, request: str
 def preparation(
     ctx: context.RequestContext, caller: context.Caller, request: str
 ) -> records.Preparation | None:
-    """Return what an earlier attempt of this request prepared or withdrew. Raises `ReusedKeyError` if the content
-    differs.
+    """Detect a retry of a prepare or withdraw request. Return the stored result of the earlier attempt, or None if
+    there was none. Raises `ReusedKeyError` if the same idempotency key was used for different content.
     """
     for earlier in ctx.state.preparations:
         if not caller.request or (earlier.request, earlier.author) != (caller.request, caller.name):
             continue
         if earlier.request_digest != request:
-            raise reused(f"it prepared or withdrew {earlier.version}")
+            raise reused(f"the earlier request prepared or withdrew {earlier.version}")
         return earlier
     return None
 
@@ -65,14 +67,14 @@ def preparation(
 def remembered(
     current: state.State, caller: context.Caller, request: str, version: names.Version, digest: names.Digest
 ) -> tuple[tuple[commands.Operation, ...], state.State]:
-    """Return the store write and the new state that record this request, so that `preparation` can recognize a
-    retry.
+    """Record a prepare or withdraw request, so that a retry can be recognised later. Return the store operations
+    and the updated state.
 
     Only the last `PREPARATIONS_KEPT` requests are remembered.
     """
     if not request:
         return (), current
     earlier = records.Preparation(caller.request, caller.name, request, version, digest, current.version)
-    kept = (*current.preparations, earlier)[-PREPARATIONS_KEPT:]
-    put = commands.put(keys.PREPARATIONS, msgspec.msgpack.encode(kept))
-    return (put,), msgspec.structs.replace(current, preparations=kept)
+    preparations = (*current.preparations, earlier)[-PREPARATIONS_KEPT:]
+    put = commands.put(keys.PREPARATIONS, msgspec.msgpack.encode(preparations))
+    return (put,), msgspec.structs.replace(current, preparations=preparations)

@@ -1,7 +1,8 @@
-"""Implements long polling with a single index for all views.
+"""Implements long polling, in which an API request waits until the coordinator's state changes.
 
-The index increases with every change that a view could show, including across a coordinator failover. Every
-request gets a response within `WAIT_S`, even if nothing has changed.
+All views share one counter, the index. The index increases with every change that a view could show, and keeps
+increasing across a coordinator failover. Every request gets a response within `WAIT_S`, even if nothing has
+changed.
 """
 
 import anyio
@@ -13,13 +14,15 @@ TERM_STEP = 10**9  # more changes than one term will see
 
 
 def index(ctx: context.RequestContext) -> int:
-    """Return the index of the current state."""
+    """Return the long-poll index, a counter that increases whenever the coordinator's state changes."""
     term = 0 if ctx.office is None else ctx.office.term
     return term * TERM_STEP + ctx.master.convergence.index + ctx.settled
 
 
 async def until_above(ctx: context.RequestContext, given: int, wait_s: float) -> None:
-    """Wait until the index exceeds `given`, `wait_s` has passed, or this coordinator stops."""
+    """Block a long-poll request until the state index exceeds `given`, `wait_s` seconds have passed, or this
+    coordinator steps down.
+    """
     with anyio.move_on_after(min(max(wait_s, 0.0), WAIT_S)):
         while ctx.step_down_reason is None and index(ctx) <= given:
             await ctx.notifier.wait()

@@ -4,10 +4,10 @@ import anyio
 
 
 class Notifier:
-    """Wakes the tasks that wait for the state to change.
+    """Wakes the tasks that wait for the coordinator's state to change.
 
-    During a rollout, hundreds of reports arrive that only change the counts. Those reports wake the callers of
-    `wait`, but not the callers of `changed`.
+    During a rollout, servers send hundreds of reports that only change the number of ready servers. Those reports
+    wake the tasks that called `wait`. Tasks that called `changed` are woken only by significant changes.
     """
 
     def __init__(self) -> None:
@@ -22,19 +22,21 @@ class Notifier:
         self.progressed()
 
     def progressed(self) -> None:
-        """Announce reports from servers that have not changed the state of the rollout."""
+        """Wake only the tasks that follow a rollout's progress, after server reports that left the rollout's state
+        unchanged.
+        """
         anything, self._anything = self._anything, None
         if anything is not None:
             anything.set()
 
     async def wait(self) -> None:
-        """Wait for the next `notify` or `progressed`."""
+        """Wait for the next state change of any kind, including a progress report from a server."""
         if self._anything is None:
             self._anything = anyio.Event()
         await self._anything.wait()
 
     async def changed(self) -> None:
-        """Wait for the next `notify`."""
+        """Wait for the next significant state change, ignoring progress reports from servers."""
         await self.next_change().wait()
 
     def next_change(self) -> anyio.Event:

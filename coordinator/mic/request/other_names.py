@@ -1,7 +1,7 @@
-"""Suggests what the user meant if a name is not the server or role that the request needs.
+"""Suggests what the user meant when a request names a server or role that does not exist.
 
-Users often copy addresses, full names and worker process names from tables and logs. The functions are pure, and
-mention only sites that the caller may see.
+Users often paste an address, a fully qualified name or a worker process name from a table or log instead. The
+functions are pure, and mention only sites that the caller may see.
 """
 
 from collections.abc import Collection
@@ -21,9 +21,9 @@ def hint(document: model.Document, word: str, seen: Collection[names.SiteName] |
     sites = document.sites if seen is None else seen
     same = (site for site in sites if site.casefold() == word.casefold())
     if (site := word if word in sites else next(same, "")) in document.sites:
-        return f"{site} is a site: tiercast status --site {site}"
+        return f"{site} is a site; run `tiercast status --site {site}`"
     if word in places:
-        return f"{word} is a server: tiercast roles --on {word}"
+        return f"{word} is a server; run `tiercast roles --on {word}`"
     roles = {
         role: server
         for site, servers in document.structure.items()
@@ -33,16 +33,16 @@ def hint(document: model.Document, word: str, seen: Collection[names.SiteName] |
     }
     if word in roles:
         server = roles[names.RoleName(word)]
-        return f"{word} is a role on {server}: tiercast describe {server}"
+        return f"{word} is a role on {server}; run `tiercast describe {server}`"
     node, _, address = word.partition("@")
-    held = next(
+    owner = next(
         (server for server in places if (address or word) in _addresses(document.servers[server])), None
     )
-    if held is not None:
+    if owner is not None:
         first = node.partition("+")[0]
         if address and first in roles:
-            return f"{word[:64]} is a worker process on {held}: tiercast describe {first}"
-        return f"that is an address of {held}: tiercast describe {held}"
+            return f"{word[:64]} is a worker process on {owner}; run `tiercast describe {first}`"
+        return f"the address belongs to the server {owner}; run `tiercast describe {owner}`"
     short = word.partition(".")[0]
     return f"did you mean {short!r}?" if short != word and (short in places or short in roles) else ""
 

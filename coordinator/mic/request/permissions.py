@@ -1,9 +1,10 @@
 """Checks permissions by API operation, account and kind of connection. The default is to deny.
 
-A request is allowed if the account's role, its domain and the token's scopes all permit it. Each operation's
-requirements are in its row of `apitypes.routes`. An operation that is open to other domains must itself limit its
-response to the domain of `context.Caller.person`. Likewise, operations on keys check the key prefixes of a scope
-themselves.
+A request is allowed only if the account's role, the account's domain and the token's scopes all permit it.
+`apitypes.routes` lists the requirements of each operation. Two checks are left to the request handlers:
+
+- If users of other domains may call an operation, its handler must limit the response to the caller's domain.
+- The handler of an operation on keys must check the key prefixes of the token's scopes.
 """
 
 import enum
@@ -20,12 +21,14 @@ _FROM_SERVERS = frozenset({messages.ChildKind.WS, messages.ChildKind.IC, message
 
 
 def least(route: routes.Route) -> accounts.Rank | None:
-    """Return the lowest role that may use an operation, or None if the operation needs no token."""
+    """Return the least privileged user role that may call an API operation, or None if the operation needs no
+    token.
+    """
     return None if route.permission is routes.Permission.ANYONE else accounts.rank(route.permission)
 
 
 def over(route: routes.Route) -> frozenset[messages.ChildKind]:
-    """Return the kinds of connection on which an operation is accepted."""
+    """Return the kinds of connection on which an API operation is accepted."""
     return _FROM_SERVERS if route.from_servers else _WEB
 
 
@@ -71,8 +74,9 @@ def proven(verb: str, over: str | None) -> Proven | None:
 
 
 def route(verb: str, link: str | None) -> routes.Route:
-    """Return the route of an operation that arrived from a child. Raises `NotFoundError` for an unknown
-    operation, and `NotAllowedError` if this kind of connection may not send it.
+    """Look up the route of an API operation. `link` is the kind of connection on which the request arrived. Raises
+    `NotFoundError` for an unknown operation, and `NotAllowedError` if the operation is not allowed on that kind of
+    connection.
     """
     try:
         route = routes.BY_VERB[base.Verb(verb)]
@@ -80,7 +84,7 @@ def route(verb: str, link: str | None) -> routes.Route:
         raise errors.NotFoundError(f"no such verb: {verb[:64]!r}") from None  # web roles look for these words
     if link not in over(route):
         raise errors.NotAllowedError(
-            f"this operation is not accepted from a connection of kind {link or 'none'}"
+            f"this operation is not allowed over a connection of type {link or 'none'}"
         )
     return route
 
@@ -111,7 +115,7 @@ def check(person: accounts.Person, request: routes.Route, master: str) -> None:
         return
     if not request.other_domains and person.domain != master:
         raise errors.NotAllowedError(
-            f"only users of the master domain {master} may do this, and you belong to {person.domain}",
+            f"only users of the master domain {master} may use this operation, but you belong to {person.domain}",
             hint=f"ask an administrator of {master}",
         )
     if person.sites is not None and verb not in AT_SITES:
@@ -122,13 +126,13 @@ def check(person: accounts.Person, request: routes.Route, master: str) -> None:
         )
     if person.rank < needed:
         raise errors.NotAllowedError(
-            f"this requires the role {needed.word}, but your role is {person.rank.word}",
+            f"this operation requires the role {needed.word}, but your role is {person.rank.word}",
             hint="ask an administrator of the master domain",
         )
     if not request.any_scope and not scopes.reach(person.scopes, area(verb), writes=request.mutates):
         granted = ", ".join(map(str, person.scopes))
         wanted = scopes.Scope(area(verb), writes=request.mutates)
         raise errors.NotAllowedError(
-            f"this requires the scope {wanted}, but the token only has {granted}",
+            f"this operation requires the scope {wanted}, but the token only has {granted}",
             hint="use another token, or create one with that scope",
         )

@@ -1,8 +1,8 @@
-"""Removes program output from the responses to callers who may not read logs.
+"""Removes the output of supervised programs from API responses if the caller may not read logs.
 
-Output appears in the exits of a role, and at the end of the status texts that servers report, for example
-`exited with status 1; its log ends with: ...`. Released servers send those texts without marking the output in any other
-way, so the phrases that introduce it are part of the protocol.
+Program output appears in the recorded exits of a role, and at the end of status texts such as `exited with status
+1; its log ends with: ...`. Existing releases mark the output only with these introductory phrases, so the phrases
+are part of the protocol and must not change.
 """
 
 import re

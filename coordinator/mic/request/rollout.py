@@ -35,7 +35,7 @@ def find(ctx: context.RequestContext, word: str) -> state_records.Rollout:
     if entry is None:
         raise errors.NotFoundError(
             f"there is no rollout {word[:64]}, or it is no longer kept",
-            hint=findings.near(word[:64], list(known), "tiercast history"),
+            hint=findings.near(word[:64], list(known), "run `tiercast history` to list the revisions"),
         )
     return entry
 
@@ -64,8 +64,8 @@ def now(ctx: context.RequestContext, rollout: state_records.Rollout) -> state_re
 
 
 def converged_ms(ctx: context.RequestContext, rollout: state_records.Rollout) -> float | None:
-    """Return the time from the activation until all servers were ready. After a failover, this uses the wall
-    clock.
+    """Return the milliseconds from the activation of a revision until all servers were ready, or None if they are
+    not ready yet. If a previous coordinator activated the revision, the time is computed from the wall clock.
     """
     if rollout.converged_ms is not None:
         return rollout.converged_ms
@@ -91,7 +91,9 @@ def elapsed_s(ctx: context.RequestContext, rollout: state_records.Rollout) -> fl
 
 
 def ended(ctx: context.RequestContext) -> bool:
-    """Return whether the active rollout has ended but is still stored as running."""
+    """Return whether the rollout of the active revision has finished, although the store still records it as
+    running.
+    """
     entry = ctx.state.rollouts.get(ctx.state.rollout)
     if entry is None or entry.state != convergence.RolloutState.RUNNING:
         return False
@@ -109,7 +111,9 @@ _GOOD = frozenset({convergence.RolloutState.CONVERGED, convergence.RolloutState.
 
 
 def superseded(ctx: context.RequestContext, rollout: state_records.Rollout) -> state_records.Rollout:
-    """Return the active rollout with the outcome that it keeps once the next revision replaces it."""
+    """Return the history entry of the active rollout with its final outcome filled in. Call this when a new
+    revision replaces the active one.
+    """
     final, view = now(ctx, rollout), ctx.master.convergence
     has_failures = any(
         view.facts[server].sync is convergence.Sync.FAILED
@@ -156,9 +160,10 @@ def was_never_active(ctx: context.RequestContext, revision: int) -> bool:
 
 
 def parent(ctx: context.RequestContext, revision: int) -> int:
-    """Return the revision that this one replaced, or 0 if it is no longer kept.
+    """Return the number of the revision that `revision` replaced, or 0 if that revision has been pruned.
 
-    That is the newest earlier revision with the document that this revision's record refers to.
+    A revision's record stores only the digest of its parent, so the result is the newest earlier revision with that
+    digest.
     """
     record = ctx.state.records[revision]
     older = (item for item in ctx.state.records.values() if item.revision < revision)

@@ -18,7 +18,9 @@ class ServerRequests:
     def __init__(
         self, machine: master.Master, clock: effects.Clock, act: Callable[[Iterable[object]], None]
     ) -> None:
-        """Create an empty table of requests. `act` carries out the outputs of the state machine."""
+        """Create an empty table of pending requests. `machine` produces the messages for each request, and `act`
+        sends those messages.
+        """
         self._machine, self._clock, self._act = machine, clock, act
         self._numbers = itertools.count(1)
         self._waiting: dict[int, Callable[[str, bytes], None]] = {}

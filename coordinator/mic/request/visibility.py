@@ -1,8 +1,11 @@
-"""Determines the sites that an account can see: those that serve its domain, within the account's own limit.
+"""Determines which sites an account can see. An account sees the sites that serve its domain. If the account is
+limited to certain sites, that limit applies as well.
 
-A site serves the domains that it lists. A domain that no site lists is served by the sites that list its nearest
-parent domain (rule S16). A restricted account sees neither names nor counts from other sites. It therefore cannot
-see rollouts, whose counts include all sites, or unassigned servers. A hidden item is reported as not found.
+- A site serves the domains that it lists. A domain that no site lists is served by the sites that list its nearest
+  parent domain (rule S16).
+- A restricted account sees neither names nor counts from other sites. It therefore cannot see rollouts, because
+  their counts include all sites. It cannot see unassigned servers either.
+- A hidden item is reported as not found.
 """
 
 from collections.abc import Mapping

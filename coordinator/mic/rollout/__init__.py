@@ -1,1 +1,1 @@
-"""Staged rollouts, and revisions that are reverted unless they are confirmed."""
+"""The rollout engine, which validates every configuration change and carries it to the servers."""

@@ -43,11 +43,11 @@ _Unit = tuple[Member, ...]
 def divide(
     policy: rollout_record.Policy, members: Collection[Member], version: names.Version
 ) -> tuple[records.Cohort, ...]:
-    """Return the servers that each stage adds, ending with `rest`.
+    """Assign the affected servers to stages. Return the servers that each stage adds, ending with the stage `rest`.
 
-    Raises `UsageError` if a named stage matches no server, and `ConflictError` if all servers of that stage are
-    offline. A lenient policy drops such stages instead. A stage that is given as a number is always dropped if it
-    adds no server because the system is small.
+    Raises `UsageError` if a stage such as `site:NAME` matches no server, and `ConflictError` if all servers of the
+    stage are offline. If `policy.lenient` is set, such stages are dropped instead. A stage that is given as a
+    number is always dropped if earlier stages already include that many servers.
     """
     units = _units(members, version, by_site=policy.by_site)
     remaining, cohorts = units, list[records.Cohort]()
@@ -58,8 +58,8 @@ def divide(
         servers = tuple(member.id for unit in chosen for member in unit)
         if any(map(_is_online, chosen)):
             cohorts.append(records.Cohort(stage, servers))
-            taken = frozenset(servers)
-            remaining = [unit for unit in remaining if unit[0].id not in taken]
+            assigned_ids = frozenset(servers)
+            remaining = [unit for unit in remaining if unit[0].id not in assigned_ids]
         elif not policy.lenient and (":" in stage or not cohorts):
             raise _unusable(stage, units, is_offline=bool(chosen) or ":" not in stage)
     rest = _standbys_first(remaining, len(remaining))
@@ -67,8 +67,9 @@ def divide(
 
 
 def _units(members: Collection[Member], version: names.Version, *, by_site: bool) -> list[_Unit]:
-    """Order the servers by their rollout position (`effective.position`), so that `early` can describe a large
-    stage with one number.
+    """Group the servers into the units that enter a stage together: single servers, or whole sites. The units are
+    sorted by hash position (`effective.position`), so that the signed target can describe a large stage as a range
+    of positions. Units that run a coordinator come last.
     """
     ordered = sorted(members, key=lambda member: _position(version, member.id))
     grouped: dict[str, list[Member]] = {}
@@ -82,8 +83,8 @@ def _standbys_first(units: Sequence[_Unit], stage_size: int) -> Sequence[_Unit]:
     """Move the servers of active instances towards the end of the rollout order, so that standbys are updated
     first.
 
-    The order is left unchanged if the stage is too large to list its servers by id, because `early` then selects
-    the servers by their original positions.
+    The order is left unchanged if the stage has too many servers to list by id. The signed target describes such a
+    stage as a range of hash positions, which requires the original order.
     """
     if stage_size > limits.EARLY_SERVERS:
         return units
@@ -100,8 +101,8 @@ def _is_online(unit: _Unit) -> bool:
 
 def _matching(stage: str, units: Sequence[_Unit], remaining: Sequence[_Unit]) -> Sequence[_Unit]:
     if ":" in stage:
-        named = [unit for unit in remaining if any(stage in _selectors(member) for member in unit)]
-        return _standbys_first(named, len(named))
+        matches = [unit for unit in remaining if any(stage in _selectors(member) for member in unit)]
+        return _standbys_first(matches, len(matches))
     count = int(stage.removesuffix("%"))
     if stage.endswith("%"):
         count = math.ceil(sum(map(_is_online, units)) * count / 100)
@@ -124,7 +125,7 @@ def _unusable(stage: str, units: Sequence[_Unit], *, is_offline: bool) -> errors
     if stage in known:
         return errors.UsageError(
             f"stage {stage} adds no server, because earlier stages already include its servers",
-            hint="remove the stage, or move it forward",
+            hint="remove the stage, or list it earlier",
         )
     return errors.UsageError(
         f"stage {stage[:80]} adds no server, because it matches no server that the change affects",
@@ -138,10 +139,11 @@ def early(
     sites: Mapping[names.ServerId, names.SiteName],
     optional: Collection[names.ServerId] = (),
 ) -> Early:
-    """Describe the `released` servers compactly. `sites` contains all servers that the change affects.
+    """Encode the `released` servers, which run the new revision before it is active, compactly enough for the
+    signed target. `sites` maps every affected server to its site.
 
-    A small set is listed by id. A large set is described by whole sites and by a range of positions, and only the
-    remaining servers are listed by id. The range may also include `optional` servers.
+    A small set is listed by id. A large set is described by whole sites and by a range of hash positions, and only
+    the remaining servers are listed by id. That range may include `optional` servers even if they are not released.
     """
     if len(released) <= limits.EARLY_SERVERS:
         return Early(servers=tuple(sorted(released)))

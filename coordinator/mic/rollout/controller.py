@@ -24,7 +24,7 @@ _LOG = logs.Log("mic")
 
 
 class _Action:
-    """The action of a migration that this coordinator has begun and that has not finished."""
+    """Remembers which migration has an action that this coordinator has started but not finished."""
 
     migration = ""
 
@@ -40,7 +40,7 @@ async def reconcile(ctx: context.RequestContext) -> float | None:
             _LOG.warning("rollout delayed", reason=problem.message)
     except Exception:  # noqa: BLE001 the coordinator must keep running, so that the rollout can be aborted
         text = "an internal error occurred; see the coordinator's log"
-        if _show(ctx, decide.Wait("error", text, "tiercast rollout abort")):
+        if _show(ctx, decide.Wait("error", text, decide.ABORT)):
             _LOG.crashed("rollout cannot continue")
     return POLL_S
 
@@ -82,23 +82,25 @@ async def carry_out(
     observed: decide.Observed,
     operator: context.Caller | None = None,
 ) -> None:
-    """Commit one decision. `operator` is the user who overrode a wait. The caller must hold `write_lock`."""
+    """Commit the result of one rollout decision. If a user forced the decision with `tiercast rollout skip`,
+    `operator` is that user. The caller must hold `write_lock`.
+    """
     txn = transaction.Transaction(ctx, operator)
     txn.detail = f"revision {record.version.revision}: skipped a wait"
     try:
-        record = await _decided(txn, record, decision, observed)
+        record = await _apply_decision(txn, record, decision, observed)
     except (errors.RefusedError, errors.NotFoundError) as problem:
         is_temporary = isinstance(problem, request.RuledOutError) and returning.concerns(problem.refusals)
         if operator is not None or (is_temporary and returning.present(ctx)):
             raise
         txn = transaction.Transaction(ctx, None)
         prefix = "the automatic revert is not possible: " if isinstance(decision, decide.Revert) else ""
-        record = await _decided(txn, record, decide.Stop(prefix + problem.message), observed)
+        record = await _apply_decision(txn, record, decide.Stop(prefix + problem.message), observed)
     txn.save(record)
     await txn.commit()
 
 
-async def _decided(
+async def _apply_decision(
     txn: transaction.Transaction, record: Record, decision: decide.Decision, observed: decide.Observed
 ) -> Record:
     """Add the writes of a decision to the transaction, and return the record that results."""
@@ -136,7 +138,9 @@ async def _decided(
 
 
 async def _as_author(ctx: context.RequestContext, record: Record) -> context.Caller:
-    """Return the caller in whose name, and in whose trace, a prepared revision is activated."""
+    """Return a caller that represents the author of the rollout. When the coordinator later activates the revision,
+    the activation is then attributed to that author and joins the trace of the original request.
+    """
     trace = await revision_traces.of_revision(ctx, record.version.revision)
     cause = "" if trace is None else trace.cause
     return context.Caller(record.author, "staged rollout", base.Verb.APPLY, record.request, trace=cause)

@@ -23,7 +23,8 @@ from coordinator.support import wording
 DEADLINE_S = 600.0  # a server that is still not ready after this long will not recover without help
 RETRY_GRACE_S = 60.0  # after a retry, a failed program may need this long to start again
 OFFLINE_GRACE_S = 120.0  # a longer outage of one healthy server does not delay a stage that others can prove
-SKIP = "tiercast rollout skip"
+SKIP = "to stop waiting, run `tiercast rollout skip`"
+ABORT = "to undo the change, run `tiercast rollout abort`"
 
 ReplicaSet = replica_sets.Key
 
@@ -136,7 +137,7 @@ Decision = objects.Hold | Release | Activate | Advance | Skip | Stop | Revert | 
 
 
 class Observed(msgspec.Struct, frozen=True):
-    """Everything outside the record that a decision depends on."""
+    """The state of the servers and the timers, which `decide` needs in addition to the rollout record."""
 
     servers: Mapping[names.ServerId, Server] = {}
     replicas_up: Mapping[ReplicaSet, int] = {}
@@ -190,17 +191,19 @@ def _hold(record: Record, observed: Observed) -> objects.Hold:
         allowed = [server for server in due if server.site in begun]
         if not allowed:
             return objects.Hold(everyone=True)
-    held = {server.id for server in due}
+    blocked_ids = {server.id for server in due}
     for turn in {server.turn for server in allowed}:
         together = [server for server in allowed if server.turn == turn]
-        held -= {server.id for server in _keeping(record, observed, together)}
-    if len(held) > limits.EARLY_SERVERS:
+        blocked_ids -= {server.id for server in _allowed_by_keep(record, observed, together)}
+    if len(blocked_ids) > limits.EARLY_SERVERS:
         return objects.Hold(everyone=True)
-    return objects.Hold(servers=tuple(sorted(held)))
+    return objects.Hold(servers=tuple(sorted(blocked_ids)))
 
 
 def _stage(record: Record) -> tuple[names.ServerId, ...]:
-    """Return the servers of the current step. The last step includes the servers that missed their stage."""
+    """Return the servers of the rollout's current step. The last step covers all affected servers, so that it
+    includes any that were not updated in their own stage.
+    """
     return record.steps[record.step].servers if record.step < len(record.steps) - 1 else record.servers
 
 
@@ -257,9 +260,13 @@ def _after_steps(record: Record, observed: Observed) -> Decision:
             )
         case steps.Refused(refusals):
             causes = (f"{refusal.rule}: {refusal.message}" for refusal in refusals)
-            return Wait("error", wording.listing(causes, separator="; "), "tiercast rollout abort")
+            return Wait("error", wording.listing(causes, separator="; "), ABORT)
         case _ if record.awaits_confirmation:
-            return Wait("confirmation", "waiting for a confirmation", "tiercast rollout confirm")
+            return Wait(
+                "confirmation",
+                "waiting for a confirmation",
+                "to keep the change, run `tiercast rollout confirm`",
+            )
         case _:
             return Finish()
 
@@ -289,7 +296,7 @@ def _progress(record: Record, step: rollout_record.Step, observed: Observed, now
     if (
         is_last
         and not record.activated
-        and (not step.is_gradual or (ready and _keeps(record, observed, ready)))
+        and (not step.is_gradual or (ready and _satisfies_keep(record, observed, ready)))
     ):
         return Activate()
     if batch := _batch(record, observed, ready):
@@ -306,15 +313,18 @@ def _progress(record: Record, step: rollout_record.Step, observed: Observed, now
     return _watch(step, stage, now, needs_proof=not is_last)
 
 
-def _keeps(record: Record, observed: Observed, servers: Sequence[Server]) -> bool:
-    """Return whether all these servers can be told to run the new revision together without violating `--keep`.
-    If the rollout has a maintenance window, the servers restart one after another.
+def _satisfies_keep(record: Record, observed: Observed, servers: Sequence[Server]) -> bool:
+    """Return whether the new revision can be released to all of `servers` together without violating `--keep`. This
+    is always true with a maintenance window, because the servers then restart one after another.
     """
-    return bool(record.policy.window) or len(_keeping(record, observed, servers)) == len(servers)
+    return bool(record.policy.window) or len(_allowed_by_keep(record, observed, servers)) == len(servers)
 
 
 def _watch(step: rollout_record.Step, stage: Sequence[Server], now: float, *, needs_proof: bool) -> Decision:
-    """End the step once each of its servers has been healthy for long enough."""
+    """Decide whether the current stage is complete: advance once its servers have stayed healthy for the stage
+    time, and wait otherwise. If `needs_proof` is set, at least one server must have done so, even if all are
+    offline.
+    """
     tested = [(server, server.healthy_s) for server in stage if server.healthy_s is not None]
     unproven = [server for server, healthy_s in tested if healthy_s < step.healthy_s]
     if any(server.health is Health.HEALTHY for server in unproven):
@@ -322,7 +332,9 @@ def _watch(step: rollout_record.Step, stage: Sequence[Server], now: float, *, ne
         return Wait("healthy_time", text, SKIP, Advance())
     if needs_proof and stage and len(unproven) == len(tested):
         waiting = _wait_for(
-            "pilot", stage, f"because no server of stage {step.stage} has proved the revision yet"
+            "pilot",
+            stage,
+            f"because no server of stage {step.stage} has stayed healthy on the revision for long enough",
         )
         return msgspec.structs.replace(waiting, override=Advance())
     dropped = [s for s in unproven if s.health is Health.OFFLINE and now - s.since < OFFLINE_GRACE_S]
@@ -335,7 +347,7 @@ def _begun_sites(record: Record, observed: Observed) -> frozenset[names.SiteName
     return frozenset(server.site for server in observed.servers.values() if server.released)
 
 
-def _keeping(record: Record, observed: Observed, candidates: Sequence[Server]) -> list[Server]:
+def _allowed_by_keep(record: Record, observed: Observed, candidates: Sequence[Server]) -> list[Server]:
     """Return as many of the candidate servers as can restart together while at least `keep` replicas of each
     replica set stay up.
     """
@@ -367,7 +379,7 @@ def _batch(record: Record, observed: Observed, candidates: Sequence[Server]) -> 
     begun = _begun_sites(record, observed)
     ordered = sorted(candidates, key=lambda server: server.site not in begun)
     return _addressable(
-        record, observed, ordered if record.policy.window else _keeping(record, observed, ordered)
+        record, observed, ordered if record.policy.window else _allowed_by_keep(record, observed, ordered)
     )
 
 
@@ -391,7 +403,9 @@ def _addressable(record: Record, observed: Observed, chosen: Sequence[Server]) -
 
 
 def early(record: Record, observed: Observed, batch: Sequence[names.ServerId]) -> cohorts.Early:
-    """Describe the servers that run the new revision once `batch` is released."""
+    """Return the `early` field for the signed target, which selects the servers that run the new revision before it
+    is active. The field covers `batch` and the servers that were released earlier.
+    """
     servers = observed.servers.values()
     released = {*batch, *(server.id for server in servers if server.released)}
     optional = frozenset() if record.policy.by_site else frozenset(s.id for s in servers if not s.is_online)
@@ -415,7 +429,8 @@ def _wait_for_window(record: Record, observed: Observed, waiting: Sequence[Serve
         return _wait_for("turn", due, "to restart in turn")
     sites = wording.listing(dict.fromkeys(server.site for server in waiting), 3)
     text = f"waiting for the maintenance window ({record.policy.window} local time) of {sites}"
-    return Wait("window", text, "tiercast rollout resume --now", Skip(tuple(server.id for server in waiting)))
+    hint = "to restart the waiting servers now, run `tiercast rollout resume --now`"
+    return Wait("window", text, hint, Skip(tuple(server.id for server in waiting)))
 
 
 def _wait_for_replicas(
@@ -425,7 +440,10 @@ def _wait_for_replicas(
     short = _short_of(record, observed, observed.replicas_up, server)
     if not short:
         return Wait(
-            "capacity", "the stage has more servers than can be addressed individually", SKIP, fallback
+            "capacity",
+            "the stage has too many servers to list them individually in the signed target",
+            SKIP,
+            fallback,
         )
     batch = _addressable(record, observed, blocked)
     return Wait(

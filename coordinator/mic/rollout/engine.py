@@ -83,8 +83,8 @@ async def _activate(txn: transaction.Transaction, record: Record, revision: tran
 
 
 def _window(txn: transaction.Transaction, record: Record) -> objects.Window | None:
-    """Return the rollout's maintenance window for the next signed target. Servers that the current target forbids
-    to restart are still forbidden to.
+    """Return the rollout's maintenance window settings for the next signed target. The list of servers that must
+    not restart yet is carried over from the current target.
     """
     return windows.instruction(record, None if txn.target.window is None else txn.target.window.hold)
 
@@ -106,7 +106,9 @@ def _note_offline(txn: transaction.Transaction, record: Record) -> Record:
 
 
 def _start_confirmation(ctx: context.RequestContext, record: Record) -> tuple[Record, float]:
-    """Start the confirmation time when the first server gets the change, and return the seconds that remain."""
+    """Start the `--confirm` timer if it is not running yet, which happens when the first server gets the change.
+    Return the updated rollout record and the seconds that remain.
+    """
     if not record.awaits_confirmation:
         return record, 0.0
     confirm_by = ctx.rollout_progress.confirm_by
@@ -196,11 +198,13 @@ async def _way_back(
     documents = ctx.state.latest_rollout.documents
     assert documents is not None
     if migration.back:
-        raise errors.ConflictError("the migration is already being undone", hint="tiercast rollout")
-    way = await way_to(ctx, documents.base, migration.stranded)
-    if way.refusals:
-        raise request.RuledOutError(way.refusals)
-    return way.steps
+        raise errors.ConflictError(
+            "the migration is already being undone", hint="run `tiercast rollout` to see its progress"
+        )
+    return_plan = await way_to(ctx, documents.base, migration.stranded)
+    if return_plan.refusals:
+        raise request.RuledOutError(return_plan.refusals)
+    return return_plan.steps
 
 
 async def way_to(

@@ -23,8 +23,8 @@ from coordinator.support import wording
 
 PLAN_AGAIN = "run `tiercast plan` again, and apply the new plan"
 _NEXT_COMMAND = {
-    rollout_record.State.RUNNING: "wait until it ends (`tiercast rollout`)",
-    rollout_record.State.PAUSED: "continue it with `tiercast rollout resume`",
+    rollout_record.State.RUNNING: "wait for the rollout to end (see `tiercast rollout`)",
+    rollout_record.State.PAUSED: "continue the rollout with `tiercast rollout resume`",
     rollout_record.State.STOPPED: "fix the failure and run `tiercast rollout retry`",
 }
 
@@ -82,7 +82,7 @@ def _expected_base(ctx: context.RequestContext, proposal: request.Proposal) -> N
     ):
         if planned not in {"", actual}:
             raise errors.ConflictError(
-                f"the {subject} is not the one that was planned (digest {actual[:12]}, planned {planned[:12]})",
+                f"the {subject} has changed since the plan was made: its digest is {actual[:12]}, but the plan expects {planned[:12]}",
                 hint=PLAN_AGAIN,
             )
 
@@ -90,7 +90,9 @@ def _expected_base(ctx: context.RequestContext, proposal: request.Proposal) -> N
 def _stranded_servers_exist(ctx: context.RequestContext, proposal: request.Proposal) -> None:
     for name in proposal.stranded:
         if name not in ctx.state.document.servers:
-            raise errors.UsageError(f"there is no server {name[:64]!r}", hint="tiercast servers")
+            raise errors.UsageError(
+                f"there is no server {name[:64]!r}", hint="run `tiercast servers` to list the servers"
+            )
 
 
 def _artifacts_exist(ctx: context.RequestContext, proposal: request.Proposal) -> None:
@@ -106,7 +108,9 @@ def _no_rollout_in_progress(_ctx: context.RequestContext, proposal: request.Prop
     if proposal.merged is not None:
         if proposal.plan.refusals:
             cause = request.RuledOutError(proposal.plan.refusals)
-            raise conflict(record, f", and this change needs steps of its own: {cause.message}") from cause
+            raise conflict(
+                record, f", and this change would need a separate migration: {cause.message}"
+            ) from cause
         if proposal.policy.window or proposal.request.options.auto_revert:
             raise conflict(record, ", so this change cannot use a maintenance window or auto-revert")
     elif not (proposal.request.is_rollback and record.activated and record.migration is None):
@@ -118,7 +122,7 @@ def conflict(record: rollout_record.Record, detail: str = "") -> errors.Conflict
     next_command = _NEXT_COMMAND[record.state]
     if record.awaits_confirmation and record.current is None:
         next_command, detail = (
-            "confirm it with `tiercast rollout confirm`",
+            "confirm the change with `tiercast rollout confirm`",
             detail or " and needs a confirmation",
         )
     return errors.ConflictError(
@@ -140,18 +144,20 @@ def _no_freeze(ctx: context.RequestContext, proposal: request.Proposal) -> None:
 
 
 def _rules_of_change(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
-    refusals, way = proposal.plan.refusals, proposal.way
+    refusals, migration = proposal.plan.refusals, proposal.way
     if not refusals:
         return
-    if way is None:
+    if migration is None:
         raise request.RuledOutError(refusals)
-    if way.refusals:
-        raise request.RuledOutError(way.refusals if proposal.request.steps else steps.standing(way, refusals))
+    if migration.refusals:
+        raise request.RuledOutError(
+            migration.refusals if proposal.request.steps else steps.standing(migration, refusals)
+        )
     if not proposal.request.steps:
-        listed = (f"{number}. {rendering.text(step)}" for number, step in enumerate(way.steps, 1))
+        listed = (f"{number}. {rendering.text(step)}" for number, step in enumerate(migration.steps, 1))
         raise request.RuledOutError(
             refusals,
-            f"the change needs {len(way.steps)} steps; use `tiercast apply`, or set `steps: -1` in the request: "
+            f"the change needs {len(migration.steps)} steps; use `tiercast apply`, or set `steps: -1` in the request: "
             f"{wording.listing(listed, separator='; ')}",
         )
 
@@ -168,18 +174,20 @@ def _can_be_reverted(ctx: context.RequestContext, proposal: request.Proposal) ->
     if final is not None and (policy.confirm_s or proposal.request.options.auto_revert):
         raise errors.RefusedError(
             f"this migration cannot be reverted automatically: {final.final or rendering.text(final)}",
-            hint="apply it without --confirm and --auto-revert",
+            hint="apply the change without --confirm and --auto-revert",
         )
     outdated = sorted(name for name, protocol in plan.older(ctx).items() if protocol < effective.SINCE)
     if policy.confirm_s and outdated:
         raise errors.RefusedError(
             f"servers that run version 0.1.0 cannot revert an unconfirmed revision: {wording.listing(outdated)}",
-            hint="upgrade them, or apply without --confirm",
+            hint="upgrade these servers, or apply the change without --confirm",
         )
 
 
 def _published_keys_fit(ctx: context.RequestContext, proposal: request.Proposal) -> None:
-    """Reject new published prefixes under which a site would receive too many keys."""
+    """Reject a change to the key prefixes that are published to a site if the site would then exceed its quota of
+    keys.
+    """
     active, wanted = (
         published_keys.by_site(ctx.state.document),
         published_keys.by_site(proposal.document.document),

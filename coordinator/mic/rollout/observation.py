@@ -1,4 +1,4 @@
-"""Collects the input of `decide` from the coordinator's view of the servers."""
+"""Collects the state of the servers, from which `decide` chooses the next action of a rollout."""
 
 import functools
 import math
@@ -50,7 +50,9 @@ def is_released(ctx: context.RequestContext, record: Record, server: names.Serve
 
 
 class Observer:
-    """Remembers how long servers have been healthy, and caches what is expensive to compute."""
+    """Collects the state of the servers for rollout decisions. The observer remembers how long each server has been
+    healthy, and caches the restart order and the migration planner's last result.
+    """
 
     def __init__(self) -> None:
         self._version = names.NO_VERSION
@@ -180,7 +182,9 @@ class Observer:
             and returning.present(ctx)
         ):
             gate = kinds.Gate(
-                "the servers have reconnected", tuple(sorted(returning.present(ctx))), "they just left"
+                "the servers have reconnected",
+                tuple(sorted(returning.present(ctx))),
+                "they disconnected moments ago",
             )
             outcome = steps.Wait((gate,))
         self._planned = situation, index, outcome
@@ -220,7 +224,9 @@ def _never_ready(facts: convergence.Facts, record: Record) -> bool:
 def _count_replicas(
     ctx: context.RequestContext, record: Record
 ) -> tuple[Counter[decide.ReplicaSet], Counter[decide.ReplicaSet], dict[names.ServerId, Counter[str]]]:
-    """Count the replicas that are up, all replicas on reachable servers, and the replicas that are up on each server."""
+    """Count the replicas of each replica set for `--keep`. Return three counts: the replicas that are up, all
+    replicas on reachable servers, and the replicas that are up on each server.
+    """
     up, total, by_server = Counter[decide.ReplicaSet](), Counter[decide.ReplicaSet](), {}
     view, sets = (
         ctx.master.convergence,

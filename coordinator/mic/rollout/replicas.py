@@ -39,9 +39,10 @@ def already_failing(ctx: context.RequestContext, difference: diff.Difference) ->
 
 
 def down(facts: convergence.Facts, *, is_untouched: bool = False) -> frozenset[names.RoleName] | None:
-    """Return the roles of a server that are not ready, or None if no role of the server is known to be ready.
+    """Return the roles of a server that are not ready, or None if none of its roles is known to be ready.
 
-    `is_untouched` means that the server has not started the new revision, so its ack for an earlier one still counts.
+    Set `is_untouched` if the server has not started the new revision. Its status report for the earlier revision is
+    then still valid.
     """
     ack = facts.ack
     if facts.sync is convergence.Sync.CONVERGED:
@@ -57,8 +58,8 @@ def on_server(
     not_ready: Collection[str] | None,
     sets: Collection[str],
 ) -> tuple[Counter[str], Counter[str]]:
-    """Count the replicas of these sets on one server: those that are up, and all of them. `not_ready` is the
-    result of `down`.
+    """Count the replicas on one server for each replica set in `sets`. Return the numbers that are up and the
+    totals. `not_ready` lists the server's roles that are not ready; None means that no role is ready.
     """
     up, total = Counter[str](), Counter[str]()
     for role in expanded.by_server.get(server, ()):

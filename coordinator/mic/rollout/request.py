@@ -1,4 +1,6 @@
-"""A request to change the configuration, and the proposal that planning turns it into."""
+"""Defines a request to change the configuration (`ChangeRequest`), and the result of planning that request
+(`Proposal`).
+"""
 
 import msgspec
 
@@ -65,19 +67,23 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_unchanged(self) -> bool:
-        """Whether there is nothing to commit. A new source for the active document still needs a revision."""
+        """Whether the change leaves nothing to commit. This is false if only the source files differ from the
+        active revision, because a new revision must store those files.
+        """
         stores_source = self.document.has_new_source and not self.request.prepare_only
         return self.plan.verdict == "unchanged" and not stores_source
 
     @property
     def stores_only_source(self) -> bool:
-        """Whether the new revision would differ from the active one only in its source."""
+        """Whether the new revision would have the same compiled document as the active revision, and differ only in
+        its source files.
+        """
         return self.plan.verdict == "unchanged" and not self.is_unchanged
 
     @property
     def repeats_running(self) -> bool:
-        """Whether the staged rollout in progress already rolls out this document. If so, the caller only waits
-        for that rollout.
+        """Whether the request submits the same document as the staged rollout in progress. If so, no new rollout
+        starts, and the caller waits for the existing rollout.
         """
         running = self.running
         if running is None or running.activated or running.migration or self.request.options.replace:
@@ -97,7 +103,7 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RuledOutError(errors.RefusedError):
-    """The rules of change forbid the change. The hint says what to do about each rule."""
+    """The change violates one or more change rules. The hint explains how to satisfy each rule."""
 
     def __init__(self, refusals: tuple[transition.Refusal, ...], hint: str = "") -> None:
         rules = ", ".join(dict.fromkeys(refusal.rule for refusal in refusals))
@@ -115,8 +121,8 @@ def check_options(request: ChangeRequest) -> None:
     options = request.options
     if request.prepare_only and (options.is_given or options.stages or options.auto_revert):
         raise errors.UsageError(
-            "a prepared revision does not run, so it takes no rollout options",
-            hint="pass the options when you activate it with `tiercast apply --prepared`",
+            "rollout options cannot be used here, because no server runs a revision that is only prepared",
+            hint="pass the options when you activate the revision with `tiercast apply --prepared`",
         )
     rollout_settings.check_stages(options.stages, lenient=options.stages_default)
     if options.window:

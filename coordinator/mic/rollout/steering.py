@@ -27,6 +27,7 @@ _TRANSITIONS: dict[str, tuple[set[State], State | None]] = {
     "skip": ({State.RUNNING}, None),
 }
 """For each action, the states in which it is possible and the state that it leads to."""
+_SHOW_ROLLOUT = "run `tiercast rollout` to see the current rollout"
 _PAST_TENSE = {"pause": "paused", "resume": "resumed", "retry": "retried", "abort": "aborted"}
 
 
@@ -41,12 +42,13 @@ async def steer(
         record = views.selected(ctx, any_kind=request.any_kind)
         if request.revision not in {0, record.version.revision}:
             raise errors.ConflictError(
-                f"the current rollout is that of revision {record.version.revision}, not {request.revision}",
-                hint="tiercast rollout",
+                f"the current rollout is for revision {record.version.revision}, not {request.revision}",
+                hint=_SHOW_ROLLOUT,
             )
         if request.action != "abort" and views.is_only_prepared(ctx, record):
             raise errors.ConflictError(
-                f"revision {record.version.revision} is only prepared", hint=views.ACTIVATE
+                f"revision {record.version.revision} is only prepared, and its rollout has not started",
+                hint=views.ACTIVATE,
             )
         if request.action == "abort" and request.any_kind and views.is_unfinished(ctx, record):
             record = rollout_record.with_state(record, State.RUNNING)
@@ -77,10 +79,10 @@ async def steer_migration(
         ctx.may_change()
         record = ctx.state.latest_rollout.in_progress
         if record is None or record.migration is None:
-            raise errors.NotFoundError("no migration is in progress", hint="tiercast history")
+            raise errors.NotFoundError("no migration is in progress", hint=views.SHOW_HISTORY)
         if request.id not in {"", record.id}:
             raise errors.ConflictError(
-                f"the migration in progress is {record.id}, not {request.id[:64]}", hint="tiercast rollout"
+                f"the migration in progress is {record.id}, not {request.id[:64]}", hint=_SHOW_ROLLOUT
             )
         action = "abort" if request.act == "cancel" else request.act
         if action in {"resume", "retry"}:  # this operation has always treated the two alike
@@ -119,11 +121,13 @@ def _nothing_to_do(ctx: context.RequestContext, record: Record, action: str) -> 
             hint="to restore the previous revision, run `tiercast rollout abort`",
         )
     possible = [
-        f"tiercast rollout {name}" for name, (states, _) in _TRANSITIONS.items() if record.state in states
+        f"`tiercast rollout {name}`" for name, (states, _) in _TRANSITIONS.items() if record.state in states
     ]
     return errors.ConflictError(
         f"the rollout of revision {record.version.revision} is {record.state}, so there is nothing to {action}",
-        hint="; ".join(possible) or "tiercast status; tiercast rollback",
+        hint=f"run {' or '.join(possible)}"
+        if possible
+        else "run `tiercast status` to see the servers, or `tiercast rollback` to restore an earlier revision",
     )
 
 
@@ -131,7 +135,7 @@ async def _skip(ctx: context.RequestContext, caller: context.Caller, record: Rec
     observed = await ctx.component(observation.Observer).observe(ctx, record)
     decision = decide.decide(record, observed, ctx.clock.monotonic())
     if not isinstance(decision, decide.Wait):
-        raise errors.ConflictError("the rollout is not waiting for anything", hint="tiercast rollout")
+        raise errors.ConflictError("the rollout is not waiting for anything", hint=_SHOW_ROLLOUT)
     if decision.override is None:
         raise errors.ConflictError(f"this wait cannot be skipped: {decision.text}", hint=decision.hint)
     await controller.carry_out(ctx, record, decision.override, observed, caller)
@@ -140,14 +144,16 @@ async def _skip(ctx: context.RequestContext, caller: context.Caller, record: Rec
 async def confirm(
     ctx: context.RequestContext, caller: context.Caller, request: stages.Confirm
 ) -> stages.Trial:
-    """Keep a change that was applied with `--confirm`. Raises `NotFoundError`, or `ConflictError` if it is too late."""
+    """Confirm a change that was applied with `--confirm`, so that it is not reverted. Raises `NotFoundError` if no
+    revision needs a confirmation, and `ConflictError` if the deadline has passed.
+    """
     async with ctx.write_lock:
         ctx.may_change()
         record = ctx.state.latest_rollout.record
         if record is None or record.confirmation is None:
             record = rollout_summaries.from_trial(ctx.state.latest_rollout.summaries, names.Digest(""))
-        if record is None or record.confirmation is None or not _names(record, request.revision):
-            raise errors.NotFoundError("no revision needs a confirmation", hint="tiercast history")
+        if record is None or record.confirmation is None or not _covers_revision(record, request.revision):
+            raise errors.NotFoundError("no revision needs a confirmation", hint=views.SHOW_HISTORY)
         if record.confirmation.state != "confirmed":
             _check_in_time(ctx, record)
             confirmation = msgspec.structs.replace(record.confirmation, state="confirmed", by=caller.name)
@@ -161,7 +167,7 @@ async def confirm(
         return status.confirmation(ctx, record)
 
 
-def _names(record: Record, revision: int) -> bool:
+def _covers_revision(record: Record, revision: int) -> bool:
     return revision == 0 or record.base.revision < revision <= record.version.revision
 
 
@@ -174,7 +180,7 @@ def _check_in_time(ctx: context.RequestContext, record: Record) -> None:
         result = f"the servers are returning to revision {record.base.revision}"
     raise errors.ConflictError(
         f"too late: revision {revision} was reverted because it was not confirmed in time, and {result}",
-        hint=f"to apply it again, run `tiercast apply {revision}`",
+        hint=f"to apply the revision again, run `tiercast apply {revision}`",
     )
 
 
@@ -196,7 +202,7 @@ async def withdraw(
         if request.revision not in {0, prepared.revision}:
             raise errors.ConflictError(
                 f"the prepared revision is {prepared.revision}, not {request.revision}",
-                hint="tiercast history",
+                hint=views.SHOW_HISTORY,
             )
         if ctx.state.latest_rollout.in_progress is not None:
             raise guards.conflict(ctx.state.latest_rollout.in_progress)

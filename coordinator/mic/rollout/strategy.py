@@ -26,7 +26,9 @@ def rollout_id(ctx: context.RequestContext, revision: int) -> names.RolloutId:
 
 
 def next_version(ctx: context.RequestContext, digest: names.Digest) -> names.Version:
-    """Return the version that a document will get. The prepared revision keeps its number."""
+    """Return the version number for the document with this digest. A document that is already prepared keeps its
+    revision number; any other document gets the next free number.
+    """
     state = ctx.state
     if state.prepared is not None and state.prepared.record.digest == digest:
         return names.Version(state.version.generation, state.prepared.record.revision)
@@ -41,9 +43,9 @@ def with_steps(
     *,
     waits_for_downloads: bool = True,
 ) -> Record:
-    """Return the record with the steps that roll out one document.
+    """Compute the steps that roll out one document, and return a copy of the rollout record that contains them.
 
-    Raises `UsageError`, `ConflictError` or `RefusedError` if the requested stages do not fit the change.
+    Raises `UsageError`, `ConflictError` or `RefusedError` if the requested stages cannot be used for the change.
     """
     version, policy = next_version(ctx, document.digest), record.policy
     rollout = rollout_id(ctx, version.revision)
@@ -61,7 +63,7 @@ def with_steps(
     is_strict = bool(policy.stages) and not policy.lenient and record.migration is None
     if obstacle and is_strict:
         raise errors.RefusedError(
-            f"the change cannot be rolled out in stages: {obstacle}", hint="apply it without --stages"
+            f"the change cannot be rolled out in stages: {obstacle}", hint="apply the change without --stages"
         )
     lenient = msgspec.structs.replace(policy, lenient=not is_strict, stages=() if obstacle else policy.stages)
     *canaries, rest = cohorts.divide(lenient, members, version)
@@ -96,8 +98,11 @@ def with_steps(
 
 
 def _needs_download(difference: diff.Difference) -> bool:
-    """Return whether the change stops a worker process and starts a role with artifacts in another one. A role that
-    stays in its worker process keeps running during the download, without help from the coordinator.
+    """Return whether the rollout must wait for artifact downloads before it activates the revision.
+
+    The wait is needed if the change stops a worker process and starts a role with artifacts in another worker
+    process. It is not needed for a role that stays in its worker process, because that role keeps running during
+    the download.
     """
     relocated = [change for change in difference.roles if change.old != change.new]
     return any(change.old for change in relocated) and any(
@@ -112,8 +117,8 @@ def check_stages(
     goal: document_source.Prepared,
     difference: diff.Difference,
 ) -> None:
-    """Reject stages that do not fit the migration as a whole. Each migration step later drops the stages that do
-    not fit that step.
+    """Raise an error if the requested stages cannot be used for the migration as a whole. A single migration step
+    may affect fewer servers; the stages that would be empty in that step are dropped later, without an error.
     """
     if policy.stages and (members := affected(ctx, goal.document, difference)):
         cohorts.divide(policy, members, ctx.state.version)
@@ -126,7 +131,7 @@ def _for_cohort(template: rollout_record.Step, cohort: records.Cohort) -> rollou
 def _obstacle_to_stages(
     ctx: context.RequestContext, record: Record, document: model.Document, difference: diff.Difference
 ) -> str:
-    """Return why all servers must receive the document at the same time, or an empty string."""
+    """Return the reason why the change cannot be rolled out in stages, or an empty string if it can."""
     for change in difference.roles:
         role_type = "" if change.placed is None else change.placed.type
         if change.action is diff.Action.MOVE:
@@ -138,14 +143,16 @@ def _obstacle_to_stages(
             return f"{change.role} is a new {role_type}, which cannot connect before the revision is active"
     before, after = topology.places(ctx.state.document), topology.places(document)
     if record.migration is not None and any(after.get(server) != site for server, site in before.items()):
-        return "a server leaves its site"
+        return "a server is removed from its site"
     return ""
 
 
 def affected(
     ctx: context.RequestContext, document: model.Document, difference: diff.Difference
 ) -> list[cohorts.Member]:
-    """Return the enrolled servers that the change affects. Servers of 0.1.0 only ever run the active revision."""
+    """Return the enrolled servers that the change affects, for assignment to stages. Servers that run release 0.1.0
+    are left out, because they cannot run a revision before it is active.
+    """
     changed = {server for _, servers in change_summary.summary(difference).servers for server in servers}
     changed -= {name for name, protocol in plan.older(ctx).items() if protocol < effective.SINCE}
     convergence = ctx.master.convergence
@@ -200,7 +207,7 @@ def _stage_lines(ctx: context.RequestContext, record: Record) -> Iterator[str]:
                 units = list(dict.fromkeys(f"site {entry.site}" for entry in entries))
             yield f"stage {step.stage}: {wording.listing(units, LISTED) or 'no server'}"
         if dropped := [stage for stage in policy.stages if all(step.stage != stage for step in record.steps)]:
-            yield f"omitted because they add no server: stage {', stage '.join(dropped)}"
+            yield f"omitted because they would add no server: stage {', stage '.join(dropped)}"
 
 
 def _policy_lines(ctx: context.RequestContext, record: Record, document: model.Document) -> Iterator[str]:
@@ -211,7 +218,7 @@ def _policy_lines(ctx: context.RequestContext, record: Record, document: model.D
         yield f"maintenance window: {policy.window} ({wording.listing(zones, LISTED)}); --now overrides it"
     if not policy.window and (waiting := windows.left_over(ctx)):
         listed = wording.listing(sorted(known[server].name for server in waiting), LISTED)
-        yield f"this change has no maintenance window, so the servers that wait for one restart now: {listed}"
+        yield f"this change has no maintenance window, so the servers that are waiting for a window will restart now: {listed}"
     if policy.auto_revert:
         watched = durations.written(policy.healthy_s)
         yield f"auto-revert: the change is reverted if a server fails before it has been healthy for {watched}"

@@ -1,7 +1,8 @@
-"""The one entry point for configuration changes: apply, rollback, prepare and plan.
+"""The single entry point for configuration changes: apply, rollback, prepare and plan.
 
-Every request takes the same path: deduplicate, resolve the document, plan, run the guards, choose the steps, commit.
-A dry run omits only the commit. A plan omits the transaction too, because viewers may plan without the write lock.
+Every request goes through the same phases: detect a retry, load the document, plan the change, run the checks in
+`guards`, choose the rollout steps, and commit. A dry run omits only the commit. A plan does not build a transaction
+at all, because read-only users may request a plan and it must not take the write lock.
 """
 
 import datetime as dt
@@ -71,8 +72,10 @@ async def prepare(
 def _change_request(
     caller: context.Caller, arguments: base.Apply | base.Rollback, **fields: object
 ) -> request.ChangeRequest:
-    given = msgspec.structs.asdict(arguments)
-    fields = {name: given[name] for name in request.ChangeRequest.__struct_fields__ if name in given} | fields
+    values = msgspec.structs.asdict(arguments)
+    fields = {
+        name: values[name] for name in request.ChangeRequest.__struct_fields__ if name in values
+    } | fields
     options = msgspec.convert(arguments, stages.Options, from_attributes=True)
     return request.ChangeRequest(options=options, digest=idempotency.digest(caller, arguments), **fields)  # type: ignore[arg-type]  # the fields of the same name
 
@@ -80,7 +83,9 @@ def _change_request(
 async def submit(
     ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest
 ) -> base.Applied:
-    """Carry out a change. If it is rejected only because servers are reconnecting, wait for them and try once more."""
+    """Carry out a configuration change. If the change is rejected only because some servers are reconnecting, wait
+    for those servers and try once more.
+    """
     request.check_options(change)
     try:
         return await _submit(ctx, caller, change)
@@ -95,12 +100,14 @@ async def submit(
 async def _submit(
     ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest
 ) -> base.Applied:
-    if earlier := _repeated(ctx, caller, change):
+    if earlier := _earlier_response(ctx, caller, change):
         return earlier
     document = None if change.is_rollback or change.rotation else await _resolve(ctx, change.source)
     async with ctx.write_lock:
         ctx.may_change()
-        if earlier := _repeated(ctx, caller, change):  # the first attempt may have finished in the meantime
+        if earlier := _earlier_response(
+            ctx, caller, change
+        ):  # the first attempt may have finished in the meantime
             return earlier
         txn, record = (
             transaction.Transaction(ctx, caller, change.digest),
@@ -137,14 +144,16 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
     proposal = await _propose(ctx, caller, change, document)
     if _depends_on_returning(ctx, proposal) and await returning.waited(ctx):
         proposal = await _propose(ctx, caller, change, document)
-    state, change_plan, way = ctx.state, proposal.plan, proposal.way
+    state, change_plan, migration = ctx.state, proposal.plan, proposal.way
     exposures = await planning.beside(
         document, functools.partial(secret_pins.root_warnings, state.expanded, proposal.document.document)
     )
     change_plan = msgspec.structs.replace(
         change_plan,
         warnings=(*change_plan.warnings, *guards.warnings(ctx, proposal), *exposures),
-        refusals=steps.standing(way, change_plan.refusals) if way and way.refusals else change_plan.refusals,
+        refusals=steps.standing(migration, change_plan.refusals)
+        if migration and migration.refusals
+        else change_plan.refusals,
     )
     is_possible = (change_plan.verdict == "direct" and proposal.merged is None) or bool(
         proposal.migration_steps
@@ -165,13 +174,15 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
         findings=proposal.document.warnings,
         left_out=content.left_out,
     )
-    if way is not None and proposal.migration_steps:
-        planned = await plan_pages.with_steps(ctx, planned, way, full=arguments.full)
+    if migration is not None and proposal.migration_steps:
+        planned = await plan_pages.with_steps(ctx, planned, migration, full=arguments.full)
     return msgspec.structs.replace(planned, text=_joined(planned.text, lines))
 
 
 def _opens_window(ctx: context.RequestContext, proposal: request.Proposal) -> bool:
-    """Return whether the request repeats the active document with `--now`, which ends the wait for the window."""
+    """Return whether the request reapplies the active document with `--now`. Such a request lets servers that are
+    waiting for their maintenance window restart immediately.
+    """
     running = ctx.state.latest_rollout.in_progress
     return (
         proposal.is_unchanged and proposal.request.options.at_once and (running is None or running.activated)
@@ -192,7 +203,7 @@ def _depends_on_returning(ctx: context.RequestContext, proposal: request.Proposa
 # --- deduplicate, resolve, plan ---------------------------------------------------------------------------------------
 
 
-def _repeated(
+def _earlier_response(
     ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest
 ) -> base.Applied | None:
     """Return the response to an earlier attempt of the same request. Raises `ReusedKeyError` if its content differs."""
@@ -203,7 +214,7 @@ def _repeated(
         and (record.request, record.author) == (caller.request, caller.name)
     ):
         if record.request_digest != change.digest:
-            raise idempotency.reused(f"it started {guards.describe(record)}")
+            raise idempotency.reused(f"the earlier request started {guards.describe(record)}")
         return _response(caller, record, ctx.state.rollout)
     if preparation := idempotency.preparation(ctx, caller, change.digest):
         return base.Applied(preparation.version, preparation.digest, "", unchanged=False)
@@ -265,14 +276,16 @@ async def _propose(
     )
     if not change_plan.refusals or merged is not None or change.prepare_only:
         return proposal
-    way = await engine.way_to(ctx, document.document, proposal.stranded, caller)
-    return msgspec.structs.replace(proposal, way=way)
+    migration = await engine.way_to(ctx, document.document, proposal.stranded, caller)
+    return msgspec.structs.replace(proposal, way=migration)
 
 
 def _may_merge(
     record: rollout_record.Record, change: request.ChangeRequest, requested: document_source.Prepared
 ) -> bool:
-    """Return whether the change can be made alongside a migration, or merely repeats the migration's goal."""
+    """Return whether a change may be merged into the migration in progress. That is allowed if the change resubmits
+    the migration's goal, or if it arrives between two steps and asks for no stages, window or confirmation.
+    """
     if record.migration is None or change.prepare_only or change.options.replace:
         return False
     is_between_steps = record.current is None and not record.awaits_confirmation
@@ -420,7 +433,10 @@ async def _abort_migration(
     """Treat a rollback to the start of the migration in progress, or to one of its steps, as an abort."""
     start = record.base.revision
     if 0 < change.source.revision < start:
-        raise guards.conflict(record, f", and revision {change.source.revision} is older than its start")
+        raise guards.conflict(
+            record,
+            f", and revision {change.source.revision} is older than revision {start}, from which the migration started",
+        )
     assert txn.caller is not None
     txn.detail = f"migration {record.id}: cancel"
     txn.save(await engine.revert(txn, record, f"aborted by {txn.caller.name}", engine.ABORTED))
@@ -463,6 +479,6 @@ def _warnings(txn: transaction.Transaction, proposal: request.Proposal) -> Itera
         deadline = dt.datetime.fromtimestamp(record.confirmation.until, dt.UTC)
         yield f"revision {record.version.revision} is reverted at {deadline:%H:%M:%S} UTC unless you run `tiercast confirm`"
     elif record.policy.window:
-        yield "the confirmation time also runs while servers wait for the maintenance window"
+        yield "the --confirm timer keeps running while servers wait for the maintenance window"
     elif sum(step.healthy_s for step in record.steps[:-1]) >= record.policy.confirm_s:
-        yield "the confirmation time ends before the last stage begins, so confirm while the stages are running"
+        yield "the --confirm timer expires before the last stage begins, so confirm while the stages are running"

@@ -48,7 +48,7 @@ class Revision(msgspec.Struct, frozen=True):
 
 
 class Transaction:
-    """Collects the writes of one action, and the state that results from them."""
+    """Collects the store writes of one rollout action, and the coordinator state that will result from them."""
 
     def __init__(
         self, ctx: context.RequestContext, caller: context.Caller | None, request_digest: str = ""
@@ -76,7 +76,9 @@ class Transaction:
         return signed_revision.sign_target(self.ctx.signer, target, record)
 
     def retarget(self, **changes: Any) -> None:  # noqa: ANN401 fields of a target
-        """Sign the next target, which differs from the current one in the given fields."""
+        """Sign a new target (the signed message that tells servers which revision to run), with the given fields
+        changed.
+        """
         content = self.state.content.take(self._signed_target(self.state.content.record, **changes))
         self.state = msgspec.structs.replace(self.state, content=content)
 
@@ -108,8 +110,9 @@ class Transaction:
         confirm_s: float = 0.0,
         window: objects.Window | None = None,
     ) -> None:
-        """Make a revision the active one. With `confirm_s`, each server reverts it after that time. With `window`,
-        each server starts it during its maintenance window.
+        """Make a revision the active one. If `confirm_s` is set, each server reverts the revision unless it is
+        confirmed within that many seconds. If `window` is set, each server waits for its maintenance window before
+        it starts the revision.
         """
         ctx, before, document = self.ctx, self.state, revision.document
         signed, _ = await self._store(revision)
@@ -139,7 +142,9 @@ class Transaction:
         self.detail = f"revision {record.revision}{self._trace}: {record.message}".removesuffix(": ")
 
     def unconfirmed(self, seconds: float) -> objects.Unconfirmed | None:
-        """Return the instruction that makes servers return to the currently active revision after `seconds`."""
+        """Return the `unconfirmed` field for the signed target, which makes servers revert to the currently active
+        revision after `seconds`. Return None if `seconds` is 0.
+        """
         active = objects.Pointer(self.state.version.revision, self.state.content.digest, len(self.state.body))
         return objects.Unconfirmed(active, seconds) if seconds else None
 
@@ -293,8 +298,8 @@ class Transaction:
 
 
 def _removes_entry(expanded: expansion.Expanded, caller: context.Caller) -> bool:
-    """Return whether the change stops the web role that carries the request. That role must deliver the response
-    before it stops.
+    """Return whether the change stops the web role through which the request arrived. If so, that role must deliver
+    the response before it stops.
     """
     through = caller.entry.through
     placed = None if through is None else expanded.roles.get(through.role)

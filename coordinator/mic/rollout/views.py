@@ -15,7 +15,10 @@ from coordinator.propagation import convergence
 
 STAGE_NAMES = 10  # servers that a stage lists by name
 WAITED_NAMES = 50  # servers that a migration lists as blocking it
-ACTIVATE = "activate it with `tiercast apply --prepared`, or withdraw it with `tiercast rollout abort`"
+SHOW_HISTORY = "run `tiercast history` to list the revisions"
+ACTIVATE = (
+    "activate the revision with `tiercast apply --prepared`, or withdraw it with `tiercast rollout abort`"
+)
 _UNFINISHED = {"running": State.RUNNING, "failed": State.STOPPED}
 """The state shown for a rollout whose revision is active while the servers have not converged on it."""
 
@@ -33,7 +36,8 @@ def selected(ctx: context.RequestContext, *, any_kind: bool) -> Record:
         )
         if staged is None:
             raise errors.NotFoundError(
-                "there has been no staged rollout", hint="tiercast apply FILES --stages 1,10%,rest"
+                "there has been no staged rollout",
+                hint="to start a staged rollout, run `tiercast apply FILES --stages 1,10%,rest`",
             )
         return staged
     if record is not None and record.in_progress:
@@ -50,7 +54,9 @@ def _from_history(ctx: context.RequestContext) -> Record:
     state, is_active = ctx.state, ctx.state.prepared is None
     revision = state.records.get(state.version.revision) if state.prepared is None else state.prepared.record
     if revision is None:
-        raise errors.NotFoundError("no revision is active", hint="tiercast status")
+        raise errors.NotFoundError(
+            "no revision is active", hint="run `tiercast status` to see the state of the system"
+        )
     version = names.Version(revision.generation, revision.revision)
     parent = names.Version(revision.generation, history.parent(ctx, revision.revision))
     step = rollout_record.Step(version, revision.digest, cohorts.REST, tuple(ctx.master.convergence.asked))
@@ -71,14 +77,16 @@ def _from_history(ctx: context.RequestContext) -> Record:
 
 
 def is_only_prepared(ctx: context.RequestContext, record: Record) -> bool:
-    """Return whether the record stands for a revision from `apply --prepare`, which the controller does not drive."""
+    """Return whether the record describes a revision that was distributed with `apply --prepare` and whose rollout
+    has not started.
+    """
     return record.in_progress and ctx.state.latest_rollout.in_progress is None
 
 
 def _outcome(ctx: context.RequestContext, record: Record) -> str:
-    """Return the state of the servers on a completed rollout's revision, such as converged or failed.
+    """Return how the servers fared with the revision of a completed rollout, for example `converged` or `failed`.
 
-    Return an empty string if the rollout is not done, or if its revision is not the active one.
+    Return an empty string if the rollout is not complete, or if its revision is not the active one.
     """
     if record.state is not State.DONE or record.version != ctx.state.version:
         return ""
@@ -94,8 +102,8 @@ def is_unfinished(ctx: context.RequestContext, record: Record) -> bool:
 async def look(
     ctx: context.RequestContext, _caller: context.Caller, request: stages.Look
 ) -> stages.StagesView:
-    """Return the current rollout as soon as the long-poll index exceeds the index in the request. Raises
-    `NotFoundError` if there is no rollout to report.
+    """Handle a long poll for the current rollout: wait until the state has changed since `request.index`, then
+    describe the rollout. Raises `NotFoundError` if there is no rollout to report.
     """
     await long_poll.until_above(ctx, request.index, request.wait_s)
     return view(ctx, selected(ctx, any_kind=request.any_kind), any_kind=request.any_kind)
@@ -170,7 +178,7 @@ def _stage(ctx: context.RequestContext, record: Record, index: int, state: State
 
 
 def _is_updated(known: convergence.Convergence, record: Record, server: names.ServerId) -> bool:
-    """Return whether a released server is starting the revision, or has reported that it runs the revision."""
+    """Return whether a server that was told to run the new revision is starting it or has reported that it runs it."""
     facts = known.facts[server]
     has_started = facts.ack is not None and facts.ack.version >= record.version
     return has_started or (bool(facts.links) and not known.defers(server))
@@ -179,8 +187,8 @@ def _is_updated(known: convergence.Convergence, record: Record, server: names.Se
 async def look_at_migration(
     ctx: context.RequestContext, _caller: context.Caller, request: migration.Look
 ) -> migration.MigrationView:
-    """Return the most recent migration as soon as the long-poll index exceeds the index in the request. Raises
-    `NotFoundError` if there has been no migration.
+    """Handle a long poll for the most recent migration: wait until the state has changed since `request.index`,
+    then describe the migration. Raises `NotFoundError` if there has been no migration.
     """
     await long_poll.until_above(ctx, request.index, request.wait_s)
     return await migration_view(ctx)
@@ -193,7 +201,8 @@ async def migration_view(ctx: context.RequestContext) -> migration.MigrationView
         record = rollout_summaries.from_migration(ctx.state.latest_rollout.summaries)
     if record is None or record.migration is None:
         raise errors.NotFoundError(
-            "there has been no migration", hint="`tiercast apply` starts one if a change needs several steps"
+            "there has been no migration",
+            hint="`tiercast apply` starts a migration if a change needs several steps",
         )
     progress, waiting = record.migration, _waiting(ctx, record)
     if documents is not None:
@@ -255,10 +264,12 @@ async def look_at_prepared(
     """
     prepared = ctx.state.prepared
     if prepared is None:
-        raise errors.NotFoundError("no revision is prepared", hint="tiercast apply --prepare FILES")
+        raise errors.NotFoundError(
+            "no revision is prepared", hint="to prepare a revision, run `tiercast apply --prepare FILES`"
+        )
     await prepare_status.ask(ctx, prepared)
     if ctx.state.prepared is not prepared:
         raise errors.NotFoundError(
-            f"revision {prepared.record.revision} is no longer prepared", hint="tiercast history"
+            f"revision {prepared.record.revision} is no longer prepared", hint=SHOW_HISTORY
         )
     return prepare_status.view(ctx, prepared)

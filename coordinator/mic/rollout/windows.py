@@ -1,6 +1,8 @@
-"""The coordinator's part in a maintenance window: the instruction for the servers, and the changes that cannot wait.
+"""Implements the coordinator's side of maintenance windows.
 
-Each server agent decides when its window is open. `decide` chooses the servers that the instruction holds back.
+The module builds the window settings that servers receive in the signed target, and rejects changes that cannot
+wait for a window. Each server agent decides on its own when its window is open. `decide` chooses the servers that
+must not restart yet.
 """
 
 from collections.abc import Iterator
@@ -18,7 +20,9 @@ from coordinator.support import wording
 
 
 def instruction(record: Record, hold: objects.Hold | None = None) -> objects.Window | None:
-    """Return the part of a target that makes servers wait for the window of a rollout, if the rollout has one."""
+    """Return the maintenance window settings that servers receive in the signed target, or None if the rollout has
+    no window. `hold` lists the servers that must not restart yet.
+    """
     policy = record.policy
     if not policy.window:
         return None
@@ -32,7 +36,7 @@ def instruction(record: Record, hold: objects.Hold | None = None) -> objects.Win
 
 
 def promoted(ctx: context.RequestContext) -> tuple[names.ServerName, ...]:
-    """Return the servers that run an active instance other than the first instance of its standby set."""
+    """Return the servers on which a standby has taken over as the active instance of its program."""
     states = ctx.component(failover.Board).instances
     servers = {
         instance.server
@@ -69,7 +73,9 @@ def awaited(ctx: context.RequestContext) -> str:
 
 
 def describe_opening(ctx: context.RequestContext) -> str:
-    """Return the line of a plan that names the servers whose wait `--now` ends, or an empty string if there are none."""
+    """Return the line of a plan that lists the servers which `--now` would restart outside their maintenance
+    window. Return an empty string if no server is waiting for a window.
+    """
     if not awaited(ctx):
         return ""
     listed = wording.listing(sorted(ctx.master.convergence.asked[server].name for server in left_over(ctx)))
@@ -91,11 +97,11 @@ async def turns(ctx: context.RequestContext, record: Record) -> dict[names.Serve
 
 
 def check(ctx: context.RequestContext, proposal: request.Proposal) -> None:
-    """Reject a change for which the servers cannot wait for their maintenance windows independently."""
+    """Reject a change with a maintenance window if its servers could not safely restart at different times."""
     if proposal.policy.window and (obstacle := next(_obstacles(ctx, proposal), "")):
         raise errors.RefusedError(
             f"the change cannot wait for a maintenance window: {obstacle}",
-            hint="apply it with --now at a suitable time",
+            hint="apply the change with --now at a suitable time",
         )
 
 

@@ -1,5 +1,5 @@
-"""The state of the rollout in progress that the coordinator keeps only in memory. A new coordinator computes this
-state again.
+"""Holds the timers and the wait reason of the rollout in progress. The coordinator keeps this state only in memory,
+so a new coordinator recomputes it after a failover.
 """
 
 import msgspec
@@ -19,7 +19,9 @@ class Waiting(msgspec.Struct, frozen=True):
 
 
 class Progress:
-    """Timers and the current wait. All times are monotonic, so setting the wall clock has no effect."""
+    """The timers of the rollout in progress, and what the rollout is waiting for. All times are monotonic, so
+    setting the wall clock has no effect.
+    """
 
     def __init__(self) -> None:
         self.activated_at: dict[names.RolloutId, float] = {}

@@ -89,7 +89,7 @@ class Step(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Confirmation(msgspec.Struct, frozen=True, array_like=True):
-    """The operator's confirmation that `--confirm` asks for."""
+    """The state and deadline of the confirmation that a rollout with `--confirm` requires."""
 
     state: str = "waiting"
     """The state of the confirmation: `waiting`, `confirmed` or `reverted`."""
@@ -99,7 +99,9 @@ class Confirmation(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Migration(msgspec.Struct, frozen=True, array_like=True):
-    """The progress of a change that needs several documents. `state.migrations` stores the documents at both ends."""
+    """The progress of a migration, which is a change that passes through intermediate documents. `state.migrations`
+    stores the migration's start and goal documents.
+    """
 
     goal: names.Digest
     before: names.Digest
@@ -178,7 +180,9 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_staged(self) -> bool:
-        """Whether the revision is distributed first and activated later."""
+        """Whether the rollout first distributes its revision to the servers, and activates the revision in a later
+        step.
+        """
         return any(step.preconditions for step in self.steps)
 
     @property
@@ -188,14 +192,16 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def restarts_together(self) -> bool:
-        """Whether the change cannot be rolled out in stages. In that case its servers must restart together, not
-        one after another, in a maintenance window.
+        """Whether all affected servers must restart at the same time in their maintenance window, because the
+        change cannot be rolled out in stages.
         """
         return self.is_staged and not self.steps[-1].is_gradual
 
     @property
     def is_replaceable(self) -> bool:
-        """Whether the revision is active and only waits for maintenance windows, so that another change may follow."""
+        """Whether a new change may take over from this rollout, because its revision is already active and the
+        servers are only waiting for their maintenance windows.
+        """
         is_guarded = self.policy.auto_revert or self.awaits_confirmation or self.migration is not None
         return self.state is State.RUNNING and self.activated and not (is_guarded or self.restarts_together)
 
@@ -205,12 +211,14 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
 
 def with_state(record: Record, state: State, reason: str = "") -> Record:
-    """Return the record in another state."""
+    """Return a copy of the rollout record with a new state and reason."""
     return msgspec.structs.replace(record, state=state, reason=reason, retried=False)
 
 
 def aborted(record: Record, reason: str) -> Record:
-    """Return the record of a rollout that has ended early. A pending confirmation can no longer be given."""
+    """Return a copy of the rollout record that is marked as aborted. If the rollout was awaiting confirmation, the
+    confirmation is marked as reverted.
+    """
     confirmation = Confirmation("reverted", record.confirmation.until) if record.confirmation else None
     if record.awaits_confirmation:
         record = msgspec.structs.replace(record, confirmation=confirmation)
@@ -224,7 +232,9 @@ def with_migration(record: Record, **changes: object) -> Record:
 
 
 def advanced(record: Record) -> Record:
-    """Return the record at its next step, paused if that step needs an operator's approval."""
+    """Return a copy of the rollout record that has moved on to its next step. The rollout is paused if that step
+    needs an operator's approval.
+    """
     record = msgspec.structs.replace(record, step=record.step + 1, retried=False)
     if record.current is not None and Precondition.APPROVAL in record.current.preconditions:
         reason = "all listed stages are healthy, and the remaining servers need your approval"

@@ -1,4 +1,6 @@
-"""Reads and writes the rollout record, together with its summaries and the documents of a migration."""
+"""Reads and writes the rollout record in the store, together with the summaries that older coordinators read and
+the documents of a migration in progress.
+"""
 
 from typing import TypeVar
 
@@ -43,7 +45,9 @@ class Latest(msgspec.Struct, frozen=True):
     def with_record(
         self, record: rollout_record.Record, documents: migrations.Documents | None = None
     ) -> "Latest":
-        """Return the state with another record. A migration keeps its documents unless new ones are given."""
+        """Return a copy with the rollout record replaced and the summaries updated. A migration in progress keeps
+        its documents unless new documents are given.
+        """
         is_migrating = record.in_progress and record.migration is not None
         documents = (documents or self.documents) if is_migrating else None
         return Latest(record, documents, rollout_summaries.updated(self.summaries, record))
@@ -53,7 +57,9 @@ STORED = msgspec.msgpack.Decoder(Stored)
 
 
 async def load(store: port.Store, target: objects.Target) -> Latest:
-    """Read the record, taking into account what coordinators of older releases have done since it was written."""
+    """Load the most recent rollout from the store. If an older coordinator has changed the rollout since the record
+    was written, update the record to match.
+    """
     staged = await _read(store, keys.STAGED, records.STAGED)
     trial = await _read(store, keys.TRIAL, records.TRIAL)
     migration = await _read(store, keys.MIGRATION, records.MIGRATION)
@@ -75,8 +81,8 @@ async def _read(store: port.Store, key: bytes, decoder: msgspec.msgpack.Decoder[
 
 
 def _reconciled(record: rollout_record.Record, target: objects.Target) -> rollout_record.Record:
-    """Adjust a rollout in progress to the signed target. An older coordinator that was unaware of the rollout may
-    have changed the target.
+    """Bring a stored rollout record up to date with the signed target. An older coordinator that did not know about
+    the rollout may have activated, replaced or withdrawn its revision.
     """
     is_prepared = target.prepared is not None and target.prepared.revision == record.version.revision
     if is_prepared or not record.steps or (record.current is None and not record.awaits_confirmation):
@@ -89,7 +95,9 @@ def _reconciled(record: rollout_record.Record, target: objects.Target) -> rollou
 
 
 def writes(before: Latest, after: Latest) -> tuple[commands.Operation, ...]:
-    """Return the operations that take the store from one state to the next."""
+    """Return the store operations that update the stored rollout record, summaries and migration documents from
+    `before` to `after`.
+    """
     if after is before or after.record is None:
         return ()
     values = {

@@ -1,8 +1,10 @@
-"""Converts between the rollout record and the three records that release 0.2.0 keeps instead.
+"""Converts between the rollout record and the three records that release 0.2.0 stores instead, here called
+summaries.
 
-The coordinator writes these summaries together with every rollout record, so that a coordinator of 0.2.0 can continue the
-rollout after a failover or a downgrade. A rollout that 0.2.0 cannot carry out is summarised as paused, with the reason.
-In the other direction, the summaries are the source of the record whenever 0.2.0 has changed them.
+The coordinator writes the summaries together with every rollout record, so that a 0.2.0 coordinator can continue
+the rollout after a failover or a downgrade. If 0.2.0 cannot carry out a rollout, the summary shows the rollout as
+paused and gives the reason. If a 0.2.0 coordinator has changed the summaries, the rollout record is rebuilt from
+them.
 """
 
 import hashlib
@@ -20,7 +22,7 @@ NEEDS_UPGRADE = (
 
 
 class Summaries(msgspec.Struct, frozen=True, array_like=True):
-    """The most recent rollout of each kind."""
+    """The most recent staged rollout, confirmation and migration, in the format that 0.2.0 coordinators read."""
 
     staged: records.Staged | None = None
     trial: records.Trial | None = None
@@ -32,8 +34,8 @@ class Summaries(msgspec.Struct, frozen=True, array_like=True):
 
 
 def updated(summaries: Summaries, record: Record) -> Summaries:
-    """Return the summaries, updated from the record. Only the summaries that apply to the record (staged rollout,
-    confirmation, migration) are replaced.
+    """Return the summaries for 0.2.0 coordinators, updated from a rollout record. There is one summary each for
+    stages, confirmations and migrations, and a summary is replaced only if the rollout uses that feature.
     """
     return Summaries(
         _staged(record) if record.is_staged else summaries.staged,
@@ -107,7 +109,9 @@ def _migration(record: Record) -> records.Migration | None:
 
 
 def imported(summaries: Summaries, active: names.Digest) -> Record | None:
-    """Return the record of the rollout in progress, or else of the most recent one. `active` is the active digest."""
+    """Rebuild a rollout record from the summaries that a 0.2.0 coordinator has written. Choose the rollout in
+    progress, or the most recent rollout if none is in progress. `active` is the digest of the active document.
+    """
     staged, trial, migration = (
         from_staged(summaries),
         from_trial(summaries, active),
@@ -125,7 +129,9 @@ def imported(summaries: Summaries, active: names.Digest) -> Record | None:
 
 
 def from_staged(summaries: Summaries) -> Record | None:
-    """Return the most recent staged rollout as a record."""
+    """Rebuild the record of the most recent staged rollout from its summary, or return None if there has been no
+    staged rollout.
+    """
     staged = summaries.staged
     if staged is None:
         return None
@@ -163,7 +169,9 @@ def from_staged(summaries: Summaries) -> Record | None:
 
 
 def from_trial(summaries: Summaries, digest: names.Digest) -> Record | None:
-    """Return the most recent rollout with `--confirm` as a record. The summary lacks the `digest` of its document."""
+    """Rebuild the record of the most recent rollout that used `--confirm` from its summary. The caller must supply
+    the document's `digest`, because the summary does not store it.
+    """
     trial = summaries.trial
     if trial is None:
         return None
@@ -185,7 +193,9 @@ def from_trial(summaries: Summaries, digest: names.Digest) -> Record | None:
 
 
 def from_migration(summaries: Summaries) -> Record | None:
-    """Return the most recent migration as a record."""
+    """Rebuild the rollout record of the most recent migration from its summary, or return None if there has been no
+    migration.
+    """
     head = summaries.migration
     if head is None:
         return None

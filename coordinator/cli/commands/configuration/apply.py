@@ -53,36 +53,36 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
     changes are made exactly or not at all. ID is a draft (d-7f3a) or an earlier revision (42).
     """
     console = session.current()
-    ways = {way: bool(given.pop(way)) for way in ("prepare", "prepared", "withdrawn")}
-    prepared.chosen(**ways, source=bool(source or draft))
-    rollout = rollout_options.fields(given, runs=not (ways["prepare"] or ways["withdrawn"]))
+    modes = {mode: bool(given.pop(mode)) for mode in ("prepare", "prepared", "withdrawn")}
+    prepared.chosen(**modes, source=bool(source or draft))
+    rollout = rollout_options.fields(given, runs=not (modes["prepare"] or modes["withdrawn"]))
     choice = msgspec.convert(given, review.Choice)
-    if ways["withdrawn"]:
+    if modes["withdrawn"]:
         review.must_be_able_to_ask(console, choice)
         return prepared.withdraw(console, choice.form, yes=choice.yes, dry_run=choice.dry_run)
     client = console.client()
-    source = (str(prepared.number(client)),) if ways["prepared"] else source
+    source = (str(prepared.number(client)),) if modes["prepared"] else source
     saved = None if draft else plan_file.read(source)
-    named = saved.source if saved else sources.named(source, draft)
+    document_source = saved.source if saved else sources.named(source, draft)
     review.must_be_able_to_ask(console, choice)
-    planned, verb = None, "prepare (nothing of it runs yet)" if ways["prepare"] else "apply"
-    whole = "" if saved else plan.whole(source or (draft,))
+    reviewed_plan, verb = None, "prepare (without running it yet)" if modes["prepare"] else "apply"
+    full_plan_command = "" if saved else plan.whole(source or (draft,))
     if saved is not None:
-        planned = saved.planned
+        reviewed_plan = saved.planned
         plan_file.check(saved, choice.if_revision)
-        rollout = rollout if ways["prepare"] else rollout_options.with_saved(rollout, saved.rollout)
-        if not choice.yes and not choice.dry_run and not review.agrees(console, planned, choice, verb):
+        rollout = rollout if modes["prepare"] else rollout_options.with_saved(rollout, saved.rollout)
+        if not choice.yes and not choice.dry_run and not review.agrees(console, reviewed_plan, choice, verb):
             return exits.Exit.OK
     elif not choice.yes and not choice.dry_run:
-        planned = review.planned_by(
-            client, named, rollout | ({"strand": choice.strand} if choice.strand else {})
+        reviewed_plan = review.planned_by(
+            client, document_source, rollout | ({"strand": choice.strand} if choice.strand else {})
         )
-        if not review.agrees(console, planned, choice, verb, whole):
+        if not review.agrees(console, reviewed_plan, choice, verb, full_plan_command):
             return exits.Exit.OK
     request = {
-        "source": named,
-        "if_revision": choice.if_revision or (planned.base.revision if planned else 0),
-        "if_generation": planned.base.generation if planned and not choice.if_revision else 0,
+        "source": document_source,
+        "if_revision": choice.if_revision or (reviewed_plan.base.revision if reviewed_plan else 0),
+        "if_generation": reviewed_plan.base.generation if reviewed_plan and not choice.if_revision else 0,
         "if_digest": saved.digest if saved else "",
         "if_base_digest": saved.base_digest if saved else "",
         "message": choice.message,
@@ -90,16 +90,20 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
         "allow_removals": choice.removing,
         **rollout,
     }
-    if not ways["prepare"]:
-        request |= in_steps.fields(planned, choice.step, choice.strand)
+    if not modes["prepare"]:
+        request |= in_steps.fields(reviewed_plan, choice.step, choice.strand)
     if saved is not None and saved.verdict == plan_file.STEPS:
         request.setdefault("steps", in_steps.ALL)
     sender = change.Change(
-        console, client, choice, whole if choice.dry_run or ways["prepare"] else change.SINCE, planned
+        console,
+        client,
+        choice,
+        full_plan_command if choice.dry_run or modes["prepare"] else change.SINCE,
+        reviewed_plan,
     )
-    if ways["prepare"]:
-        return sender.prepare(request, named)
-    return sender.carry_out(f"{api_client.CFG}/apply", request, named)
+    if modes["prepare"]:
+        return sender.prepare(request, document_source)
+    return sender.carry_out(f"{api_client.CFG}/apply", request, document_source)
 
 
 @click.command(
@@ -132,14 +136,14 @@ def rollback(to: int | None, replace: bool, **given: Any) -> int:  # noqa: ANN40
     choice = msgspec.convert(given, review.Choice)
     review.must_be_able_to_ask(console, choice)
     client = console.client()
-    active, before = _active_and(console, client, to)
-    whole = f"tiercast diff {active.version.revision} {before} --full"
+    active, before = _find_rollback_target(console, client, to)
+    full_plan_command = f"tiercast diff {active.version.revision} {before} --full"
     if choice.allow_removals is None:  # going back to a revision that already ran is not a forgotten file
         choice = msgspec.structs.replace(choice, allow_removals=removal_guard.UNGUARDED)
-    planned = None
+    reviewed_plan = None
     if not choice.yes and not choice.dry_run:
-        planned = review.planned_by(client, sources.Named(revision=before), {"at_once": True})
-        if not review.agrees(console, planned, choice, "apply", whole):
+        reviewed_plan = review.planned_by(client, sources.Named(revision=before), {"at_once": True})
+        if not review.agrees(console, reviewed_plan, choice, "apply", full_plan_command):
             return exits.Exit.OK
     request = {
         "to": before,
@@ -149,14 +153,14 @@ def rollback(to: int | None, replace: bool, **given: Any) -> int:  # noqa: ANN40
         "dry_run": choice.dry_run,
         "allow_removals": choice.removing,
     }
-    request |= in_steps.fields(planned, choice.step, choice.strand)
+    request |= in_steps.fields(reviewed_plan, choice.step, choice.strand)
     request |= {"replace": True} if replace else {}
-    return change.Rollback(console, client, choice, whole, planned).carry_out(
+    return change.Rollback(console, client, choice, full_plan_command, reviewed_plan).carry_out(
         f"{api_client.CFG}/rollback", request, sources.Named(revision=before)
     )
 
 
-def _active_and(
+def _find_rollback_target(
     console: session.Session, client: api_client.Client, to: int | None
 ) -> tuple[base.RevisionView, int]:
     """Return the active revision and the number of the revision to roll back to. The rollback request names its
@@ -165,25 +169,31 @@ def _active_and(
     answer = client.call(api_client.Ask(path=f"{api_client.CFG}/revisions?limit=50")).as_(base.HistoryView)
     active = next((revision for revision in answer.revisions if revision.state == "active"), None)
     if active is None:
-        raise errors.NotFoundError("no revision is active", hint="tiercast history")
+        raise errors.NotFoundError(
+            "no revision is active", hint="run `tiercast history` to list the revisions"
+        )
     before = answer.back if to is None else to
     if not before:
-        raise errors.NotFoundError("there is no revision before the active one", hint="name one: --to N")
-    console.message(_back(answer.revisions, active, before, chosen=to is None))
+        raise errors.NotFoundError(
+            "there is no revision before the active one", hint="choose the revision to restore with `--to N`"
+        )
+    console.message(_describe_rollback(answer.revisions, active, before, chosen=to is None))
     return active, before
 
 
-def _back(
+def _describe_rollback(
     revisions: Sequence[base.RevisionView], active: base.RevisionView, before: int, *, chosen: bool
 ) -> str:
     """Describe the revision to roll back to, the result of its rollout, and the revisions that are skipped."""
-    ended = {revision.version.revision: revision.outcome or "unknown" for revision in revisions}
-    line = f"rolling back to revision {before} ({ended.get(before, 'unknown')})"
+    outcomes = {revision.version.revision: revision.outcome or "unknown" for revision in revisions}
+    line = f"rolling back to revision {before} ({outcomes.get(before, 'unknown')})"
     good = (revision for revision in revisions if revision.outcome in {"converged", "reached"})
     same = {
         revision.version.revision: "the same document"
         for revision in good
         if revision.digest == active.digest
     }
-    passed = [f"{n} ({why})" for n, why in (ended | same).items() if before < n < active.version.revision]
-    return f"{line}; skipped: {', '.join(passed)}" if chosen and passed else line
+    skipped = [
+        f"{n} ({reason})" for n, reason in (outcomes | same).items() if before < n < active.version.revision
+    ]
+    return f"{line}; skipped: {', '.join(skipped)}" if chosen and skipped else line

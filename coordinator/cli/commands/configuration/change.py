@@ -33,9 +33,11 @@ SINCE = "tiercast diff --full"
 """The command that compares the active revision with the previous one."""
 ABORT = "tiercast rollout abort"
 """The command that undoes a failed rollout. Unlike a rollback, it also restores the previous values of secrets."""
-_AGAIN = frozenset({"unknown_outcome", "unreachable", "lost", "no_coordinator", "no_quorum", "busy"})
+_RETRYABLE_CODES = frozenset(
+    {"unknown_outcome", "unreachable", "lost", "no_coordinator", "no_quorum", "busy"}
+)
 
-_UNSAID = {
+_OMITTABLE_FIELDS = {
     "allow_removals": (removal_guard.NO_SITE, removal_guard.UNSAID, removal_guard.UNGUARDED),
     "at_once": (True,),
 }
@@ -44,15 +46,15 @@ have one of these values.
 """
 
 
-def _for_an_older_system(ask: api_client.Ask, refused: errors.TiercastError) -> api_client.Ask | None:
+def _without_unknown_field(ask: api_client.Ask, refused: errors.TiercastError) -> api_client.Ask | None:
     """Return the request without the field that an older coordinator rejected as unknown. Return None if the
     error has another cause, or if omitting the field would change the request's meaning.
     """
     field = api_client.unknown_field(refused)
-    if field is None or field not in _UNSAID:
+    if field is None or field not in _OMITTABLE_FIELDS:
         return None
     request = msgspec.json.decode(ask.body)
-    if request.pop(field, None) not in _UNSAID[field]:
+    if request.pop(field, None) not in _OMITTABLE_FIELDS[field]:
         return None
     return msgspec.structs.replace(ask, body=msgspec.json.encode(request))
 
@@ -98,13 +100,15 @@ class Change:
         named: sources.Named,
         done: Callable[[], None] = lambda: None,
     ) -> int:
-        """Send the request and return the exit code. `done` is called once the coordinator has accepted it."""
+        """Send a change request, wait for its rollout, and return the command's exit code. `done` is called as soon
+        as the coordinator has accepted the request.
+        """
         try:
             answer = self.send(path, request, named)
         except errors.TiercastError as refused:
             if "steps" in request or not in_steps.is_refusal(refused):
                 raise
-            answer = self._in_steps(path, request, named, refused)
+            answer = self._retry_as_migration(path, request, named, refused)
         applied = answer.as_(base.Applied)
         done()
         return self.follow(answer, applied)
@@ -112,7 +116,7 @@ class Change:
     def send(self, path: str, request: dict[str, Any], named: sources.Named) -> api_client.Answer:
         """Send a request, and repeat it if the response is lost."""
         self._confirm_s = request.get("confirm_s", 0.0)
-        return self._sent(
+        return self._send_with_retries(
             api_client.post(path, msgspec.json.encode(request), self._console.random.token(16)), named
         )
 
@@ -125,48 +129,52 @@ class Change:
         if page:
             plan_text.tell(self._console, page, applied.left_out, self._whole)
         if not self._confirm_s or applied.unchanged or self._choice.dry_run:
-            return self._followed(answer, applied)
+            return self._wait_for_change(answer, applied)
         allowed = durations.written(self._confirm_s)
         self._console.message(
             f"the change is reverted unless you run `tiercast rollout confirm` within {allowed}"
         )
-        code = self._followed(answer, applied)
+        code = self._wait_for_change(answer, applied)
         if code == exits.Exit.OK and self._choice.level is not rollout_wait.Level.NONE:
             self._console.message("to keep the change, run `tiercast rollout confirm`")
         return code
 
-    def _followed(self, answer: api_client.Answer, applied: base.Applied) -> int:
-        """Wait for whatever the change has started."""
+    def _wait_for_change(self, answer: api_client.Answer, applied: base.Applied) -> int:
+        """Wait for the migration, staged rollout or plain rollout that the change has started, and return the exit
+        code.
+        """
         if applied.migration and not self._choice.dry_run:
-            return self._migrating(answer, applied)
+            return self._wait_for_migration(answer, applied)
         if applied.staged or (applied.auto_revert and not self._choice.dry_run):
-            return self._staged(answer, applied)
+            return self._wait_for_stages(answer, applied)
         if applied.unchanged:
             return self._unchanged(answer, applied)
         if self._choice.dry_run:
-            return self._without(answer, "dry run: nothing was changed")
+            return self._report_without_waiting(answer, "dry run: nothing was changed")
         self._console.message(f"revision {applied.version.revision} is active; rollout {applied.rollout}")
         if self._choice.level is rollout_wait.Level.NONE:
-            return self._without(answer, f"started: rollout {applied.rollout}")
-        return self._awaited(answer, applied)
+            return self._report_without_waiting(answer, f"started: rollout {applied.rollout}")
+        return self._wait_for_rollout(answer, applied)
 
-    def _in_steps(
-        self, path: str, request: dict[str, Any], named: sources.Named, refused: errors.TiercastError
+    def _retry_as_migration(
+        self, path: str, request: dict[str, Any], source: sources.Named, refused: errors.TiercastError
     ) -> api_client.Answer:
-        """Send a rejected change again as a migration. Raises `refused` if no migration can make the change."""
-        planned = review.planned_by(self._client, named, {"replace": True} if request.get("replace") else {})
+        """Resubmit a rejected change as a migration. If no migration can make the change, raise the original error,
+        `refused`.
+        """
+        planned = review.planned_by(self._client, source, {"replace": True} if request.get("replace") else {})
         if not planned.steps:
             raise refused
         if self._choice.yes:
             in_steps.check(planned)
         request = {**request, **in_steps.fields(planned, None, ())}
-        return self.send(path, request, named)
+        return self.send(path, request, source)
 
-    def _migrating(self, answer: api_client.Answer, applied: base.Applied) -> int:
+    def _wait_for_migration(self, answer: api_client.Answer, applied: base.Applied) -> int:
         """Wait for a migration."""
         self._console.message(f"migration {applied.migration} is in progress")
         if self._choice.level is rollout_wait.Level.NONE:
-            return self._without(answer, f"started: migration {applied.migration}")
+            return self._report_without_waiting(answer, f"started: migration {applied.migration}")
         waiter = migration_wait.Waiter(self._console, self._client, applied.migration, applied.version)
         self._began = self._console.clock.monotonic()
         waited = waiter.wait(self._choice.level, self._choice.timeout)
@@ -179,14 +187,14 @@ class Change:
         self._print(answer.body, b"null" if rollout is None else rollout.body, line, waited.body)
         return waited.exit
 
-    def _staged(self, answer: api_client.Answer, applied: base.Applied) -> int:
+    def _wait_for_stages(self, answer: api_client.Answer, applied: base.Applied) -> int:
         """Wait for the stages, and then for the remaining servers."""
         revision, choice, clock = applied.version.revision, self._choice, self._console.clock
         kind = "staged rollout" if applied.staged else "rollout"
         action = "joined the" if applied.unchanged else "started a"
         self._console.message(f"{action} {kind} of revision {revision}; follow it with `tiercast rollout`")
         if choice.level is rollout_wait.Level.NONE or choice.dry_run:
-            return self._without(answer, f"started: {kind} of revision {revision}")
+            return self._report_without_waiting(answer, f"started: {kind} of revision {revision}")
         self._began = clock.monotonic()
         deadline = self._began + choice.timeout
         waiter = stages_wait.Waiter(self._console, self._client, revision, any_kind=applied.auto_revert)
@@ -197,7 +205,9 @@ class Change:
         if applied.unchanged:  # the command has joined a rollout that began earlier
             self._began = min(self._began, clock.monotonic() - (clock.wall() - waiter.started))
         remaining_s = max(1.0, deadline - clock.monotonic())
-        return self._awaited(answer, msgspec.structs.replace(applied, rollout=rollout), timeout_s=remaining_s)
+        return self._wait_for_rollout(
+            answer, msgspec.structs.replace(applied, rollout=rollout), timeout_s=remaining_s
+        )
 
     def _unchanged(self, answer: api_client.Answer, applied: base.Applied) -> int:
         """Handle an apply that changed nothing, because the active revision already has the submitted document.
@@ -206,24 +216,24 @@ class Change:
         line = f"unchanged: revision {applied.version.revision} already has this document"
         waits = self._choice.level is not rollout_wait.Level.NONE and not self._console.compatible
         if self._choice.dry_run or not waits or not applied.rollout:
-            return self._without(answer, line)
-        return self._awaited(answer, applied, f"{line}; ")
+            return self._report_without_waiting(answer, line)
+        return self._wait_for_rollout(answer, applied, f"{line}; ")
 
     def prepare(self, request: dict[str, Any], named: sources.Named) -> int:
         """Distribute the revision, and wait until the servers have checked it."""
         ask = api_client.post(
             f"{api_client.CFG}/prepare", msgspec.json.encode(request), self._console.random.token(16)
         )
-        answer = self._sent(ask, named)
+        answer = self._send_with_retries(ask, named)
         report = answer.as_(apitypes_prepare.Prepared)
         if report.plan_text and (self._choice.dry_run or self._choice.yes):
             plan_text.tell(self._console, report.plan_text, report.left_out, self._whole)
         if report.unchanged and report.version == report.base:
-            return self._unshipped(
+            return self._report_not_prepared(
                 answer, f"unchanged: revision {report.version.revision} already has this document"
             )
         if self._choice.dry_run:
-            return self._unshipped(answer, "dry run: nothing was changed")
+            return self._report_not_prepared(answer, "dry run: nothing was changed")
         already = " already" if report.unchanged else ""
         self._console.message(
             f"revision {report.version.revision} is{already} prepared; no server runs it yet"
@@ -231,43 +241,41 @@ class Change:
         waiter = prepared.Waiter(self._console, self._client, answer, self._choice.form)
         return waiter.wait(self._choice.level, self._choice.timeout)
 
-    def _unshipped(self, answer: api_client.Answer, line: str) -> int:
+    def _report_not_prepared(self, answer: api_client.Answer, line: str) -> int:
         """Print the response to a request that prepared no revision."""
         printing.say_structured(self._console, self._choice.form, prepared.whole(answer.body, b"null"))
         self._console.message(line)
         return exits.Exit.OK
 
-    def _sent(self, ask: api_client.Ask, named: sources.Named) -> api_client.Answer:
+    def _send_with_retries(self, ask: api_client.Ask, source: sources.Named) -> api_client.Answer:
         if trace := self._console.environment.get(TRACEPARENT, ""):
             ask = msgspec.structs.replace(ask, headers={**ask.headers, trace_context.HEADER: trace})
         end = self._console.clock.monotonic() + AGAIN_S
         lost: errors.TiercastError | None = None
         while True:
             try:
-                return plan.judged(self._client, ask, named)
+                return plan.judged(self._client, ask, source)
             except errors.TiercastError as error:
                 code = api_client.code_of(error)
-                if (plain := _for_an_older_system(ask, error)) is not None:
+                if (plain := _without_unknown_field(ask, error)) is not None:
                     ask = plain
                     continue
                 lost = error if code == "unknown_outcome" else lost
-                if lost is None or code not in _AGAIN:
+                if lost is None or code not in _RETRYABLE_CODES:
                     if api_client.unknown_field(error) is not None:
-                        error.hint = (
-                            f"the coordinator runs an older version; omit that option, or {api_client.OLDER}"
-                        )
+                        error.hint = f"the coordinator runs an older version; omit the option that it does not know, or {api_client.OLDER}"
                     raise
                 if self._console.clock.monotonic() >= end:
                     raise lost from None
                 self._console.progress(polling.retrying(self._client, error))
                 self._console.sleep(AGAIN_PAUSE_S)
 
-    def _without(self, answer: api_client.Answer, line: str) -> int:
+    def _report_without_waiting(self, answer: api_client.Answer, line: str) -> int:
         """Print the result of a change without waiting for its rollout."""
         self._print(answer.body, b"null", line)
         return exits.Exit.OK
 
-    def _awaited(
+    def _wait_for_rollout(
         self,
         answer: api_client.Answer,
         applied: base.Applied,
@@ -279,14 +287,14 @@ class Change:
         line = (
             self._closing(waited.view)
             if waited.view
-            else f"no answer about rollout {applied.rollout} in time"
+            else f"timed out before the coordinator reported the state of rollout {applied.rollout}"
         )
         self._print(answer.body, waited.body, before + line)
         if waited.view and (ways_on := rollouts.ways_on(waited.view, self.undo)):
             self._console.message(f"  hint: {ways_on}")
         if waited.exit is exits.Exit.TIMED_OUT:
             self._console.message(
-                f"still running; the rollout continues: tiercast status {applied.rollout} -w"
+                f"the rollout is still running; follow it with `tiercast status {applied.rollout} -w`"
             )
         return waited.exit
 
@@ -303,8 +311,8 @@ class Change:
 
 
 class Rollback(Change):
-    """A change that restores an earlier document. It changes nothing if the only changes since that document were
-    rotations of secrets.
+    """Sends a rollback and waits for its rollout. A rollback changes nothing if only secrets have been rotated
+    since the revision that it restores.
     """
 
     def _unchanged(self, answer: api_client.Answer, applied: base.Applied) -> int:

@@ -16,12 +16,12 @@ from coordinator.host import revision_number
     type=revision_number.Revision(),
     default=None,
     metavar="N",
-    help="Confirm only if revision N is the one that is waiting.",
+    help="Confirm only if revision N is the revision that awaits confirmation.",
 )
 @options.system
 @printing.output("table", "json", "yaml")
 def confirm(revision: int | None, form: str) -> int:
-    """Keep a change that was applied with `apply --confirm`.
+    """Confirm a change that was applied with `apply --confirm`, so that it is not reverted.
 
     After the deadline, the command changes nothing and exits with code 4.
     """

@@ -29,7 +29,7 @@ ACTIVE = "active"
     )
 )
 @click.argument("words", nargs=-1, metavar="[A] [B or FILES]", shell_complete=completion.revisions)
-@click.option("--full", is_flag=True, help="List everything, not only the first items.")
+@click.option("--full", is_flag=True, help="List all differences instead of shortening long lists.")
 @click.option("--detailed-exitcode", is_flag=True, help="Exit with code 2 if there are differences.")
 @options.system
 @printing.output("table", "json", "yaml")
@@ -65,7 +65,7 @@ def _sides(client: api_client.Client, words: Sequence[str]) -> tuple[sources.Nam
     """Return the sources of the old and the new document. An empty source stands for the active revision."""
     active = sources.Named()
     if not words:
-        return sources.Named(revision=_before(client)), active
+        return sources.Named(revision=_previous_revision(client)), active
     first, rest = words[0], words[1:]
     if len(words) == 2 and all(map(_is_document, words)):
         return sources.named(words[:1]), sources.named(rest)
@@ -94,7 +94,7 @@ def _source(word: str) -> sources.Named:
     return sources.Named() if word == ACTIVE else sources.named((word,))
 
 
-def _before(client: api_client.Client) -> int:
+def _previous_revision(client: api_client.Client) -> int:
     """Return the revision that the active one replaced."""
     view = client.call(api_client.Ask(path=f"{api_client.CFG}/revisions?limit=50")).as_(base.HistoryView)
     active = next((item for item in view.revisions if item.state == "active"), None)
@@ -104,6 +104,6 @@ def _before(client: api_client.Client) -> int:
     if not older:
         raise errors.NotFoundError(
             "there is no revision before the active one",
-            hint="name a revision; `tiercast history` lists them",
+            hint="pass the revision to compare with; run `tiercast history` to list the revisions",
         )
     return older[0]

@@ -1,4 +1,6 @@
-"""The commands `validate`, `compile`, `fmt` and `schema`, which need no server, and `upload`."""
+"""The commands that work on document files. `validate`, `compile`, `fmt` and `schema` run offline, and `upload`
+saves a draft on the coordinator.
+"""
 
 import click
 import msgspec
@@ -154,7 +156,7 @@ def _report_upload(console: session.Session, uploaded: base.Uploaded, texts: dic
     if uploaded.findings:
         console.message(findings.lines(uploaded.findings, texts))
     if uploaded.valid:
-        console.message(f"to see what it would change, run: tiercast plan {uploaded.draft}")
+        console.message(f"to see what the draft would change, run `tiercast plan {uploaded.draft}`")
     else:
         console.message(
             f"{findings.summary(uploaded.findings)}; the draft was saved, but it cannot be applied"

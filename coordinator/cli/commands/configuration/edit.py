@@ -50,7 +50,7 @@ def edit(**given: Any) -> int:  # noqa: ANN401 click's options, each typed where
     assert active.revision is not None, "one is active"
     texts = Texts(console, _files(active))
     try:
-        return _edited(console, client, choice, (active.revision, texts), rollout)
+        return _edit_until_done(console, client, choice, (active.revision, texts), rollout)
     except (errors.TiercastError, KeyboardInterrupt):
         if not texts.changed:
             texts.remove()
@@ -69,7 +69,7 @@ def _files(active: base.Shown) -> Sequence[sources.File]:
     return tuple(sources.File(file.name, file.text) for file in active.files)
 
 
-def _edited(
+def _edit_until_done(
     console: session.Session,
     client: api_client.Client,
     choice: review.Choice,
@@ -90,9 +90,9 @@ def _edited(
             return exits.Exit.OK
         if rejection is not None and texts.files == before:
             raise rejection
-        named = sources.Named(files=texts.files)
+        source = sources.Named(files=texts.files)
         try:
-            planned = review.planned_by(client, named, rollout)
+            planned = review.planned_by(client, source, rollout)
         except findings.InvalidError as invalid:
             console.message(findings.lines(invalid.findings, invalid.texts))
             rejection = invalid
@@ -100,7 +100,7 @@ def _edited(
         if planned.base != active.version:
             raise errors.ConflictError(
                 f"the active revision changed from {active.version} to {planned.base} while you were editing",
-                hint=f"see what changed: tiercast diff {active.version.revision} {planned.base.revision}",
+                hint=f"run `tiercast diff {active.version.revision} {planned.base.revision}` to see what changed",
             )
         has_new_source = any(finding.rule == "S01" for finding in planned.findings)
         if planned.verdict == "unchanged" and not has_new_source:
@@ -111,10 +111,10 @@ def _edited(
         if not choice.yes and not review.agrees(console, planned, choice):
             console.message(f"your text is saved in {texts.folder}")
             return exits.Exit.OK
-        return _applied(console, client, choice, (active, texts), planned, rollout)
+        return _apply_edit(console, client, choice, (active, texts), planned, rollout)
 
 
-def _applied(
+def _apply_edit(
     console: session.Session,
     client: api_client.Client,
     choice: review.Choice,
@@ -123,9 +123,9 @@ def _applied(
     rollout: dict[str, Any],
 ) -> int:
     active, texts = fetched
-    named = sources.Named(files=texts.files)
+    source = sources.Named(files=texts.files)
     request = {
-        "source": named,
+        "source": source,
         "if_revision": active.version.revision,
         "if_generation": active.version.generation,
         "if_base_digest": active.digest,
@@ -136,4 +136,4 @@ def _applied(
     if not choice.yes:
         request |= in_steps.fields(planned, choice.step, choice.strand)
     sender = change.Change(console, client, choice, change.SINCE, planned)
-    return sender.carry_out(f"{api_client.CFG}/apply", request, named, texts.remove)
+    return sender.carry_out(f"{api_client.CFG}/apply", request, source, texts.remove)

@@ -47,7 +47,7 @@ def fields(planned: base.Planned | None, step: int | None, strand: tuple[str, ..
 
 
 def question(planned: base.Planned, step: int | None) -> str:
-    """Return the action that the user is asked to confirm."""
+    """Return the wording for a migration's confirmation prompt, such as `take these 3 steps`."""
     many = len(planned.steps)
     if step is not None and step < many:
         return (
@@ -63,7 +63,7 @@ def check(planned: base.Planned) -> None:
     offline = dict.fromkeys(server for step in planned.steps for server in step.waits_for)
     final = next((step.final for step in planned.steps if step.final), "")
     count = len(planned.steps)
-    hint = f"to start it anyway, add --step {count}"
+    hint = f"to start the migration anyway, add --step {count}"
     if offline:  # an action, such as copying the store, cannot do without its servers
         skippable = next(
             (server for step in planned.steps if not step.action for server in step.waits_for), ""

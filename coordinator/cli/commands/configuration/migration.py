@@ -49,21 +49,21 @@ def _say(console: session.Session, form: str, body: bytes, view: apitypes_migrat
     console.say(structured or "\n".join(migrations.page(view, console.clock.wall())))
 
 
-def _steering(act: str, text: str) -> click.Command:
-    """Add the command that applies one action to the migration."""
+def _add_action_command(act: str, text: str) -> click.Command:
+    """Register a subcommand of `tiercast migration` that sends the action `act`. `text` is its help text."""
 
     @migration.command(act, help=text, epilog=options.examples(f"tiercast migration {act}"))
     @options.system
     @printing.output("table", "json", "yaml")
     def steer(form: str) -> int:
-        return _sent(act, form)
+        return _send_action(act, form)
 
     return steer
 
 
-pause = _steering("pause", "Pause the migration before its next step.")
-resume = _steering("resume", "Continue a paused migration.")
-retry = _steering("retry", "Continue a migration after you have fixed what blocked it.")
+pause = _add_action_command("pause", "Pause the migration before its next step.")
+resume = _add_action_command("resume", "Continue a paused migration.")
+retry = _add_action_command("retry", "Continue a migration after you have fixed what blocked it.")
 
 
 @migration.command(epilog=options.examples("tiercast migration cancel"))
@@ -79,10 +79,10 @@ def cancel(form: str, *, yes: bool) -> int:
         if not console.confirmed(f"return to revision {view.base.revision}?"):
             console.message("nothing was changed")
             return exits.Exit.OK
-    return _sent("cancel", form)
+    return _send_action("cancel", form)
 
 
-def _sent(act: str, form: str) -> int:
+def _send_action(act: str, form: str) -> int:
     console = session.current()
     path = f"{migration_wait.PATH}/{urllib.parse.quote(act)}"
     answer = console.client().call(api_client.post(path, b"{}", console.random.token(16)))

@@ -30,7 +30,7 @@ from coordinator.cli.output import findings, plan_text, printing
     metavar="PLAN",
     help="Write the plan to a file; `tiercast apply PLAN` makes exactly these changes.",
 )
-@click.option("--full", is_flag=True, help="List everything, not only the first items.")
+@click.option("--full", is_flag=True, help="List all changes instead of shortening long lists.")
 @click.option(
     "--offline",
     multiple=True,
@@ -56,8 +56,8 @@ def plan(source: tuple[str, ...], offline: tuple[str, ...], out: str, **given: A
                 "an offline plan cannot be saved for `tiercast apply`", hint="omit --offline or --out"
             )
         return _offline(console, source, offline, wanted)
-    named = sources.named(source)
-    answer = requested(console.client(), named, {"full": wanted.full, **rollout})
+    document_source = sources.named(source)
+    answer = requested(console.client(), document_source, {"full": wanted.full, **rollout})
     planned = answer.as_(base.Planned)
     structured = printing.structured(wanted.form, answer.body)
     if structured is not None:
@@ -65,9 +65,9 @@ def plan(source: tuple[str, ...], offline: tuple[str, ...], out: str, **given: A
     else:
         plan_text.say(console, planned.text, planned.left_out, "" if wanted.full else whole(source))
     if planned.findings:
-        console.message(findings.lines(planned.findings, named.texts))
+        console.message(findings.lines(planned.findings, document_source.texts))
     if out:
-        plan_file.write(out, plan_file.saved(planned, named, rollout_options.to_save(rollout)))
+        plan_file.write(out, plan_file.saved(planned, document_source, rollout_options.to_save(rollout)))
     if planned.steps or planned.verdict not in {"unchanged", "refused"}:
         line = (
             f"{shlex.join(source)} --if-revision {planned.base.revision}{rollout_options.as_typed(rollout)}"

@@ -26,30 +26,32 @@ def show(
 
     `again` is the command that prints the full plan, or an empty string if the full plan was requested.
     """
-    known, (base, source) = shown.catalogue(), documents
+    catalogue, (base, source) = shown.catalogue(), documents
     old = _document(reading.read(sources.read(tuple(base))))
-    target = reading.check(sources.read(tuple(source)), known)
+    target = reading.check(sources.read(tuple(source)), catalogue)
     new = equivalence.kept(old, _document(target), target.texts.values())
     today = dt.datetime.fromtimestamp(shown.clock.wall(), dt.UTC).date()
-    made = transition.plan([transition.Live(None, old)], new, known, today=today)
-    way = offline.way(old, new, known, today) if made.verdict == "refused" else None
-    if way is not None and way.refusals:
-        made, way = offline.refused(made, way), None
-    data = excerpt.of_plan(made, rendering.UNBOUNDED)
-    if way is not None:
-        listed = listed_steps.listed(way, full=True)
+    change_plan = transition.plan([transition.Live(None, old)], new, catalogue, today=today)
+    migration = offline.way(old, new, catalogue, today) if change_plan.verdict == "refused" else None
+    if migration is not None and migration.refusals:
+        change_plan, migration = offline.refused(change_plan, migration), None
+    data = excerpt.of_plan(change_plan, rendering.UNBOUNDED)
+    if migration is not None:
+        listed = listed_steps.listed(migration, full=True)
         data = msgspec.Raw(msgspec.json.encode({**msgspec.json.decode(data), "steps": listed}))
     structured = printing.structured(form, data)
     if structured is not None:
         shown.say(structured)
-        return made.verdict if way is None else STEPS
+        return change_plan.verdict if migration is None else STEPS
     page = (
-        rendering.plan_page(made, full=not again) if way is None else way_rendering.page(way, full=not again)
+        rendering.plan_page(change_plan, full=not again)
+        if migration is None
+        else way_rendering.page(migration, full=not again)
     )
     plan_text.say(shown, page.text, page.left_out, again)
-    if way is not None:
+    if migration is not None:
         shown.message(offline.SUPPOSED)
-    return made.verdict if way is None else STEPS
+    return change_plan.verdict if migration is None else STEPS
 
 
 def _document(read: reading.Reading) -> model.Document:

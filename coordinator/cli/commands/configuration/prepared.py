@@ -50,7 +50,9 @@ def withdraw(console: session.Session, form: str, *, yes: bool, dry_run: bool) -
 
 
 def whole(prepared: bytes, view: bytes) -> bytes:
-    """Combine the response that prepared a revision and the response with its progress into one JSON object."""
+    """Build the JSON output of `apply --prepare` from two API responses: the result of the prepare request, and the
+    servers' progress.
+    """
     return msgspec.json.encode({"prepared": msgspec.Raw(prepared), "view": msgspec.Raw(view)})
 
 
@@ -68,32 +70,36 @@ class Waiter:
         self._form = form
 
     def wait(self, level: rollout_wait.Level, timeout_s: float) -> int:
-        """Wait for the servers' checks. Ctrl-C stops only the waiting. Raises `ConflictError` if another revision
-        replaces the prepared one.
+        """Wait until the servers have checked the prepared revision, and return the exit code. Ctrl-C stops the
+        waiting, but not the preparation. Raises `ConflictError` if the revision is replaced, activated or withdrawn
+        in the meantime.
         """
         try:
             return self._until(level, self._console.clock.monotonic() + timeout_s)
         except KeyboardInterrupt:
             self._console.message(
-                "detached; the preparation continues; activate it with `tiercast apply --prepared`"
+                "detached; the preparation continues; activate the revision with `tiercast apply --prepared`"
             )
             return exits.Exit.INTERRUPTED
 
     def _until(self, level: rollout_wait.Level, end: float) -> int:
         while True:
-            answer = self._look(end)
+            answer = self._poll(end)
             if answer is None:
-                self._say(b"null", f"no answer about revision {self._revision} in time")
+                self._say(
+                    b"null",
+                    f"timed out before the coordinator reported the state of revision {self._revision}",
+                )
                 return exits.Exit.TIMED_OUT
             view = answer.as_(apitypes_prepare.PreparedView)
             pending = view.counts.get("coming", 0) + view.counts.get("silent", 0)
             late = self._console.clock.monotonic() >= end
             if not pending or late or level is rollout_wait.Level.NONE:
-                return self._ended(answer, view, level, pending=bool(pending))
+                return self._report_result(answer, view, level, pending=bool(pending))
             self._poller.report("; ".join([_numbers(view), *_downloads(view)[:1]]))
             self._console.sleep(LOOK_S)
 
-    def _look(self, deadline: float) -> api_client.Answer | None:
+    def _poll(self, deadline: float) -> api_client.Answer | None:
         """Return the state of the checks, or None if the coordinator has not responded by the deadline."""
         try:
             while (answer := self._poller.get(PREPARED)) is None:
@@ -102,23 +108,24 @@ class Waiter:
                 self._console.sleep(LOOK_S)
         except errors.TiercastError as error:
             if api_client.code_of(error) == "not_found":
-                raise self._overtaken("it was activated or withdrawn") from None
+                raise self._no_longer_prepared("it was activated or withdrawn") from None
             raise
         revision = answer.as_(apitypes_prepare.PreparedView).version.revision
         if revision != self._revision:
-            raise self._overtaken(f"revision {revision} has replaced it")
+            raise self._no_longer_prepared(f"revision {revision} has replaced it")
         return answer
 
-    def _overtaken(self, why: str) -> errors.ConflictError:
+    def _no_longer_prepared(self, reason: str) -> errors.ConflictError:
         return errors.ConflictError(
-            f"revision {self._revision} is no longer prepared: {why}", hint="tiercast history"
+            f"revision {self._revision} is no longer prepared: {reason}",
+            hint="run `tiercast history` to see the state of each revision",
         )
 
     def _say(self, view: bytes, text: str) -> None:
         structured = printing.structured(self._form, whole(self._prepared.body, view))
         self._console.say(text if structured is None else structured)
 
-    def _ended(
+    def _report_result(
         self,
         answer: api_client.Answer,
         view: apitypes_prepare.PreparedView,
@@ -131,7 +138,7 @@ class Waiter:
             return exits.Exit.FAILED
         if pending and level is not rollout_wait.Level.NONE:
             return exits.Exit.TIMED_OUT
-        self._console.message("activate it with `tiercast apply --prepared`")
+        self._console.message("activate the prepared revision with `tiercast apply --prepared`")
         if level is rollout_wait.Level.ALL and view.counts.get("absent"):
             return exits.Exit.ABSENT
         return exits.Exit.OK
@@ -156,11 +163,11 @@ def _lines(view: apitypes_prepare.PreparedView) -> Iterator[str]:
         yield f"  {wording.and_more(len(bad) - TOLD)}; -o json lists them"
     for state, words in (
         ("blocked", "waiting for their site relay"),
-        ("absent", "offline, and will check it when they reconnect"),
+        ("absent", "offline, and will check the revision when they reconnect"),
     ):
-        named = [checked.server for checked in view.servers if checked.state == state]
-        if named:
-            yield f"  {words}: {wording.listing(named, TOLD, total=view.counts.get(state, 0))}"
+        servers = [checked.server for checked in view.servers if checked.state == state]
+        if servers:
+            yield f"  {words}: {wording.listing(servers, TOLD, total=view.counts.get(state, 0))}"
 
 
 def _downloads(view: apitypes_prepare.PreparedView) -> list[str]:
@@ -173,7 +180,7 @@ def _downloads(view: apitypes_prepare.PreparedView) -> list[str]:
 def _relays(view: apitypes_prepare.PreparedView) -> Iterator[str]:
     for relay in view.relays:
         if relay.state == "refused":
-            yield f"  {relay.role} on {relay.server} ({relay.site}): cannot store it ({relay.reason})"
+            yield f"  {relay.role} on {relay.server} ({relay.site}): cannot store the revision ({relay.reason})"
         elif relay.state == "silent":
             yield f"  {relay.role} on {relay.server} ({relay.site}): no answer ({relay.reason})"
 
@@ -195,7 +202,7 @@ def chosen(*, prepare: bool, prepared: bool, withdrawn: bool, source: bool) -> N
     if (prepared or withdrawn) and source:
         raise errors.UsageError(
             "--prepared and --withdraw take no files, because they refer to the prepared revision",
-            hint="tiercast apply --prepared",
+            hint="run the command again without the files",
         )
 
 

@@ -47,7 +47,7 @@ def must_be_able_to_ask(console: session.Session, choice: Choice) -> None:
     if not (choice.yes or choice.dry_run or console.terminal):
         raise errors.UsageError(
             "this command changes the system, and there is no terminal to ask for confirmation",
-            hint="add --yes",
+            hint="add --yes to confirm the change in advance",
         )
 
 
@@ -84,7 +84,8 @@ def agrees(
         return True
     if planned.verdict == "refused" and not planned.steps:
         raise errors.RefusedError(
-            "the change is rejected by the rules listed above", hint="follow the steps listed there"
+            "the change is rejected by the rules listed above",
+            hint="follow the steps that the plan lists for each rule",
         )
     if planned.steps:
         verb = in_steps.question(planned, choice.step)

@@ -15,7 +15,13 @@ from coordinator.host import revision_number
 
 
 @click.command()
-@click.option("--limit", type=click.IntRange(1, 500), default=20, show_default=True, help="Maximum number.")
+@click.option(
+    "--limit",
+    type=click.IntRange(1, 500),
+    default=20,
+    show_default=True,
+    help="List at most this many revisions.",
+)
 @click.option(
     "--before",
     type=revision_number.Revision(),
@@ -33,7 +39,7 @@ def history(limit: int, before: int | None, on: str, form: str, *, drafts: bool,
     if drafts and differences:
         raise errors.UsageError(
             "--diff cannot be used with drafts, because a draft has no previous revision",
-            hint="tiercast diff DRAFT",
+            hint="run `tiercast diff DRAFT` to compare a draft with the active revision",
         )
     if drafts:
         return _drafts(console, form)

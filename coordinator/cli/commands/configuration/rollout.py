@@ -50,7 +50,7 @@ def _print(console: session.Session, response: api_client.Answer, form: str) -> 
     return exits.Exit.OK
 
 
-def _steering(action: apitypes_stages.Action, text: str) -> click.Command:
+def _action_command(action: apitypes_stages.Action, text: str) -> click.Command:
     """Return the command that applies one action to the current rollout."""
 
     @click.option(
@@ -58,7 +58,7 @@ def _steering(action: apitypes_stages.Action, text: str) -> click.Command:
         type=revision_number.Revision(),
         default=None,
         metavar="N",
-        help="Act only if the current rollout is that of revision N.",
+        help="Act only if revision N is the one being rolled out.",
     )
     @options.system
     @printing.output("table", "json", "yaml")
@@ -80,7 +80,9 @@ def _steering(action: apitypes_stages.Action, text: str) -> click.Command:
 
     if action == "resume":
         steer = click.option(
-            "--now", is_flag=True, help="Restart the servers that wait for their maintenance window now."
+            "--now",
+            is_flag=True,
+            help="Let waiting servers restart their roles now, outside their maintenance window.",
         )(steer)
     examples = options.examples(f"tiercast rollout {action}", f"tiercast rollout {action} --revision 43")
     return click.command(action, help=text, epilog=examples)(steer)
@@ -94,7 +96,7 @@ _ACTIONS: tuple[tuple[apitypes_stages.Action, str], ...] = (
     ("abort", "Undo the rollout, and restore the document that it started from."),
 )
 for _action, _text in _ACTIONS:
-    rollout.add_command(_steering(_action, _text))
+    rollout.add_command(_action_command(_action, _text))
 rollout.add_command(confirm.confirm)
 
 
@@ -136,7 +138,9 @@ def show_status(which: str, form: str, *, exit_code: bool, watch: bool) -> int:
 
 
 def _in_progress(client: api_client.Client) -> api_client.Answer | None:
-    """Return the current rollout if it has steps left. Errors are left to the caller's next request."""
+    """Return the current rollout if it has steps left, and None otherwise. Errors are ignored, because the caller's
+    next request will report them.
+    """
     with contextlib.suppress(errors.TiercastError):
         response = stages_wait.current(client)
         view = response.as_(apitypes_stages.StagesView)

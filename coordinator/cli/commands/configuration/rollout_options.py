@@ -25,14 +25,15 @@ given = options.together(
     click.option("--keep", type=click.IntRange(min=0), default=None, metavar="N",
                  help="Keep N replicas of each template up while the others restart [default: 1]."),
     click.option("--keep-per", type=click.Choice(["system", "site"]), default=None,
-                 help="Count those replicas in the whole system or at each site [default: N in the system and 1 at each site; site with --by site]."),
+                 help="Apply --keep to the whole system or to each site [default: keep N in the system "
+                      "and 1 at each site; with --by site, keep N at each site]."),
     click.option("--auto-revert", is_flag=True, help="Revert the change automatically if a server fails."),
     click.option("--confirm", "confirm_s", type=options.Duration(), default=None, metavar="TIME",
                  help="Revert the change unless `tiercast rollout confirm` is run within this time."),
     click.option("--window", default=None, metavar="22:00-05:00",
-                 help="Change each site only during this period of its local time."),
+                 help="Apply the change at each site only during this daily period, in the site's local time."),
     click.option("--now", "at_once", is_flag=True,
-                 help=f"Ignore the maintenance window, and the stages of the document and of {VARIABLE}."),
+                 help=f"Ignore the maintenance window and any default stages from the document or {VARIABLE}."),
     replace,
 )
 # fmt: on
@@ -64,18 +65,21 @@ def fields(values: dict[str, Any], *, runs: bool = True) -> dict[str, Any]:
 def _check(request: dict[str, Any], *, runs: bool) -> None:
     if not runs and request.keys() - {"replace"}:
         raise errors.UsageError(
-            "a prepared revision does not run, so it takes no rollout options",
-            hint="pass the options when you activate it with `tiercast apply --prepared`",
+            "rollout options cannot be used here, because no server runs a revision that is only prepared",
+            hint="pass the options when you activate the revision with `tiercast apply --prepared`",
         )
     if request.get("confirm_s") == 0:  # the request could not tell this from no confirmation
         raise errors.UsageError(
-            "the confirmation time must be between 5 s and 24 h, not 0 s", hint="--confirm 5m"
+            "the confirmation time must be between 5 s and 24 h, not 0 s",
+            hint="pass a longer time, such as `--confirm 5m`",
         )
     if request.keys() >= {"window", "at_once"}:
         raise errors.UsageError("--window and --now cannot be combined")
     is_gradual = not request.keys().isdisjoint({"stages", "by", "window", "confirm_s"})
     if not is_gradual and ("keep" in request or ("stage_s" in request and "auto_revert" not in request)):
-        raise errors.UsageError("--stage-time and --keep need --stages", hint="--stages 1,10%,rest")
+        raise errors.UsageError(
+            "--stage-time and --keep need --stages", hint="add stages, for example `--stages 1,10%,rest`"
+        )
 
 
 def to_save(request: dict[str, Any]) -> dict[str, Any]:
@@ -94,14 +98,16 @@ def with_saved(request: dict[str, Any], saved: dict[str, Any]) -> dict[str, Any]
     request = to_save(request) if saved.keys() & {"stages", "at_once"} else request
     if different := {name: value for name, value in request.items() if saved.get(name, value) != value}:
         raise errors.UsageError(
-            f"the plan was saved with other rollout options than{as_typed(different)}", hint=hint
+            f"the rollout options in the plan file conflict with{as_typed(different)}", hint=hint
         )
     _check(saved | request, runs=True)
     return saved | request
 
 
 def as_typed(request: dict[str, Any]) -> str:
-    """Return the options that produce these fields, for a command that is suggested to the user."""
+    """Convert the rollout fields of a request back into command-line options, so that a hint can show the user a
+    complete command.
+    """
     flags = {parameter.name: parameter.opts[0] for parameter in click.get_current_context().command.params}
     words = []
     for name, value in request.items():

@@ -88,7 +88,7 @@ def test_a_plan_is_applied_with_its_rollout_options(driven: terminal.Terminal) -
     driven.run("plan", "system.yaml", "--out", "staged.plan", "--stages", "1,rest", "--stage-time", "2m")
     assert json.loads(pathlib.Path("staged.plan").read_text())["tiercast_plan"] == 2, "0.2.0 must reject it"
     done = driven.run("apply", "staged.plan", "--yes", "--stages", "2,rest")
-    assert (done.exit, "other rollout options than --stages 2,rest" in done.talk) == (64, True)
+    assert (done.exit, "plan file conflict with --stages 2,rest" in done.talk) == (64, True)
     driven.environment["TIERCAST_STAGES"] = "5,rest"
     assert driven.run("apply", "staged.plan", "--yes", "--replace").exit == 0
     asked = driven.system.request(Verb.APPLY)

@@ -36,10 +36,10 @@ def test_it_waits_until_all_who_can_be_reached_hold_it_and_names_the_absent(
     done = driven.run("apply", "--prepare", "system.yaml", "--yes")
     assert done.exit == 0
     assert done.out == (
-        "revision 43 is prepared on 1/2 servers; 1 offline\n  offline, and will check it when they reconnect: n3\n"
+        "revision 43 is prepared on 1/2 servers; 1 offline\n  offline, and will check the revision when they reconnect: n3\n"
     )
     assert "revision 43 is prepared; no server runs it yet" in done.talk
-    assert done.talk.endswith("activate it with `tiercast apply --prepared`\n")
+    assert done.talk.endswith("activate the prepared revision with `tiercast apply --prepared`\n")
 
 
 def test_what_cannot_work_is_named_by_server_and_role(driven: terminal.Terminal) -> None:
@@ -108,7 +108,7 @@ def test_nothing_is_taken_back_in_a_rehearsal_nor_before_somebody_has_said_so(
 
 def test_it_says_beforehand_that_nothing_runs_yet(driven: terminal.Terminal) -> None:
     done = driven.run("apply", "--prepare", "system.yaml", typed="n\n")
-    assert "prepare (nothing of it runs yet) on top of revision 41?" in done.talk
+    assert "prepare (without running it yet) on top of revision 41?" in done.talk
     assert (done.exit, Verb.PREPARE in [verb for verb, _request in driven.system.asked]) == (0, False)
 
 
@@ -121,7 +121,7 @@ def test_an_ic_that_cannot_hold_it_is_named_with_those_behind_it(driven: termina
     assert done.exit == 5
     assert done.out == (
         "revision 43 is prepared on 1/2 servers; 1 blocked\n"
-        "  ic1 on n2 (north): cannot store it (No space left on device)\n"
+        "  ic1 on n2 (north): cannot store the revision (No space left on device)\n"
         "  waiting for their site relay: n1\n"
     )
 

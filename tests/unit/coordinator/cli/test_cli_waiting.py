@@ -68,7 +68,7 @@ def test_pauses_between_attempts_grow_and_stay_short(driven: terminal.Terminal) 
     driven.system.answers[ROLLOUT] = LOST
     done = applied(driven, "--timeout", "20s")
     assert done.exit == 6
-    assert "no answer about rollout ro-7 in time" in done.out
+    assert "timed out before the coordinator reported the state of rollout ro-7" in done.out
     assert driven.clock.slept[:4] == [0.2, 0.4, 0.8, 1.0]
     assert max(driven.clock.slept) == polling.PAUSE_MAX_S
     assert done.talk.count("retrying") == 1, "one line for one trouble, where nobody watches"
@@ -85,7 +85,7 @@ def test_ctrl_c_detaches_and_says_how_to_come_back(driven: terminal.Terminal) ->
     driven.system.answers[ROLLOUT] = [RUNNING, KeyboardInterrupt()]
     done = applied(driven)
     assert done.exit == 130
-    assert "detached; the rollout continues: tiercast status ro-7 -w" in done.talk
+    assert "detached; the rollout continues; follow it with `tiercast status ro-7 -w`" in done.talk
     assert [verb for verb, _ in driven.system.asked if verb not in {ROLLOUT, base.Verb.APPLY}] == []
 
 

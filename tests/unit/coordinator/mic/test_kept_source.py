@@ -154,7 +154,7 @@ async def test_an_edit_that_cannot_be_merged_into_the_earlier_source_is_announce
     system = await migrating()
     on_one_line = source("10.2.0.99", greeting="hi").replace("\n", "")
     (finding,) = (await system.plan(on_one_line))["findings"]
-    assert "an abort" in finding["message"]
+    assert "if the migration is aborted" in finding["message"]
     await system.apply(on_one_line)
     await system.ask(base.Verb.MIGRATE, migration.Act(act="cancel"))
     await system.settle()

@@ -243,12 +243,12 @@ async def test_whoever_sees_some_sites_only_is_told_nothing_of_the_others(
     ("verb", "what", "hint"),
     [
         (Verb.DESCRIBE, base.Describe("n11"), "did you mean 'n1'?"),
-        (Verb.DESCRIBE, base.Describe("web1"), "web1 is a role on n1: tiercast describe n1"),
+        (Verb.DESCRIBE, base.Describe("web1"), "web1 is a role on n1; run `tiercast describe n1`"),
         (Verb.DESCRIBE, base.Describe("zzz"), "run `tiercast servers` to see the existing servers"),
-        (Verb.DESCRIBE, base.Describe("north"), "north is a site: tiercast status --site north"),
+        (Verb.DESCRIBE, base.Describe("north"), "north is a site; run `tiercast status --site north`"),
         (Verb.DESCRIBE, base.Describe("n1.branch.acme.example"), "did you mean 'n1'?"),
         (Verb.STATUS, base.Status(site="nrth"), "did you mean 'north'?"),
-        (Verb.ROLLOUT, base.WaitRollout(rollout="r9"), "tiercast history"),
+        (Verb.ROLLOUT, base.WaitRollout(rollout="r9"), "run `tiercast history` to list the revisions"),
         (Verb.SHOW, base.Show(revision=99), "run `tiercast history` to see the stored revisions"),
         (
             Verb.PLAN,
@@ -424,9 +424,12 @@ async def test_a_plan_is_applied_only_to_the_document_that_it_was_made_of() -> N
     world = mic_world.World()
     served, _ = await world.open()
     code, problem = await world.apply(served, builders.document(), if_digest="f" * 64, if_revision=1)
-    assert (code, "the document is not the one that was planned" in problem["detail"]) == ("conflict", True)
+    assert (code, "the document has changed since the plan was made" in problem["detail"]) == (
+        "conflict",
+        True,
+    )
     code, problem = await world.apply(served, builders.document(), if_base_digest="f" * 64)
-    assert (code, "the active document is not" in problem["detail"]) == ("conflict", True)
+    assert (code, "the active document has changed" in problem["detail"]) == ("conflict", True)
     assert served.ctx.state.version.revision == 1
 
 

@@ -274,7 +274,7 @@ async def test_an_ordinary_change_meanwhile_is_made_on_the_way_and_at_the_goal(t
     assert town.active.servers[N1].former == {"lan": ("10.2.0.11",)}
     code, answer = await town.world.apply(town.served, system("10.2.0.77", "hello"))
     assert code == "conflict"
-    assert "needs steps of its own" in answer["detail"]
+    assert "would need a separate migration" in answer["detail"]
     for _ in range(3):
         town.ack()
         await town.look()

@@ -162,7 +162,10 @@ async def test_a_request_id_of_something_else_is_refused() -> None:
             (V.WITHDRAW, prepare.Withdraw()),
         ):
             code, problem = await world.ask(at, verb, asked, request="k3")
-            assert (code, "it created r2" in problem["detail"]) == ("reused_key", True), (verb, problem)
+            assert (code, "the earlier request created r2" in problem["detail"]) == ("reused_key", True), (
+                verb,
+                problem,
+            )
 
 
 async def test_it_waits_for_no_rollout_and_disturbs_none() -> None:

@@ -164,7 +164,10 @@ async def test_who_is_in_another_domain_cannot_configure_and_is_told_both_domain
     bea = await world.entered(served, "bea", BRANCH, accounts.Rank.ADMINISTRATOR)
     code, answer = await world.apply(served, people_world.without_branch(), token=bea)
     assert code == "not_allowed"
-    assert answer["detail"] == "only users of the master domain acme may do this, and you belong to branch"
+    assert (
+        answer["detail"]
+        == "only users of the master domain acme may use this operation, but you belong to branch"
+    )
 
 
 async def test_a_name_is_given_once_per_domain_and_a_repeated_request_is_harmless() -> None:

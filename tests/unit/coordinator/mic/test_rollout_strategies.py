@@ -162,7 +162,7 @@ async def test_a_change_follows_one_that_waits_for_the_window(chain):
     await started(chain, document("v3"), 10, window="22:00-05:00")
     assert chain.versions() == OLD
     response = await started(chain, document("v4"), dry_run=True)
-    assert "the servers that wait for one restart now: a1, a2, b1" in response["plan_text"]
+    assert "the servers that are waiting for a window will restart now: a1, a2, b1" in response["plan_text"]
     await at_utc(chain, 13)
     assert chain.versions() == "v1 v1 v1 v1 v3 v3"
     outcomes, back = await chain.outcomes()
