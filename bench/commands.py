@@ -30,7 +30,7 @@ COMMANDS = {
 
 
 class _Group(command_group.Group):
-    """Imports a command when it is used."""
+    """The `bench` command group, which imports each subcommand only when it is used."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:  # noqa: ARG002 click's own signature
         return sorted(COMMANDS)
@@ -47,5 +47,5 @@ class _Group(command_group.Group):
 
 @click.group(cls=_Group)
 def bench() -> None:
-    """Measure the speed on this machine, also in comparison with other systems."""
+    """Run benchmarks on this machine, and compare Tiercast with other systems."""
     click.get_current_context().with_resource(signals.as_interrupts())

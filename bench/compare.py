@@ -23,7 +23,7 @@ HEAD = ("case", "figure", "was", "is", "ratio", "verdict")
     type=click.FloatRange(0.0, 10.0),
     default=0.3,
     show_default=True,
-    help="Tolerate a regression up to this margin.",
+    help="Tolerate a regression up to this fraction; 0.3 means 30% worse.",
 )
 def compare(saved_file: BinaryIO, new: BinaryIO, margin: float) -> int:
     """Compare the result NEW (or standard input) with the result SAVED.
@@ -31,42 +31,53 @@ def compare(saved_file: BinaryIO, new: BinaryIO, margin: float) -> int:
     The exit code is 1 if a figure is worse by more than the margin. If a figure was measured on a machine under
     load, only CPU time and bytes are compared.
     """
-    before = saved.opened(saved_file, "the saved one", "the saved one")
-    after = saved.opened(new, "the new one", "the new one")
+    before = saved.opened(saved_file, "the saved result", "the saved result")
+    after = saved.opened(new, "the new result", "the new result")
     for words in (*before.partial, *after.partial):
         sys.stderr.write(f"{words}; comparing the figures that it contains\n")
-    if _place(before) != _place(after):
-        sys.stderr.write(f"the results are from different machines: {_place(before)}; {_place(after)}\n")
-    was, now = _by_key(before), _by_key(after)
-    shared = [key for key in was if key in now]
+    if _describe_machine(before) != _describe_machine(after):
+        sys.stderr.write(
+            f"the results are from different machines: {_describe_machine(before)}; {_describe_machine(after)}\n"
+        )
+    previous, now = _by_key(before), _by_key(after)
+    shared = [key for key in previous if key in now]
     if not shared:
         raise errors.UsageError(
-            f"the files have no figures in common ({len(now)} new, {len(was)} saved)",
+            f"the files have no figures in common ({len(now)} new, {len(previous)} saved)",
             hint="run the benchmark with the same options as for the saved result",
         )
-    judged = [_judged(was[key], now[key], margin) for key in shared]
+    judged = [_compare_figure(previous[key], now[key], margin) for key in shared]
     print("\n".join(printing.table(HEAD, judged)))
     worse = sum(row[-1] == "worse" for row in judged)
     sys.stderr.write(f"{worse} of {len(judged)} figures worse by more than {margin:.0%}\n")
     return WORSE if worse else 0
 
 
-def _place(result: saved.Saved) -> str:
+def _describe_machine(result: saved.Saved) -> str:
     where = result.where
-    return "not said" if where is None else f"{where.machine}, {where.cores} cores, Python {where.python}"
+    return (
+        "unknown machine" if where is None else f"{where.machine}, {where.cores} cores, Python {where.python}"
+    )
 
 
 def _by_key(result: saved.Saved) -> dict[tuple[str, str, str], measures.Measure]:
     return {measure.key: measure for measure in measures.comparable(result.figures, result.revisions)}
 
 
-def _judged(was: measures.Measure, now: measures.Measure, margin: float) -> Sequence[str]:
+def _compare_figure(previous: measures.Measure, now: measures.Measure, margin: float) -> Sequence[str]:
     from_nothing = math.inf if now.value else 1.0
-    ratio = now.value / was.value if was.value else from_nothing
-    if now.timed and (was.loaded or now.loaded):
+    ratio = now.value / previous.value if previous.value else from_nothing
+    if now.timed and (previous.loaded or now.loaded):
         verdict = "loaded"
     elif ratio > 1 + margin:
         verdict = "worse"
     else:
         verdict = "better" if ratio < 1 / (1 + margin) else "same"
-    return was.case, was.figure, f"{was.value:.4g}", f"{now.value:.4g}", f"{ratio:.2f}", verdict
+    return (
+        previous.case,
+        previous.figure,
+        f"{previous.value:.4g}",
+        f"{now.value:.4g}",
+        f"{ratio:.2f}",
+        verdict,
+    )

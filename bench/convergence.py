@@ -47,12 +47,14 @@ def convergence(form: str, revisions: int, faults: bool) -> int:
     each revision.
     """
     preflight.check(engine.Kind.RAFT)
-    shown = showing.Showing(form, None, wanted=len(FIGURES) * (1 + faults))
-    return showing.drain(shown, _measured(revisions, faults=faults))
+    reporter = showing.Showing(form, None, wanted=len(FIGURES) * (1 + faults))
+    return showing.drain(reporter, _measure(revisions, faults=faults))
 
 
-def _measured(revisions: int, *, faults: bool) -> Iterator[measures.Measure]:
-    """Yield the figures for each kind of run, after all of its revisions have been measured."""
+def _measure(revisions: int, *, faults: bool) -> Iterator[measures.Measure]:
+    """Measure the convergence times without faults and then, if `faults` is set, with faults. Yield the median and
+    the 99th percentile of each series.
+    """
     watch = cpu_load.Watch()
     time.sleep(BEFORE_S)
     foreign = round(watch.foreign(running_system.Stand()), 3)
@@ -61,7 +63,7 @@ def _measured(revisions: int, *, faults: bool) -> Iterator[measures.Measure]:
         for step in (steps.begin, steps.join, steps.example):
             step(demo)
         for disturbed in (False, True) if faults else (False,):
-            took = [_applied(demo, number, disturbed=disturbed) for number in range(revisions)]
+            took = [_apply_revision(demo, number, disturbed=disturbed) for number in range(revisions)]
             yield from _figures(took, "disturbed" if disturbed else "undisturbed", foreign)
 
 
@@ -75,14 +77,15 @@ def _figures(took: Sequence[float], kind: str, foreign: float) -> list[measures.
     ]
 
 
-def _applied(demo: story.Story, number: int, *, disturbed: bool) -> float:
+def _apply_revision(demo: story.Story, number: int, *, disturbed: bool) -> float:
     """Apply one revision, and return its convergence time in milliseconds. Raises `UnseenError` if it does not
     converge.
     """
     kind = "b" if disturbed else "a"
     path = demo.world.root / f"round-{kind}{number}.yaml"
     path.write_text(
-        _edited(addresses.document().read_text(encoding="utf-8"), f"{kind}{number}"), encoding="utf-8"
+        _change_greetings(addresses.document().read_text(encoding="utf-8"), f"{kind}{number}"),
+        encoding="utf-8",
     )
     words = ("apply", str(path), "--yes", "--wait", "all", "--timeout", story.WAIT)
     begun = demo.world.begin(*words)
@@ -92,13 +95,15 @@ def _applied(demo: story.Story, number: int, *, disturbed: bool) -> float:
     return _converged_ms(demo.run("status", "-o", "json").out)
 
 
-def _edited(text: str, mark: str) -> str:
-    """Return the document with all greetings changed."""
+def _change_greetings(text: str, mark: str) -> str:
+    """Return the document with `mark` added to every greeting, so that the revision changes a role on each server."""
     return text.replace(_GREETING, f"{_GREETING}{mark} ")
 
 
 def _disturb(world: cluster.World, number: int) -> None:
-    """Kill processes of any server except the first, which runs the store and the API."""
+    """Inject a fault into one server and restart it. Even rounds kill the server agent, and odd rounds kill all of
+    the server's processes. The first server is spared, because it runs the store and the API.
+    """
     others = [name for name in addresses.PLACES if name != addresses.FIRST.name]
     name = others[number % len(others)]
     if number % 2:
@@ -111,8 +116,8 @@ def _disturb(world: cluster.World, number: int) -> None:
 
 
 def _converged_ms(text: str) -> float:
-    """Return the convergence time of the active rollout. Raises `UnseenError` if the expected result is not
-    observed.
+    """Extract the convergence time in milliseconds from the output of `status -o json`. Raises `UnseenError` if the
+    output has none.
     """
     data: dict[str, Any] = json.loads(text)
     after = data.get("rollout", {}).get("converged_after_ms")

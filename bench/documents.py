@@ -36,8 +36,20 @@ TODAY = dt.date(2026, 1, 1)
 
 
 @click.command()
-@click.option("--servers", "sizes", default="1000,10000", show_default=True, help="Sizes, comma-separated.")
-@click.option("--rounds", type=click.IntRange(1, 20), default=3, show_default=True, help="The median counts.")
+@click.option(
+    "--servers",
+    "sizes",
+    default="1000,10000",
+    show_default=True,
+    help="The numbers of servers to measure, separated by commas.",
+)
+@click.option(
+    "--rounds",
+    type=click.IntRange(1, 20),
+    default=3,
+    show_default=True,
+    help="The number of runs; the median is reported.",
+)
 @click.option(
     "--only", default="", metavar="WORD", help="Measure only the operations whose name contains this word."
 )
@@ -48,17 +60,17 @@ def documents(form: str, sizes: str, rounds: int, only: str) -> int:
     Each server has five roles. The operations are measured in this process, and through the commands `validate`,
     `fmt` and `plan`.
     """
-    return showing.drain(showing.Showing(form, None), _measured(_sizes(sizes), rounds, only))
+    return showing.drain(showing.Showing(form, None), _measure(_sizes(sizes), rounds, only))
 
 
-def _measured(sizes: Sequence[int], rounds: int, only: str) -> Iterator[measures.Measure]:
+def _measure(sizes: Sequence[int], rounds: int, only: str) -> Iterator[measures.Measure]:
     with tempfile.TemporaryDirectory() as place:
         for size in sizes:
             before = _as_written(workload.system(size, max(1, size // SITE_SERVERS)))
             path = pathlib.Path(place, f"{size}.yaml")
             path.write_text(document_text.yaml_text(before), encoding="utf-8")
             case = f"{size} servers, {len(model.canonical(before))} bytes"
-            acts = {**_acts(before, path), **_commands(path), **_of_source(size, pathlib.Path(place))}
+            acts = {**_operations(before, path), **_commands(path), **_of_source(size, pathlib.Path(place))}
             for name, act in ((name, act) for name, act in acts.items() if only in name):
                 showing.progress(f"{size} servers: {name}")
                 watch = cpu_load.Watch()
@@ -95,13 +107,15 @@ def _sizes(text: str) -> list[int]:
 _Act = Callable[[], Mapping[str, float]]
 
 
-def _acts(before: model.Document, path: pathlib.Path) -> Mapping[str, _Act]:
-    """Return the operations on a document in this process, by name."""
+def _operations(before: model.Document, path: pathlib.Path) -> Mapping[str, _Act]:
+    """Return functions that measure each operation on a document within this process, keyed by the operation's
+    name.
+    """
     known, after = role_types.load(), workload.touched(before)
     findings = [finding for finding in validation.validate(before, known) if finding.severity == "error"]
     assert not findings, f"the workload is not valid: {findings[0].message}"
     live = (transition.Live(None, before),)
-    everywhere = transition.plan(live, _everywhere(before), known, today=TODAY)
+    everywhere = transition.plan(live, _change_every_program(before), known, today=TODAY)
     body = model.canonical(before)
     as_yaml = (reading.Source("bench.yaml", path.read_bytes()),)
     as_json = (reading.Source("bench.json", msgspec.json.encode(before)),)
@@ -121,7 +135,9 @@ def _acts(before: model.Document, path: pathlib.Path) -> Mapping[str, _Act]:
 
 
 def _of_source(servers: int, folder: pathlib.Path) -> Mapping[str, _Act]:
-    """Measure compiling and validating a chain of branches, and validating the flat document that it compiles to."""
+    """Return functions that measure a document with site templates: validating its source, validating the flat
+    document that it compiles to, and planning new addresses for all branches.
+    """
     known, text = role_types.load(), chain_document.text(servers).encode()
     result = reading.check([reading.Source("chain.yaml", text)], known)
     assert result.document is not None and result.valid, result.findings  # noqa: PT018 one condition
@@ -142,10 +158,10 @@ def _of_source(servers: int, folder: pathlib.Path) -> Mapping[str, _Act]:
 
 def _steps(before: model.Document, after: model.Document, known: role.Catalogue) -> steps.Way:
     """Plan all steps of a migration."""
-    made = steps.way(before, after, kinds.Observed(known, (transition.Live(None, before),), today=TODAY))
-    assert made.steps, made.refusals
-    assert not made.refusals, made.refusals
-    return made
+    migration = steps.way(before, after, kinds.Observed(known, (transition.Live(None, before),), today=TODAY))
+    assert migration.steps, migration.refusals
+    assert not migration.refusals, migration.refusals
+    return migration
 
 
 def _with_moved(document: model.Document) -> model.Document:
@@ -164,7 +180,7 @@ def _with_moved(document: model.Document) -> model.Document:
     return msgspec.structs.replace(document, structure=structure)
 
 
-def _everywhere(document: model.Document) -> model.Document:
+def _change_every_program(document: model.Document) -> model.Document:
     """Return the document with a different command for every program, which gives the largest possible plan."""
     roles = {
         name: msgspec.structs.replace(item, params={"command": [*item.params["command"], "more"]})
@@ -184,7 +200,7 @@ def _timed(act: Callable[[], Any]) -> Mapping[str, float]:
 
 
 def _commands(path: pathlib.Path) -> Mapping[str, _Act]:
-    """Measure the commands, each in its own process."""
+    """Return functions that measure the commands `validate`, `fmt` and `plan`, each in its own process."""
     file = str(path)
     return {
         "command_validate": functools.partial(_run, "validate", file),
@@ -194,8 +210,8 @@ def _commands(path: pathlib.Path) -> Mapping[str, _Act]:
 
 
 def _run(*words: str) -> Mapping[str, float]:
-    """Run a command and return the kernel's resource counters for it. A small intermediate process starts the
-    command, because a child's peak memory begins at that of its parent.
+    """Run a `tiercast` command and return its CPU time and peak memory. A small intermediate process starts the
+    command, because a child process inherits its parent's peak memory figure.
     """
     command = [sys.executable, "-P", "-c", _COUNTED, sys.executable, "-P", "-c", _TIERCAST, *words]
     used = subprocess.run(

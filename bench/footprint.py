@@ -44,10 +44,10 @@ EXITED_S = fork_client.IDLE_S + 2.0
 @printing.output("table", "json")
 def footprint(form: str, programs: int, *, one_node: bool) -> int:
     """Measure the memory of the server agent and the worker processes on a server with idle programs."""
-    return showing.drain(showing.Showing(form, None), _measured(programs, one_node=one_node))
+    return showing.drain(showing.Showing(form, None), _measure(programs, one_node=one_node))
 
 
-def _measured(programs: int, *, one_node: bool) -> Iterator[measures.Measure]:
+def _measure(programs: int, *, one_node: bool) -> Iterator[measures.Measure]:
     with cluster.World({PLACE.name: PLACE}) as world:
         layout = settings.Layout(world.directory(PLACE.name))
         first = bootstrap.First(
@@ -99,8 +99,8 @@ def _document(programs: int, *, one_node: bool) -> model.Document:
 
 
 def _ready_workers(layout: settings.Layout) -> list[int]:
-    """Wait until all programs are ready, and return the pids of the worker processes. Raises `UnseenError` if the
-    expected result is not observed.
+    """Wait until all programs are ready, and return the pids of the worker processes. Raises `UnseenError` on a
+    timeout.
     """
     until = time.monotonic() + READY_S
     while time.monotonic() < until:
@@ -115,6 +115,6 @@ def _ready_workers(layout: settings.Layout) -> list[int]:
 
 
 def memory_bytes(pid: int, kind: str = "Pss") -> int:
-    """Return one kind of a process's memory, as /proc/<pid>/smaps_rollup names it."""
+    """Return a process's memory in bytes. `kind` is a field of /proc/<pid>/smaps_rollup, such as `Pss`."""
     lines = pathlib.Path(f"/proc/{pid}/smaps_rollup").read_text(encoding="ascii").splitlines()
     return next(int(line.split()[1]) for line in lines if line.startswith(f"{kind}:")) * 1024

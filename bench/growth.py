@@ -40,7 +40,9 @@ class Several(click.ParamType[tuple[T, ...]]):
 
 
 class Point(msgspec.Struct, frozen=True, order=True):
-    """One combination of parameters to measure. The cheap combinations sort first."""
+    """One combination of document size, servers and sites to measure. Combinations that are quick to measure sort
+    first.
+    """
 
     document_bytes: int
     servers: int
@@ -65,10 +67,22 @@ _SITES = click.IntRange(1, limits.SITES)
     type=_SERVERS,
     default=1000,
     show_default=True,
-    help="The fixed value while another dimension grows.",
+    help="The number of servers while the sites or the document size vary.",
 )
-@click.option("--at-sites", type=_SITES, default=10, show_default=True, help="Likewise.")
-@click.option("--at-size", type=command.Size(), default="1KiB", show_default=True, help="Likewise.")
+@click.option(
+    "--at-sites",
+    type=_SITES,
+    default=10,
+    show_default=True,
+    help="The number of sites while the servers or the document size vary.",
+)
+@click.option(
+    "--at-size",
+    type=command.Size(),
+    default="1KiB",
+    show_default=True,
+    help="The document size while the servers or the sites vary.",
+)
 @click.option(
     "--revisions",
     type=click.IntRange(1, 90),
@@ -98,13 +112,14 @@ def growth(  # noqa: PLR0913 one for each option
     form: str,
     page: pathlib.Path | None,
     picture: pathlib.Path | None,
-    **asked: object,
+    **options: object,
 ) -> int:
     """Measure how the cost of a revision grows with the number of servers, the number of sites and the document
     size.
 
-    A few revisions are published at each point of the three series. The series of document sizes has two kinds of
-    revision: full (all content changes) and small (one parameter changes). Pass `none` to skip a series.
+    The command varies one parameter at a time, and publishes a few revisions for each value. For each document
+    size, it measures both a full change (all content is new) and a small change (one parameter differs). To skip a
+    series, pass `none` as its list of values.
     """
     base = Point(at_size, at_servers, at_sites)
     small = {msgspec.structs.replace(base, document_bytes=item) for item in document_sizes}
@@ -115,20 +130,21 @@ def growth(  # noqa: PLR0913 one for each option
     )
     if not points:
         raise errors.UsageError(
-            "no dimension to vary was selected", hint="pass --servers, --sites or --document-sizes"
+            "there is nothing to measure, because all three series are set to `none`",
+            hint="pass values for --servers, --sites or --document-sizes",
         )
-    wishes = [_wish(item, both=item in small, asked=asked) for item in points]
+    wishes = [_run_parameters(item, both=item in small, asked=options) for item in points]
     report.check((page, picture))
-    for wish in wishes:
-        command.check(wish, (tiercast_system.Tiercast(),))
-    shown = showing.Showing(
+    for parameters in wishes:
+        command.check(parameters, (tiercast_system.Tiercast(),))
+    reporter = showing.Showing(
         form, wishes[0].directory, wanted=sum(len(item.changes) * item.revisions for item in wishes),
         pages=(page, picture), tables=report.show_growth,
     )  # fmt: skip
-    return showing.run(shown, _measured(wishes))
+    return showing.run(reporter, _measure(wishes))
 
 
-def _wish(point: Point, *, both: bool, asked: dict[str, object]) -> run.ChangeRequest:
+def _run_parameters(point: Point, *, both: bool, asked: dict[str, object]) -> run.ChangeRequest:
     """Return the parameters of the run for one point. Raises `UsageError` if a site would have no server."""
     command.check_sites(point.servers, point.sites)
     revisions, directory = asked["revisions"], asked["directory"]
@@ -147,19 +163,21 @@ def _wish(point: Point, *, both: bool, asked: dict[str, object]) -> run.ChangeRe
     )
 
 
-async def _measured(
+async def _measure(
     wishes: Sequence[run.ChangeRequest],
 ) -> AsyncGenerator[results.Result | results.Missing, None]:
-    """Yield the results, point after point."""
-    for number, wish in enumerate(wishes, 1):
-        size = results.size(wish.document_bytes)
-        place = f"point {number} of {len(wishes)}: {wish.agents} servers, {wish.sites} sites, {size}"
+    """Run the propagation benchmark once for each set of parameters, and yield the results."""
+    for number, parameters in enumerate(wishes, 1):
+        size = results.size(parameters.document_bytes)
+        place = (
+            f"point {number} of {len(wishes)}: {parameters.agents} servers, {parameters.sites} sites, {size}"
+        )
 
         def tell(text: str, place: str = place) -> None:
             showing.progress(f"{place}: {text}")
 
         try:
-            async for missing in run.run(wish, (tiercast_system.Tiercast(),), tell):
+            async for missing in run.run(parameters, (tiercast_system.Tiercast(),), tell):
                 yield missing
         except programs.FailedError as problem:
             raise programs.FailedError(f"{place}: {problem.message}", hint=problem.hint) from problem

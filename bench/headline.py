@@ -54,7 +54,9 @@ class Folder:
         return saved.read([path])
 
     def row(self, name: str, system: str = "tiercast", *, tls: bool = False) -> results.Row:
-        """Return the medians of one system in one file."""
+        """Return the median results of one system from the result file `name`. Raises `UnusableError` if they are
+        missing or were measured on a loaded machine.
+        """
         transport = "tls" if tls else "plain"
         for row in results.rows(self.read(name).revisions):
             if (row.kind.system, row.kind.transport) == (system, transport):
@@ -78,12 +80,12 @@ def _task(row: results.Row) -> str:
 
 
 def _readme(folder: Folder) -> str:
-    ours = folder.row(PRODUCT, tls=True)
+    tiercast_row = folder.row(PRODUCT, tls=True)
     table = markdown.table(
         ("Tiercast with mutual TLS, as in production", "etcd without TLS", "A bare relay tree in Python"),
-        [map(_ms, (ours, folder.row(PRODUCT, "etcd"), folder.row(PRODUCT, TREE)))],
+        [map(_ms, (tiercast_row, folder.row(PRODUCT, "etcd"), folder.row(PRODUCT, TREE)))],
     )
-    before = f"""The table shows the time to deliver {_task(ours)} and collect all acknowledgements, with all
+    before = f"""The table shows the time to deliver {_task(tiercast_row)} and collect all acknowledgements, with all
 components on one machine with two cores. Tiercast's agents run the product's connection and subscriber code. Like the
 minimal clients of the other systems, they do not verify signatures or write to disk in this comparison."""
     return f"{_paragraph(before)}\n\n{table}"

@@ -37,11 +37,11 @@ def roles(form: str, count: int, *, one_node: bool) -> int:
     """Measure the memory and CPU time of a server with idle programs, and the time from `apply` until a program
     runs with a new parameter.
     """
-    shown = showing.Showing(form, None, wanted=6)
-    return showing.drain(shown, _measured(count, one_node=one_node))
+    reporter = showing.Showing(form, None, wanted=6)
+    return showing.drain(reporter, _measure(count, one_node=one_node))
 
 
-def _measured(count: int, *, one_node: bool) -> Iterator[measures.Measure]:
+def _measure(count: int, *, one_node: bool) -> Iterator[measures.Measure]:
     watch = cpu_load.Watch()
     time.sleep(1.0)
     foreign = round(watch.foreign(running_system.Stand()), 3)
@@ -59,7 +59,7 @@ def _measured(count: int, *, one_node: bool) -> Iterator[measures.Measure]:
 
 
 def _run(world: cluster.World, *words: str) -> None:
-    """Raises `UnseenError` if the expected result is not observed."""
+    """Run a `tiercast` command. Raises `UnseenError` if the command fails."""
     ran = world.run(*words)
     if ran.code:
         raise observe.UnseenError(f"`tiercast {words[0]}` failed: {ran.talk or ran.out}")
@@ -81,7 +81,9 @@ def _begin(world: cluster.World) -> None:
     until = time.monotonic() + ANSWERS_S
     while world.run("status").code:
         if time.monotonic() > until:
-            raise observe.UnseenError("the server does not respond")
+            raise observe.UnseenError(
+                f"the server did not respond to `tiercast status` within {ANSWERS_S:g} s"
+            )
 
 
 def _apply(world: cluster.World, count: int, word: str, *, one_node: bool, variable: str = "") -> None:
@@ -116,7 +118,9 @@ def _apply(world: cluster.World, count: int, word: str, *, one_node: bool, varia
 
 
 def _change(world: cluster.World, count: int, word: str, *, hot: bool, one_node: bool) -> float:
-    """Return the milliseconds from the revision until the program has read it, by the clock of the file system."""
+    """Apply a new parameter, and return the milliseconds from the creation of the revision until the program has
+    read the parameter. The end time is the modification time of a file that the program writes.
+    """
     _apply(world, count, word, one_node=one_node, variable="" if hot else word)
     seen = world.directory(PLACE.name) / "state" / "watched" / "seen"
     until = time.monotonic() + ANSWERS_S
@@ -124,13 +128,15 @@ def _change(world: cluster.World, count: int, word: str, *, hot: bool, one_node:
         if time.monotonic() > until:
             raise observe.UnseenError(f"the program did not receive the parameter {word}")
         time.sleep(0.001)
-    shown = json.loads(world.run("history", "-o", "json").out)
-    newest = max(item["issued"] for item in shown["revisions"])
+    history = json.loads(world.run("history", "-o", "json").out)
+    newest = max(item["issued"] for item in history["revisions"])
     return float(seen.stat().st_mtime - newest) * 1000
 
 
 def _idle(world: cluster.World) -> dict[str, float]:
-    """Figures of the server agent, and of its worker processes together."""
+    """Measure the memory and CPU use of an idle server: once for the server agent, and once for all worker
+    processes together.
+    """
     shell = world.shells[PLACE.name].pid
     present = cleanup.lasting_pids(world.directory(PLACE.name))
     nodes = [pid for pid in present if pid != shell and _is_node(pid)]

@@ -26,7 +26,11 @@ LOOK_S = 0.02
 BACK_S = 60.0
 
 _SERVERS = click.option(
-    "--servers", type=click.IntRange(1, limits.SERVERS), default=1000, show_default=True, help="Agents."
+    "--servers",
+    type=click.IntRange(1, limits.SERVERS),
+    default=1000,
+    show_default=True,
+    help="The number of simulated servers.",
 )
 _TLS = click.option(
     "--tls/--plain", default=True, show_default=True, help="Use mutual TLS or plain TCP between the tiers."
@@ -70,7 +74,13 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True):
 
 
 @click.command()
-@click.option("--sites", type=click.IntRange(1, 100), default=10, show_default=True, help="ICs.")
+@click.option(
+    "--sites",
+    type=click.IntRange(1, 100),
+    default=10,
+    show_default=True,
+    help="The number of sites, each with one relay.",
+)
 @_SERVERS
 @click.option("--seconds", type=click.FloatRange(2.0, 600.0), default=20.0, show_default=True)
 @_TLS
@@ -79,7 +89,7 @@ class Tree(msgspec.Struct, frozen=True, kw_only=True):
 def idle(
     form: str, sites: int, servers: int, seconds: float, tls: bool, directory: pathlib.Path | None
 ) -> int:
-    """Measure the bytes and the CPU time of an idle connection, per child and hour."""
+    """Measure the traffic and the CPU time that one idle server connection causes per hour."""
     tree = Tree(sites=sites, servers=servers, tls=tls, directory=directory)
     tree.check()
     return showing.run(showing.Showing(form, directory), _idle(tree, seconds))
@@ -91,47 +101,49 @@ def idle(
 @_TLS
 @click.option(
     "--loop", "wanted", type=click.Choice((*program.LOOPS, BOTH)), default=program.best_loop(), show_default=True,
-    help="The event loop of all processes. asyncio is what runs without tiercast[speed].",
+    help="The event loop of all processes. Without tiercast[speed], Tiercast uses asyncio.",
 )  # fmt: skip
 @_DIR
 @printing.output("table", "json")
 def herd(form: str, servers: int, rounds: int, tls: bool, wanted: str, directory: pathlib.Path | None) -> int:
-    """Restart the only relay of a site, and measure the time until all its servers have reconnected and the cost
-    for the relay.
+    """Restart the only relay of a site. Measure the time until all servers have reconnected, and the relay's CPU
+    and memory use.
     """
     loops = program.LOOPS if wanted == BOTH else (wanted,)
     trees = [Tree(sites=1, servers=servers, tls=tls, directory=directory, loop=item) for item in loops]
     trees[0].check()
     program.check_loops(loops)
-    shown = showing.Showing(form, directory, wanted=len(trees) * rounds * len(FIGURES))
-    return showing.run(shown, _herds(trees, rounds))
+    reporter = showing.Showing(form, directory, wanted=len(trees) * rounds * len(FIGURES))
+    return showing.run(reporter, _herds(trees, rounds))
 
 
 @contextlib.asynccontextmanager
-async def _standing(
+async def _running_tree(
     tree: Tree,
 ) -> AsyncIterator[tuple[tiercast_system.Tiercast, running_system.Order, running_system.Stand]]:
-    """Run the tree, with every agent connected, for the duration of the context."""
-    made, system = running_system.Stand(), tiercast_system.Tiercast()
+    """Start the coordinator, the site relays and the agents, wait until every agent is connected, and stop them all
+    when the context ends.
+    """
+    testbed, system = running_system.Stand(), tiercast_system.Tiercast()
     showing.progress(f"starting {tree.servers} agents of {tree.sites} sites")
     with tempfile.TemporaryDirectory(prefix="tiercast-bench-", dir=tree.directory) as path:
         order = running_system.Order(
             tree.sites, tree.servers, tree.tls, roster.PROPAGATION, os.cpu_count() or 1, pathlib.Path(path), tree.loop
         )  # fmt: skip
         try:
-            await system.start(order, made)
-            await made.settle()
-            yield system, order, made
+            await system.start(order, testbed)
+            await testbed.settle()
+            yield system, order, testbed
         finally:
-            await asyncio.shield(made.end())
+            await asyncio.shield(testbed.end())
 
 
 async def _idle(tree: Tree, seconds: float) -> AsyncGenerator[measures.Measure, None]:
-    async with _standing(tree) as (_, _order, made):
+    async with _running_tree(tree) as (_, _order, testbed):
         showing.progress(f"watching for {seconds:.0f} s")
-        watch = cpu_load.Watch().begin(made)
-        used, flows = await made.watched(seconds)
-        foreign = round(watch.foreign(made), 3)
+        watch = cpu_load.Watch().begin(testbed)
+        used, flows = await testbed.watched(seconds)
+        foreign = round(watch.foreign(testbed), 3)
     case = f"{tree.servers} agents, {tree.sites} sites, {tree.words}"
     for name, value in _idle_figures(used, flows["ic-agent"], tree.servers * seconds / HOUR_S).items():
         yield measures.Measure(bench="idle", case=case, figure=name, value=round(value, 3), foreign=foreign)
@@ -140,7 +152,9 @@ async def _idle(tree: Tree, seconds: float) -> AsyncGenerator[measures.Measure, 
 def _idle_figures(
     used: Sequence[running_system.Process], flow: running_system.Flow, hours: float
 ) -> Mapping[str, float]:
-    """Return the figures of idle connections. `hours` is the connection time of all children together."""
+    """Return the traffic and CPU time of an idle connection per hour. `hours` is the duration of the measurement
+    multiplied by the number of servers.
+    """
     return {
         "bytes_down_per_child_and_hour": flow.bytes_down / hours,
         "bytes_up_per_child_and_hour": flow.bytes_up / hours,
@@ -213,38 +227,38 @@ def _figures(seen: Return) -> Mapping[str, float]:
 async def _herds(trees: Sequence[Tree], rounds: int) -> AsyncGenerator[measures.Measure, None]:
     for tree in trees:
         case = f"{tree.servers} agents of one site, {tree.words}, {tree.loop}"
-        async with _standing(tree) as (system, order, made):
+        async with _running_tree(tree) as (system, order, testbed):
             for number in range(rounds):
-                showing.progress(f"{tree.loop}: return {number + 1} of {rounds}")
-                watch = cpu_load.Watch().begin(made)
-                seen = await _returned(system, order, made)
-                foreign = round(watch.foreign(made), 3)
+                showing.progress(f"{tree.loop}: reconnection {number + 1} of {rounds}")
+                watch = cpu_load.Watch().begin(testbed)
+                seen = await _measure_reconnection(system, order, testbed)
+                foreign = round(watch.foreign(testbed), 3)
                 for name, value in _figures(seen).items():
                     yield measures.Measure(
                         bench="herd", case=case, figure=name, value=round(value, 3), foreign=foreign
                     )
 
 
-async def _returned(
-    tree: tiercast_system.Tiercast, order: running_system.Order, made: running_system.Stand
+async def _measure_reconnection(
+    tree: tiercast_system.Tiercast, order: running_system.Order, testbed: running_system.Stand
 ) -> Return:
     """Measure the time from the start of the new relay until every server is connected. Raises `FailedError` if
     they do not all connect.
     """
-    await made.programs[tiercast_system.IC][0].end()
-    while await made.linked():  # noqa: ASYNC110 it is asked of other processes
+    await testbed.programs[tiercast_system.IC][0].end()
+    while await testbed.linked():  # noqa: ASYNC110 it is asked of other processes
         await asyncio.sleep(LOOK_S)
-    await made.returned()  # discard the links from before
+    await testbed.returned()  # discard the links from before
     began = time.monotonic()
-    started = await tree.again(0, order, made)
+    started = await tree.again(0, order, testbed)
     listening, alone = time.monotonic(), started.weight().rss_bytes
-    while await made.linked() < order.agents:
+    while await testbed.linked() < order.agents:
         if time.monotonic() - began > BACK_S:
             raise programs.FailedError(
-                f"only {await made.linked()} of {order.agents} agents reconnected within {BACK_S:.0f} s"
+                f"only {await testbed.linked()} of {order.agents} agents reconnected within {BACK_S:.0f} s"
             )
         await asyncio.sleep(LOOK_S)
-    ups = await made.returned()
+    ups = await testbed.returned()
     if len(ups) < order.agents:
         raise programs.FailedError(f"only {len(ups)} of {order.agents} reconnections were recorded")
     return Return(began, listening, alone, ups, started.weight().cpu_s, await started.ask({"lag": True}))

@@ -42,7 +42,7 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def described(directory: pathlib.Path | None) -> Machine:
-    """Describe this machine. The call times a few fsyncs below `directory`."""
+    """Collect this machine's hardware and software details. This also measures the fsync latency in `directory`."""
     versions = {name: text for name, words in VERSIONS.items() if (text := _version(words))}
     return Machine(
         machine=_processor(),
@@ -86,7 +86,7 @@ def _version(words: str) -> str:
 
 
 def words(where: Machine) -> str:
-    """Return the description in one line, without the other programs."""
+    """Describe the machine's hardware, kernel and Python version in one line."""
     day = f"{where.day}: " if where.day else ""
     return (
         f"{day}{where.machine}, {where.cores} cores, {where.memory_bytes / 2**30:.0f} GiB, Linux {where.kernel}, "

@@ -15,7 +15,9 @@ HEAD = (
 
 
 def page(result: saved.Saved, name: str, lacks: Mapping[str, str]) -> str:
-    """Return the whole page; `lacks` says for each system what it does not do."""
+    """Render saved results as a Markdown page. `lacks` lists, for each system, the features that it does not
+    provide.
+    """
     rows = results.rows(result.revisions)
     grown = growth_series.series_of(rows)
     parts = [f"# {name}", *_head(result), *_groups(rows, grown)]
@@ -59,7 +61,7 @@ def _groups(rows: Sequence[results.Row], grown: Sequence[growth_series.Curve]) -
 
 
 def _place(group: tuple[tuple[str, int, int, int, str], object]) -> tuple[object, ...]:
-    """Return the sort key of a group. Groups that other systems take part in come first."""
+    """Return the sort key of a group of results. The modes in which other systems are compared come first."""
     mode, *rest = group[0]
     return roster.MODES.index(mode), *rest
 

@@ -47,7 +47,7 @@ class Measure(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def cells(self) -> Sequence[str]:
-        """A row of a table with the columns `HEAD`."""
+        """The figure as a table row, with the columns in `HEAD`."""
         return self.case, self.figure, self.words, "loaded" if self.loaded else "quiet"
 
     @property
@@ -61,12 +61,14 @@ def line(measure: Measure) -> str:
 
 
 def comparable(figures: Iterable[Measure], revisions: Iterable[results.Result]) -> Sequence[Measure]:
-    """Return the median of each figure, in the order of their first appearance, those of revisions last."""
+    """Return the medians that `bench compare` compares. General figures come first, in the order of their first
+    appearance, followed by the figures of the propagation benchmark.
+    """
     return [*medians(figures), *_of_rows(results.rows(revisions))]
 
 
 def medians(figures: Iterable[Measure]) -> Sequence[Measure]:
-    """Return the median for each key."""
+    """Combine repeated measurements of the same figure into their median."""
     result: dict[tuple[str, str, str], list[Measure]] = {}
     for figure in figures:
         result.setdefault(figure.key, []).append(figure)

@@ -47,7 +47,9 @@ def report(
 
 
 def show(result: saved.Saved) -> None:
-    """Print tables: revisions by mode and size of the tree, growth, and the figures of all other benchmarks."""
+    """Print the results as tables: first the propagation results, grouped by mode and system size, then the growth
+    series, and then the figures of all other benchmarks.
+    """
     rows = results.rows(result.revisions)
     parts = [*_revisions(rows), *grown(rows), *_figures(result.figures)]
     parts += dict.fromkeys(f"{missing.system}: {missing.missing}" for missing in result.missing)
@@ -56,7 +58,7 @@ def show(result: saved.Saved) -> None:
 
 
 def show_growth(result: saved.Saved) -> None:
-    """Print the growth only; series that are too short are printed as rows."""
+    """Print only the growth series. If no series has enough points, print the individual results instead."""
     rows = results.rows(result.revisions)
     print("\n".join([*(grown(rows) or _revisions(rows)), *_marks(result, rows)]))
 
@@ -80,7 +82,7 @@ def _revisions(rows: Sequence[results.Row]) -> Sequence[str]:
 
 
 def grown(rows: Sequence[results.Row]) -> Sequence[str]:
-    """Return one table per series, with a sentence that summarises it."""
+    """Return one table for each growth series, followed by a line that summarises the series."""
     lines: list[str] = []
     for curve in growth_series.series_of(rows):
         lines.append(curve.title)
@@ -106,7 +108,7 @@ def _present(rows: Sequence[results.Row]) -> Sequence[str]:
 
 
 def _marks(result: saved.Saved, rows: Sequence[results.Row]) -> Sequence[str]:
-    """Return the notes that qualify the results."""
+    """Return warnings that a run was incomplete or that the machine was under load."""
     loaded = any(row.loaded for row in rows) or any(measure.loaded for measure in result.figures)
     return [*result.partial, *([results.LOADED_WORDS] if loaded else [])]
 
@@ -118,7 +120,7 @@ def check(wanted: tuple[pathlib.Path | None, pathlib.Path | None]) -> None:
     for path in wanted:
         if path is not None and not os.access(path if path.exists() else path.parent, os.W_OK):
             raise errors.UsageError(
-                f"{path} cannot be written", hint="choose a file in an existing directory"
+                f"the output file {path} cannot be written", hint="choose a file in an existing directory"
             )
 
 

@@ -45,11 +45,11 @@ def opened(file: BinaryIO, name: str, shown: str) -> Saved:
     """Read one file, which messages refer to as `shown`. Raises `UsageError` if it contains no results."""
     try:
         return of(decoding.document(file.read()).split("\n"), name)
-    except (msgspec.DecodeError, errors.UsageError) as wrong:
+    except (msgspec.DecodeError, errors.UsageError) as error:
         raise errors.UsageError(
-            f"{shown} is not a benchmark result file: {redaction.reason(wrong)}",
+            f"{shown} is not a benchmark result file: {redaction.reason(error)}",
             hint="save a benchmark's output with -o json",
-        ) from wrong
+        ) from error
 
 
 def of(lines: Iterable[str], name: str) -> Saved:
@@ -60,15 +60,15 @@ def of(lines: Iterable[str], name: str) -> Saved:
     partial: list[str] = []
     where = None
     for line in filter(str.strip, lines):
-        given = msgspec.json.decode(line, type=dict[str, Any])
-        if "figure" in given:
-            figures.append(msgspec.convert(given, measures.Measure))
-        elif "convergence_ms" in given:
-            revisions.append(msgspec.convert(given, results.Result))
-        elif "missing" in given:
-            missing.append(msgspec.convert(given, results.Missing))
-        elif "partial" in given:
-            partial.append(f"{name}: {msgspec.convert(given, results.Partial).words}")
-        elif "machine" in given:
-            where = msgspec.convert(given, machine.Machine)
+        entry = msgspec.json.decode(line, type=dict[str, Any])
+        if "figure" in entry:
+            figures.append(msgspec.convert(entry, measures.Measure))
+        elif "convergence_ms" in entry:
+            revisions.append(msgspec.convert(entry, results.Result))
+        elif "missing" in entry:
+            missing.append(msgspec.convert(entry, results.Missing))
+        elif "partial" in entry:
+            partial.append(f"{name}: {msgspec.convert(entry, results.Partial).words}")
+        elif "machine" in entry:
+            where = msgspec.convert(entry, machine.Machine)
     return Saved(revisions=revisions, missing=missing, figures=figures, partial=partial, where=where)

@@ -56,10 +56,10 @@ templates:
 @printing.output("table", "json")
 def secret_rotation(form: str, sizes: tuple[int, ...]) -> int:
     """Rotate one secret that every server uses, and measure the coordinator's CPU time and the bytes for each site."""
-    return showing.drain(showing.Showing(form, None), _measured(sizes))
+    return showing.drain(showing.Showing(form, None), _measure(sizes))
 
 
-def _measured(sizes: Sequence[int]) -> Iterator[measures.Measure]:
+def _measure(sizes: Sequence[int]) -> Iterator[measures.Measure]:
     for size in sizes:
         showing.progress(f"{size} servers")
         watch = cpu_load.Watch()
@@ -114,7 +114,9 @@ async def _call(coordinator: service.Mic, token: tokens.Token, verb: str, reques
 
 
 def _document(ctx: context.RequestContext, sites: int) -> str:
-    """Return the active document with additional sites, each with a relay and with one shop on every server."""
+    """Return the active document with additional sites. Each site has a relay, and each server runs a program that
+    uses the secret.
+    """
     document = msgspec.json.decode(ctx.state.body) | msgspec.yaml.decode(_HEAD)
     document["roles"]["ic-hq"] = {"type": "ic", "order": 1}
     next(iter(document["structure"].values()))[roster.MIC].append("ic-hq")
@@ -150,7 +152,9 @@ async def _enroll(ctx: context.RequestContext) -> list[authority.Identity]:
 async def _deliver(
     coordinator: service.Mic, identities: Sequence[authority.Identity], value: bytes
 ) -> tuple[float, int]:
-    """Return the coordinator's CPU time for all requests, and the size of the requests and responses."""
+    """Simulate every server fetching the new secret. Return the coordinator's CPU seconds, and the total bytes of
+    the requests and responses.
+    """
     reference = secret_references.newest(coordinator.ctx.state.expanded)[NAME]
     cpu_s, size_bytes = 0.0, 0
     for start in range(0, len(identities), AT_ONCE):

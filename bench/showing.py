@@ -89,41 +89,41 @@ class Showing:
 
 
 def lines(directory: pathlib.Path | None, figures: Iterable[measures.Measure]) -> None:
-    """Return the whole run as JSON lines, if it was shown in another format."""
-    shown = Showing("json", directory)
-    shown.begin()
+    """Print a description of the machine and then the given figures, as JSON lines."""
+    reporter = Showing("json", directory)
+    reporter.begin()
     for figure in figures:
-        shown.take(figure)
+        reporter.take(figure)
 
 
 def run(shown: Showing, items: AsyncGenerator[Item, None]) -> int:
     """Run an asynchronous benchmark and show its figures, and return the exit status."""
     try:
-        return asyncio.run(_followed(shown, items))
+        return asyncio.run(_run_and_report(shown, items))
     except KeyboardInterrupt:  # a second Ctrl-C during the clean-up: the programs end with this process
         if not shown.ended:
             message("interrupted again; the partial results are not shown\n")
         return INTERRUPTED
 
 
-async def _followed(shown: Showing, items: AsyncGenerator[Item, None]) -> int:
+async def _run_and_report(reporter: Showing, items: AsyncGenerator[Item, None]) -> int:
     task = asyncio.current_task()
     assert task is not None
     for number in signals.ending():
         asyncio.get_running_loop().add_signal_handler(number, task.cancel)
     try:
-        shown.begin()
+        reporter.begin()
         async with contextlib.aclosing(items):
             async for measure in items:
-                shown.take(measure)
+                reporter.take(measure)
     except asyncio.CancelledError:
-        shown.end("interrupted")
+        reporter.end("interrupted")
         return INTERRUPTED
     except programs.FailedError as problem:
-        shown.end(f"failed: {problem.message}")
+        reporter.end(f"failed: {problem.message}")
         message(f"{problem.hint}\n" if problem.hint else "")
         return FAILED
-    shown.end()
+    reporter.end()
     return 0
 
 
@@ -141,8 +141,8 @@ def drain(shown: Showing, items: Iterable[Item]) -> int:
 
 
 def progress(text: str) -> None:
-    """Show the progress. A terminal shows every step on one line, and any other stream gets only the start of
-    each system.
+    """Show a progress message. On a terminal, each message overwrites the previous one. Otherwise, only the
+    messages about starting a system are printed.
     """
     if sys.stderr.isatty():
         message(text)
@@ -151,6 +151,6 @@ def progress(text: str) -> None:
 
 
 def message(text: str) -> None:
-    """Print a message that the next one replaces, on a terminal."""
+    """Print a message to standard error. On a terminal, the message overwrites the current line."""
     sys.stderr.write(f"\r\033[K{text}" if sys.stderr.isatty() else text)
     sys.stderr.flush()

@@ -1,7 +1,7 @@
 """`tiercast bench pages`: measures the web UI of a large system in a browser.
 
-It reports the time to the first data, the numbers of elements and bytes, the frames while servers change, and the
-cost of typing in the editor.
+The benchmark reports the time until the first data appears, the number of DOM elements, the bytes downloaded, the
+frame rate while servers change state, and the typing latency in the editor.
 """
 
 import asyncio
@@ -44,17 +44,17 @@ KEYS = 20
     type=click.IntRange(1, 10_000),
     default=1_000,
     show_default=True,
-    help="Of servers, a second.",
+    help="The number of servers that change their state per second.",
 )
 @click.option("--runs", type=click.IntRange(1, 100), default=5, show_default=True)
 @click.option("-o", "--output", type=click.Choice(("table", "json")), default="table", show_default=True)
 def pages(servers: int, sites: int, changes: int, runs: int, output: str) -> None:
-    """Measure the web UI of a large system in Chromium: the time to the first data, the numbers of elements and
-    bytes, and the frame times.
+    """Measure the web UI of a large system in Chromium: the time until data appears, the number of DOM elements,
+    the bytes downloaded, and the frame times.
     """
     _find_chromium()  # inside the coordinator's task group, the error would be reported as a bug
     watch = cpu_load.Watch()
-    figures = asyncio.run(_measured(servers, min(sites, servers), changes, runs))
+    figures = asyncio.run(_measure(servers, min(sites, servers), changes, runs))
     case, foreign = f"{servers} servers", round(watch.beside_children(), 3)
     if output == "json":
         rows = [
@@ -90,16 +90,16 @@ async def _chromium() -> AsyncIterator[Any]:
             await browser.close()
 
 
-async def _measured(servers: int, sites: int, changes: int, runs: int) -> dict[str, float]:
-    async with stand.standing_mic(stand.document(sites, servers)) as held, stand.serving(held) as client:
-        held.everyone(linked=True)
+async def _measure(servers: int, sites: int, changes: int, runs: int) -> dict[str, float]:
+    async with stand.standing_mic(stand.document(sites, servers)) as system, stand.serving(system) as client:
+        system.everyone(linked=True)
         async with client() as session, _chromium() as browser:
             async with session.post("/session/link") as response:
                 assert response.status == 201, await response.text()
                 code = (await response.json())["code"]
             place = str(session._base_url)  # noqa: SLF001 aiohttp has no other way to say it
             page = await (await browser.new_context()).new_page()
-            received = await _bytes(page)
+            received = await _record_response_sizes(page)
             await page.goto(f"{place}#login={code}")
             await page.get_by_role("navigation").wait_for()
             loaded = sum(received)
@@ -115,7 +115,7 @@ async def _measured(servers: int, sites: int, changes: int, runs: int) -> dict[s
                 whole.append((time.perf_counter() - begun) * 1000)
             elements = await page.evaluate("document.querySelectorAll('*').length")
             quiet = await page.evaluate(FRAMES, 2)
-            busy = await _while_changing(held, page, changes)
+            busy = await _while_changing(system, page, changes)
             typed = await _typing(page, place)
     return {
         "first_data_ms": statistics.median(first),
@@ -129,8 +129,8 @@ async def _measured(servers: int, sites: int, changes: int, runs: int) -> dict[s
     }
 
 
-async def _bytes(page: Any) -> list[int]:  # noqa: ANN401 playwright is imported late
-    """Record the size of each response, including its headers, as it arrives."""
+async def _record_response_sizes(page: Any) -> list[int]:  # noqa: ANN401 playwright is imported late
+    """Return a list that collects the size of each HTTP response that the page receives, including its headers."""
     received: list[int] = []
     protocol = await page.context.new_cdp_session(page)
     protocol.on("Network.loadingFinished", lambda event: received.append(int(event["encodedDataLength"])))
@@ -152,12 +152,12 @@ async def _typing(page: Any, place: str) -> float:  # noqa: ANN401 as above
     return statistics.median(times)
 
 
-async def _while_changing(held: stand.Stand, page: Any, changes: int) -> dict[str, float]:  # noqa: ANN401 as above
-    """Measure the frame times while the given number of servers change their state every second."""
+async def _while_changing(system: stand.Stand, page: Any, changes: int) -> dict[str, float]:  # noqa: ANN401 as above
+    """Measure the browser's frame times while `changes` servers change their state every second."""
 
     async def change() -> None:
         while True:
-            held.some_change(max(1, changes // LOOKS_A_SECOND))
+            system.some_change(max(1, changes // LOOKS_A_SECOND))
             await asyncio.sleep(1 / LOOKS_A_SECOND)
 
     changing = asyncio.create_task(change())

@@ -49,7 +49,7 @@ class Row(msgspec.Struct, frozen=True):
     type=click.IntRange(10, 10_000),
     default=10_000,
     show_default=True,
-    help="Whose status is asked.",
+    help="The number of servers in the system whose status is queried.",
 )
 @click.option("--sites", type=click.IntRange(1, 1_000), default=100, show_default=True)
 @click.option(
@@ -57,25 +57,32 @@ class Row(msgspec.Struct, frozen=True):
     type=click.IntRange(10, 10_000),
     default=1_000,
     show_default=True,
-    help="Servers of the document that is uploaded.",
+    help="The number of servers in the uploaded document.",
 )
 @click.option(
-    "--viewers", type=click.IntRange(1, 600), default=500, show_default=True, help="Of the stream of events."
+    "--viewers",
+    type=click.IntRange(1, 600),
+    default=500,
+    show_default=True,
+    help="The number of clients that follow the event stream.",
 )
 @click.option(
     "--runs",
     type=click.IntRange(1, 1_000),
     default=20,
     show_default=True,
-    help="Of each measurement; large documents a quarter of it.",
+    help="The number of runs of each measurement. Document operations run a quarter as often.",
 )
 @click.option("-o", "--output", type=click.Choice(("table", "json")), default="table", show_default=True)
 def api(servers: int, sites: int, document: int, viewers: int, runs: int, output: str) -> None:
-    """Measure the time from an upload to its plan, the status of many servers, the delivery of events to many
-    clients, and the start-up time of a command.
+    """Measure API response times: uploading and planning a document, querying the status of many servers, and
+    delivering events to many clients. Also measure the start-up time of the CLI.
     """
     watch = cpu_load.Watch()
-    rows = [*asyncio.run(_served(servers, min(sites, servers), (document, viewers, runs))), _started(runs)]
+    rows = [
+        *asyncio.run(_measure_api(servers, min(sites, servers), (document, viewers, runs))),
+        _measure_cli_start(runs),
+    ]
     if output == "json":
         foreign = watch.beside_children()
         showing.lines(None, [item for row in rows for item in _measures(row, foreign)])
@@ -97,7 +104,7 @@ def _measures(row: Row, foreign: float) -> list[measures.Measure]:
     ]
 
 
-async def _served(servers: int, sites: int, sizes: tuple[int, int, int]) -> list[Row]:
+async def _measure_api(servers: int, sites: int, sizes: tuple[int, int, int]) -> list[Row]:
     document, viewers, runs = sizes
     async with stand.standing_mic(stand.document(sites, servers)) as large:
         rows = [*await _status(large, servers, runs), await _events(large, viewers, runs)]
@@ -105,24 +112,24 @@ async def _served(servers: int, sites: int, sizes: tuple[int, int, int]) -> list
         return [*await _documents(changed, (document, min(sites, document)), max(1, runs // 4)), *rows]
 
 
-async def _timed(what: str, runs: int, act: Callable[[], Awaitable[object]], note: str = "") -> Row:
+async def _timed(label: str, runs: int, act: Callable[[], Awaitable[object]], note: str = "") -> Row:
     spans, spent = [], []
     for _ in range(runs):
         begun, cpu = time.perf_counter(), time.process_time()
         await act()
         spans.append((time.perf_counter() - begun) * 1000)
         spent.append((time.process_time() - cpu) * 1000)
-    return Row(what, statistics.median(spans), max(spans), statistics.median(spent), runs, note)
+    return Row(label, statistics.median(spans), max(spans), statistics.median(spent), runs, note)
 
 
 # --- documents --------------------------------------------------------------------------------------------------------
 
 
-async def _documents(held: stand.Stand, size: tuple[int, int], runs: int) -> list[Row]:
+async def _documents(system: stand.Stand, size: tuple[int, int], runs: int) -> list[Row]:
     servers, sites = size
     text = document_text.yaml_text(stand.document(sites, servers, note="changed")).encode()
     note = f"{servers} servers, {len(text) / 1024:.0f} KiB of YAML, over HTTP"
-    async with stand.serving(held) as client, client() as session:
+    async with stand.serving(system) as client, client() as session:
         drafts: list[str] = []
 
         async def upload() -> None:
@@ -157,25 +164,33 @@ async def _post(
 # --- status and events ------------------------------------------------------------------------------------------------
 
 
-async def _status(held: stand.Stand, servers: int, runs: int) -> list[Row]:
-    rolled, named = base.Status(), base.Status(not_converged=True)
+async def _status(system: stand.Stand, servers: int, runs: int) -> list[Row]:
+    rolled, lagging_request = base.Status(), base.Status(not_converged=True)
     rows = []
     for word, linked in (("everyone away", False), ("everyone ready", True)):
-        held.everyone(linked=linked)
-        for what, request in (("status", rolled), ("status, who is not there", named)):
-            ask = functools.partial(held.ask, Verb.STATUS, request)
-            rows.append(await _timed(f"{what}: {servers} servers, {word}", runs, ask, "at MIC"))
+        system.everyone(linked=linked)
+        for label, request in (("status", rolled), ("status, who is not there", lagging_request)):
+            ask = functools.partial(system.ask, Verb.STATUS, request)
+            rows.append(await _timed(f"{label}: {servers} servers, {word}", runs, ask, "at the coordinator"))
     state = views.State()
     rows.append(
-        await _timed(f"deviations: {servers} servers", runs, lambda: held.ask(Verb.STATE, state), "at MIC")
+        await _timed(
+            f"deviations: {servers} servers",
+            runs,
+            lambda: system.ask(Verb.STATE, state),
+            "at the coordinator",
+        )
     )
     page = views.Roles(limit=500)
     rows.append(
         await _timed(
-            f"roles, one page: {servers} servers", runs, lambda: held.ask(Verb.ROLES, page), "at MIC"
+            f"roles, one page: {servers} servers",
+            runs,
+            lambda: system.ask(Verb.ROLES, page),
+            "at the coordinator",
         )
     )
-    async with stand.serving(held) as client, client() as session:
+    async with stand.serving(system) as client, client() as session:
         rows.append(
             await _timed(f"status: {servers} servers", runs, lambda: _get(session, "status"), "over HTTP")
         )
@@ -188,10 +203,10 @@ async def _get(session: aiohttp.ClientSession, path: str) -> bytes:
         return await response.read()
 
 
-async def _events(held: stand.Stand, viewers: int, runs: int) -> Row:
+async def _events(system: stand.Stand, viewers: int, runs: int) -> Row:
     """Measure the time from a server's change until the last client has received the event."""
     async with (
-        stand.serving(held) as client,
+        stand.serving(system) as client,
         client() as session,
         contextlib.AsyncExitStack() as open_streams,
     ):
@@ -199,17 +214,17 @@ async def _events(held: stand.Stand, viewers: int, runs: int) -> Row:
             await open_streams.enter_async_context(session.get(f"{CFG}/events")) for _ in range(viewers)
         ]
         await asyncio.gather(*(_until(client_response, b"event: state") for client_response in streams))
-        before = held.link.requests
+        before = system.link.requests
 
         async def one_event() -> None:
-            held.one_changes()
+            system.one_changes()
             await asyncio.gather(*(_until(client_response, b"event: rollout") for client_response in streams))
 
         await one_event()
         row = await _timed(f"an event to {viewers} viewers", runs, one_event)
-        asks = (held.link.requests - before) / (runs + 1)
+        asks = (system.link.requests - before) / (runs + 1)
         return msgspec.structs.replace(
-            row, note=f"over HTTP, {asks:.1f} asks at MIC for each; one look in 250 ms"
+            row, note=f"over HTTP, {asks:.1f} coordinator requests per event; polled every 250 ms"
         )
 
 
@@ -219,7 +234,7 @@ async def _until(response: aiohttp.ClientResponse, line: bytes) -> None:
             pass
 
 
-def _started(runs: int) -> Row:
+def _measure_cli_start(runs: int) -> Row:
     spans, before = [], _children_ms()
     for _ in range(runs):
         begun = time.perf_counter()

@@ -49,7 +49,7 @@ async def _respond(_server: names.ServerId, verb: str, _request: bytes = b"") ->
 
 
 async def _measure(servers: int) -> tuple[float, float]:
-    """Return the median time and CPU time."""
+    """Run one job on every server several times, and return the median elapsed time and CPU time in seconds."""
     document = stand.document(servers // SERVERS_PER_SITE, servers)
     template = model.Template(type=references.JOB, params={"command": ["df"]})
     roles = [name for name, role in document.roles.items() if role.like]

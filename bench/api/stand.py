@@ -107,7 +107,9 @@ class Stand:
         self._next = 0
 
     def everyone(self, *, linked: bool) -> None:
-        """Report all servers of a site relay as connected and ready, or as disconnected."""
+        """Simulate a site relay reporting all servers as connected and ready or, if `linked` is false, as
+        disconnected.
+        """
         picture, content = self.served.ctx.master.convergence, self.served.ctx.state.content
         self._epochs += 1
         epoch = names.Epoch(1, self._epochs)
@@ -120,7 +122,7 @@ class Stand:
         self.served.ctx.notifier.notify()
 
     def one_changes(self) -> None:
-        """Send one server's ack."""
+        """Simulate a report from one server that switches its state between applied and ready."""
         picture, content = self.served.ctx.master.convergence, self.served.ctx.state.content
         self._epochs += 1
         self._ready = not self._ready
@@ -132,8 +134,8 @@ class Stand:
         self.served.ctx.notifier.notify()
 
     def some_change(self, count: int) -> None:
-        """Send acks for the given number of servers. Each call takes the next servers, and reports a different
-        state for each than before.
+        """Simulate reports from `count` servers, each of which switches between the states applied and ready.
+        Successive calls cycle through all servers.
         """
         picture, content = self.served.ctx.master.convergence, self.served.ctx.state.content
         servers = tuple(picture.asked)
@@ -158,8 +160,8 @@ class Stand:
         return data
 
 
-def _nobody(outputs: Iterable[object]) -> None:
-    """Ignore outputs, because there is no tree of servers."""
+def _discard(outputs: Iterable[object]) -> None:
+    """Discard the coordinator's outgoing messages, because the benchmark has no real servers to send them to."""
     for _ in outputs:
         pass
 
@@ -167,13 +169,13 @@ def _nobody(outputs: Iterable[object]) -> None:
 @contextlib.asynccontextmanager
 async def standing_mic(active: model.Document) -> AsyncIterator[Stand]:
     """Start a coordinator that has this document as its active revision."""
-    held = authority.create_authority(CLUSTER, CLOCK.wall())
+    issuer = authority.create_authority(CLUSTER, CLOCK.wall())
     token = tokens.new_token(RANDOM)
-    first = bootstrap.first_objects(held, bootstrap.First(FIRST, C1), active, token, CLOCK.wall())
-    means = context.Dependencies(CLUSTER, FIRST, C1, held, role_types.load, CLOCK, RANDOM)
+    first = bootstrap.first_objects(issuer, bootstrap.First(FIRST, C1), active, token, CLOCK.wall())
+    deps = context.Dependencies(CLUSTER, FIRST, C1, issuer, role_types.load, CLOCK, RANDOM)
     remembered = startup.Memory(high_water_mark.HighWater(Disk()), first, None)
-    opened = await startup.open_mic(means, memory.MemoryStore(CLOCK), remembered)
-    opened.attach(_nobody)
+    opened = await startup.open_mic(deps, memory.MemoryStore(CLOCK), remembered)
+    opened.attach(_discard)
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(opened.run)
         try:

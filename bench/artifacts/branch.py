@@ -83,7 +83,9 @@ def _run(site: str, *command: str, text: str = "") -> str:
 
 @contextlib.contextmanager
 def running() -> Iterator["Branch"]:
-    """Start the three servers, without a document."""
+    """Create the network namespaces and start the head office server and both branch servers. No document is
+    applied yet.
+    """
     spaces = {site: _inside(site)[-1] for site in ("hq", "north")}
     try:
         for space in spaces.values():
@@ -111,7 +113,7 @@ def running() -> Iterator["Branch"]:
 
 
 class Branch:
-    """The running system. Its methods raise `UnseenError` if something unexpected happens."""
+    """Controls a running head office and branch. The methods raise `UnseenError` if a command fails or times out."""
 
     def __init__(self, world: cluster.World) -> None:
         self.world = world
@@ -148,7 +150,9 @@ class Branch:
             time.sleep(0.02)
 
     def document(self, version: str, *, notice: str = "open", bandwidth: str = "", run: int = 0) -> str:
-        """Write the document and return its path. A change of `run` restarts the shops."""
+        """Write the benchmark's configuration document and return its path. Changing `run` changes an environment
+        variable, which restarts the sample application.
+        """
         text = _DOCUMENT.replace("<version>", version).replace("<notice>", notice).replace("<run>", str(run))
         path = self.world.root / "system.yaml"
         path.write_text(
@@ -196,13 +200,15 @@ class Branch:
     # --- the customer -------------------------------------------------------------------------------------------------
 
     def start_customer(self) -> None:
-        """Start a client in the branch that keeps calling the shop on n2."""
+        """Start a client in the branch that keeps connecting to the sample application on the server n2, to measure
+        its downtime.
+        """
         target = (PLACES["n2"].address, str(shop.PORT))
         self.world.launch("customer", [*_inside("north"), sys.executable, "-I", customer.__file__, *target])
-        self.until(self.calls, "the customer has made a call")
+        self.until(self.calls, "the test client has made a call")
 
     def calls(self, since: float = 0.0) -> list[tuple[float, str]]:
-        """Return the monotonic time and the result of the customer's calls."""
+        """Return the monotonic time and the result of each call that the test client has made since `since`."""
         lines = pathlib.Path(self.world.log("customer")).read_text(encoding="utf-8").split("\n")[:-1]
         calls = ((float(moment), result) for moment, _, result in (line.partition(" ") for line in lines))
         return [call for call in calls if call[0] >= since]
@@ -216,6 +222,8 @@ class Branch:
         )
 
     def downtime_s(self, since: float) -> float:
-        """Return the time from the first to the last failed call."""
+        """Return the downtime of the sample application: the seconds between the client's first and last failed
+        call after `since`.
+        """
         failed = [moment for moment, result in self.calls(since) if result == customer.FAILED]
         return failed[-1] - failed[0] if failed else 0.0

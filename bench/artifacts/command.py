@@ -29,11 +29,11 @@ _PATH = click.Path(path_type=pathlib.Path, exists=True)
     "--live",
     "is_live",
     is_flag=True,
-    help="Also measure a running branch behind a throttled line. Needs root.",
+    help="Also measure a running branch behind a throttled network link. Needs root.",
 )
 @click.option(
     "--large", type=click.IntRange(0, 4096), default=1024, show_default=True, metavar="MIB",
-    help="The size of the artifact with which --live measures memory; 0 skips that. It needs nine times as much disk space.",
+    help="The artifact size for the memory measurement of --live, or 0 to skip it. Needs nine times this size in disk space.",
 )  # fmt: skip
 @printing.output("table", "json")
 def artifacts(
@@ -75,6 +75,6 @@ async def _figures(
                 if run is not None:
                     yield run.line_bytes(update[0], folder / "old", folder / "new")
         if run is not None:
-            showing.progress("measuring a throttled line and the downtime")
+            showing.progress("measuring a throttled link and the downtime")
             for figure in (*run.throttled(), *run.downtime()):
                 yield figure

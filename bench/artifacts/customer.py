@@ -1,4 +1,6 @@
-"""A client that calls the shop continuously and prints the time and the response, or `failed`, of each call."""
+"""A client that continuously connects to the sample application. For each call, it prints the time and the
+response, or `failed`.
+"""
 
 import socket
 import sys

@@ -24,7 +24,7 @@ def _measure(case: str, figure: str, value: float) -> measures.Measure:
 
 
 class Run:
-    """A branch whose shop is updated again and again."""
+    """Measures a running branch while its sample application is updated repeatedly."""
 
     def __init__(self, system: branch.Branch) -> None:
         self._system = system
@@ -38,7 +38,9 @@ class Run:
         )
 
     def _upload(self, folder: pathlib.Path) -> str:
-        """Upload the next version, and return the document that uses it."""
+        """Upload a folder as the next version of the sample application, and return the path of a document that
+        uses this version.
+        """
         self._version += 1
         words = ("artifact", "put", str(folder), "--name", f"shop/{self._version}")
         command = self._system.world.begin(*words)
@@ -47,7 +49,9 @@ class Run:
         return self._system.document(str(self._version))
 
     def line_bytes(self, case: str, old: pathlib.Path, new: pathlib.Path) -> measures.Measure:
-        """Count everything that the network link carries while both servers switch from one version to the next."""
+        """Measure the bytes that are sent to the branch while both of its servers update from the `old` to the
+        `new` release.
+        """
         carried = 0
         for folder in (old, new):
             document = self._upload(releases.build(folder, str(self._version + 1), 0))
@@ -57,8 +61,8 @@ class Run:
         return _measure(case, "line_bytes", carried)
 
     def throttled(self) -> Iterator[measures.Measure]:
-        """Compare the relay's download rate with the network link's raw rate, which also has to carry all
-        headers.
+        """Measure how much of a throttled link's bandwidth an artifact download leaves unused. Protocol headers
+        count as unused bandwidth.
         """
         system, case = self._system, f"1 MB over {KBIT_PER_S} kbit/s"
         document = self._upload(self._build(THROTTLED_BYTES))
@@ -73,7 +77,9 @@ class Run:
         yield _measure(case, "line_not_used_percent", 100 - 100 * bytes_per_s / (KBIT_PER_S * 125))
 
     def downtime(self) -> Iterator[measures.Measure]:
-        """Alternate between switching to a new release and a plain restart for a changed environment variable."""
+        """Measure the application's downtime when it switches to a new release, and compare it with the downtime of
+        a plain restart. The two kinds of change alternate.
+        """
         system, switches, restarts = self._system, [], []
         for _ in range(SWITCHES):
             document, since = self._upload(self._build(THROTTLED_BYTES)), time.monotonic()
@@ -87,7 +93,9 @@ class Run:
         yield _measure(case, "downtime_of_restart_ms", 1000 * statistics.median(restarts))
 
     def memory(self, size_bytes: int) -> measures.Measure:
-        """Return the largest growth of the peak memory of any process that outlives the transfer."""
+        """Ship an artifact of `size_bytes`, and return the largest increase in peak memory among the processes that
+        ran throughout the transfer.
+        """
         before = self._peaks()
         self._system.apply(self._upload(self._build(size_bytes)), "--wait", "none")
         self._system.await_version(str(self._version), within_s=LARGE_S)

@@ -1,4 +1,4 @@
-"""Builds releases of the shop."""
+"""Builds releases of the sample application (`shop.py`) for the demo and the benchmarks."""
 
 import pathlib
 import random
@@ -10,7 +10,9 @@ _PIECE_BYTES = 16 * 1024 * 1024
 
 
 def build(folder: pathlib.Path, version: str, data_bytes: int, *, seed: int = 0) -> pathlib.Path:
-    """Write a release with incompressible data. The data of releases with the same seed differs only at its start."""
+    """Write a release of the sample application, with `data_bytes` of incompressible data. Releases with the same
+    seed differ only in their version string.
+    """
     folder.mkdir(exist_ok=True)
     shutil.copyfile(shop.__file__, folder / "shop.py")
     (folder / "VERSION").write_text(version, encoding="utf-8")

@@ -1,4 +1,6 @@
-"""Measures the bytes that an update needs: as a pack, with rsync, and with one zstd patch for each changed file."""
+"""Measures the transfer size of an application update: as a full Tiercast artifact, as a Tiercast delta, and with
+rsync.
+"""
 
 import pathlib
 import re
@@ -25,7 +27,9 @@ Update = tuple[str, pathlib.Path, pathlib.Path]
 
 
 def wheels(cache: pathlib.Path) -> Iterator[Update]:
-    """Download the published wheels with pip unless they are in the cache. Raises `UsageError`."""
+    """Yield updates between published versions of Django, NumPy and ruff. pip downloads any wheels that are not in
+    `cache`. Raises `UsageError` if a download fails.
+    """
     for project, old, new in WHEELS:
         yield f"{project} {old} to {new}", _wheel(cache, project, old), _wheel(cache, project, new)
 
@@ -46,13 +50,16 @@ def _wheel(cache: pathlib.Path, project: str, version: str) -> pathlib.Path:
         command = (sys.executable, "-m", "pip", "download", *options, f"{project}=={version}")
         if subprocess.run(command, check=False, capture_output=True).returncode:
             raise errors.UsageError(
-                f"pip cannot download {project} {version}", hint=f"put its wheel into {folder}"
+                f"pip cannot download {project} {version}",
+                hint=f"download the wheel yourself and put it into {folder}",
             )
     return next(folder.glob("*.whl"))
 
 
 def own_source(scratch: pathlib.Path) -> Update:
-    """Make an update without a network: Tiercast's own code, with a line added to every twentieth file."""
+    """Build a sample update that needs no download. The old version is Tiercast's own code, and the new version
+    adds a line to every twentieth file.
+    """
     origin = pathlib.Path(errors.__file__).parent
     old, new = (
         shutil.copytree(origin, scratch / name, ignore=shutil.ignore_patterns("__pycache__")) for name in "ab"
@@ -75,7 +82,9 @@ def unpacked(path: pathlib.Path, folder: pathlib.Path) -> sources.Source:
 
 
 def figures(update: Update, scratch: pathlib.Path) -> Iterator[measures.Measure]:
-    """Measure one update. It leaves the two versions in `scratch`, as `old` and `new`."""
+    """Measure the transfer size of one update: as a full download, as a delta, and with rsync. Both versions remain
+    unpacked in `scratch`, in the folders `old` and `new`.
+    """
     case, old_path, new_path = update
     old, new = unpacked(old_path, scratch / "old"), unpacked(new_path, scratch / "new")
     values: dict[str, float] = {"whole_bytes": _pack_bytes(new, None), "delta_bytes": _pack_bytes(new, old)}

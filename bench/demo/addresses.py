@@ -41,5 +41,5 @@ def of_site(site: str) -> tuple[Place, ...]:
 
 
 def document() -> pathlib.Path:
-    """Return the example document, unchanged."""
+    """Return the path of the example document `two-sites.yaml`."""
     return examples.folder() / "two-sites.yaml"

@@ -66,7 +66,9 @@ sites:
 
 
 def document() -> str:
-    """Return the chain's source document. The first branch is labelled as the pilot."""
+    """Return the document for `tiercast demo --web`, with a head office and five branches. The first branch has the
+    label `ring=pilot`.
+    """
     branches = (
         f"  {place.site}: {{like: branch, labels: {{ring: {'main' if index else 'pilot'}}}, "
         f"variables: {{address: {place.address}}}}}\n"
@@ -76,8 +78,8 @@ def document() -> str:
 
 
 def start(demo: story.Story) -> None:
-    """Start the chain, and then take one branch offline. Raises `UnseenError` if the expected result is not
-    observed.
+    """Start the head office and all branches, and then take one branch offline. Raises `UnseenError` if a command
+    fails or times out.
     """
     world, first = demo.world, HEAD_OFFICE
     with demo.show.step("start the head office"):
@@ -102,7 +104,9 @@ def start(demo: story.Story) -> None:
 
 
 def _store_examples(demo: story.Story) -> None:
-    """Store the secret and the artifact that the document uses, and a key, so that no page is empty."""
+    """Store the secret and the artifact that the demo's document uses. Also store a key, so that no page of the web
+    UI is empty.
+    """
     pictures = demo.world.root / "pictures"
     pictures.mkdir()
     (pictures / "logo.svg").write_text('<svg xmlns="http://www.w3.org/2000/svg"/>\n', encoding="utf-8")
@@ -112,8 +116,8 @@ def _store_examples(demo: story.Story) -> None:
 
 
 def open_web_ui(world: cluster.World, console: output.Show) -> None:
-    """Open the web UI in a browser, or print a login link if there is no browser. Raises `UnseenError` if the
-    expected result is not observed.
+    """Open the web UI in a browser, or print a login link if there is no browser. Raises `UnseenError` if no login
+    link can be created.
     """
     link = story.good(world.run("web", "--print")).out.strip()
     try:

@@ -1,7 +1,7 @@
-"""Finds and kills all processes that belong to a directory.
+"""Finds and kills all processes that were started for a directory, so that the demo leaves nothing running.
 
-A process belongs to the directory if its environment, command line or working directory mentions it. Child
-processes inherit these, even if they outlive their parents.
+A process counts if its environment, command line or working directory mentions the directory. This also finds
+orphaned child processes, because they inherit their parent's environment and working directory.
 """
 
 import contextlib
@@ -18,11 +18,11 @@ LOOK_S = 0.01
 
 
 def belonging(directory: pathlib.Path) -> list[observe.Process]:
-    """Return all running processes that belong to the directory, except this one."""
+    """Return all other processes whose environment, command line or working directory mentions `directory`."""
     return [
         observe.Process(stat.pid, stat.start_ticks)
         for stat in procfs.processes()
-        if stat.pid != os.getpid() and _bears(stat.pid, os.fsencode(directory))
+        if stat.pid != os.getpid() and _mentions(stat.pid, os.fsencode(directory))
     ]
 
 
@@ -34,13 +34,15 @@ def is_fork_server(pid: int) -> bool:
 
 
 def lasting_pids(directory: pathlib.Path) -> list[int]:
-    """Return the pids that belong to the directory, except those of fork servers, which exit when they are idle."""
+    """Return the pids of the processes that use a directory. Fork servers are left out, because they exit when they
+    are idle.
+    """
     return [process.pid for process in belonging(directory) if not is_fork_server(process.pid)]
 
 
 def sweep(directory: pathlib.Path) -> int:
-    """Kill all processes that belong to the directory until none is left, and return their number. Raises
-    `UnseenError` if the expected result is not observed.
+    """Kill all processes that use a directory, and return how many were killed. Raises `UnseenError` if some do not
+    exit in time.
     """
     until = time.monotonic() + GONE_S
     ended: set[observe.Process] = set()
@@ -57,14 +59,14 @@ def sweep(directory: pathlib.Path) -> int:
 
 
 def _runs(process: observe.Process) -> bool:
-    """Return whether the process is still running. A dying process loses its environment before it releases its
-    sockets.
+    """Return whether a process is still running. This checks the process state, because a dying process loses its
+    environment before it releases its sockets.
     """
     stat = procfs.stat(process.pid)
     return stat is not None and stat.running and stat.start_ticks == process.start_ticks
 
 
-def _bears(pid: int, directory: bytes) -> bool:
+def _mentions(pid: int, directory: bytes) -> bool:
     own = procfs.PROC / str(pid)
     try:
         words = [*procfs.environment(pid), *(own / "cmdline").read_bytes().split(b"\0")]

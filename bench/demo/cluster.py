@@ -1,7 +1,7 @@
 """Runs server agents as processes under one temporary directory, and controls them with the real command line.
 
-Every process that is started here, and each of its children, mentions the temporary directory in its environment,
-command line or working directory. `end` uses that to kill all of them before it removes the directory.
+Every process of the demo mentions the temporary directory in its environment, command line or working directory.
+`World.end` finds and kills the processes by that path before it removes the directory.
 """
 
 import contextlib
@@ -40,7 +40,7 @@ class Ran(msgspec.Struct, frozen=True):
 
     @property
     def last(self) -> str:
-        """The last line of its output."""
+        """The last line of the command's standard output."""
         return (self.out.strip().splitlines() or [""])[-1]
 
 
@@ -85,8 +85,8 @@ class World:
                 signal.signal(signals, handler)
 
     def plant(self, code: str) -> None:
-        """Make every Python process that is started here run this code first, to inject a fault that the checks
-        must notice.
+        """Make every Python process that the demo starts run `code` first. Tests use this to inject a fault that
+        the demo must detect.
         """
         place = self.root / "planted"
         place.mkdir()
@@ -96,13 +96,13 @@ class World:
     # --- the command line -------------------------------------------------------------------------------------------
 
     def run(self, *words: str) -> Ran:
-        """Run one command to its end. Raises `UnseenError` on a timeout."""
+        """Run a `tiercast` command and wait for it to exit. Raises `UnseenError` on a timeout."""
         begun = time.monotonic()
         running = self.begin(*words)
         return self.ended(running, words, begun)
 
     def begin(self, *words: str) -> "subprocess.Popen[str]":
-        """Start one command in the background."""
+        """Start a `tiercast` command in the background."""
         running = subprocess.Popen(
             [*self.inside.get("", ()), command(), *words],
             stdin=subprocess.DEVNULL,
@@ -157,7 +157,7 @@ class World:
             )
 
     def launch(self, name: str, argv: list[str]) -> None:
-        """Start a program in addition to the servers."""
+        """Start a helper program, such as etcd, that runs alongside the servers."""
         with self.log(name).open("ab") as log:
             self.beside.append(
                 subprocess.Popen(
@@ -172,8 +172,8 @@ class World:
             )
 
     def end_beside(self) -> list[int]:
-        """Stop the programs that `launch` started, and return their exit statuses. Raises `UnseenError` if one
-        does not stop.
+        """Stop the helper programs that `launch` started, and return their exit statuses. Raises `UnseenError` if a
+        program does not exit.
         """
         beside, self.beside = self.beside, []
         for running in beside:
@@ -181,7 +181,7 @@ class World:
         try:
             return [running.wait(COMMAND_S) for running in beside]
         except subprocess.TimeoutExpired:
-            raise observe.UnseenError("an auxiliary process did not exit") from None
+            raise observe.UnseenError("a helper program of the demo did not exit after SIGTERM") from None
 
     def cut_power(self, names: list[str]) -> int:
         """Kill all processes of these servers. The server agents are killed first, so that they restart nothing."""
@@ -219,7 +219,7 @@ class World:
         return loud or [self.log(name) for name in self._places]
 
     def log_ends(self, lines: int) -> str:
-        """Return the last lines of each of these logs."""
+        """Return the last lines of the logs that are most likely to explain a failure."""
         return "\n".join(
             f"--- {log}\n" + "\n".join(_read(log).decode(errors="replace").splitlines()[-lines:])
             for log in self.telling_logs()
@@ -248,7 +248,7 @@ class World:
             store.unprotect(self.root)
         shutil.rmtree(self.root, ignore_errors=True)
         if self.root.exists():
-            raise observe.UnseenError(f"{self.root} cannot be removed")
+            raise observe.UnseenError(f"the temporary directory {self.root} could not be removed")
 
 
 def _read(log: pathlib.Path) -> bytes:

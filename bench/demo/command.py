@@ -34,10 +34,11 @@ INTERRUPTED = 130
     help="The storage backend of the coordinator: the built-in store, or a private etcd with one or three members.",
 )
 def demo(keep: bool, web: bool, store: str) -> int:
-    """Run two sites of three servers on this machine: apply, change, disconnect one site, and let it catch up.
+    """Run two sites of three servers on this machine. The demo applies changes, disconnects one site, and lets that
+    site catch up.
 
-    Everything is below one temporary directory, which is removed at the end. Exits with 0 only if every check
-    succeeded.
+    All files are in one temporary directory, which is removed at the end. The command exits with code 0 only if
+    every check succeeded.
     """
     from bench.demo import addresses, chain, cluster, engine, output, preflight  # noqa: PLC0415 slow imports
 
@@ -45,51 +46,53 @@ def demo(keep: bool, web: bool, store: str) -> int:
     if web and store != "raft":
         raise click.UsageError("--web always uses the built-in store, so it cannot be combined with --store")
     preflight.check(kind)
-    shown = output.Show()
+    console = output.Show()
     try:
         with _terminable(), cluster.World(chain.PLACES if web else addresses.PLACES) as world:
-            closing = _web(world, shown, kind) if web else _closing_line(world, shown, kind, keep=keep)
+            closing = _web(world, console, kind) if web else _closing_line(world, console, kind, keep=keep)
     except KeyboardInterrupt:
-        shown.say("interrupted: all processes were stopped and the temporary directory was removed")
+        console.say("interrupted: all processes were stopped and the temporary directory was removed")
         return INTERRUPTED
     if not closing:
         return FAILED
-    shown.say(closing)
+    console.say(closing)
     return 0
 
 
-def _closing_line(world: "cluster.World", shown: "output.Show", kind: "engine.Kind", *, keep: bool) -> str:
-    """Run the demo and return its closing line, or an empty string if a check failed."""
+def _closing_line(world: "cluster.World", console: "output.Show", kind: "engine.Kind", *, keep: bool) -> str:
+    """Run the demo and return its final summary line, or an empty string if a check failed."""
     from bench.demo import documents, engine, figures, observe, release, steps, story, tree  # noqa: PLC0415 as above
     from coordinator.support import redaction  # noqa: PLC0415
 
-    shown.say(
+    console.say(
         f"starting two sites of three servers on this machine, in {world.root} (store: {engine.title(kind)})"
     )
     try:
-        demo = story.Story(world, shown, kind)
+        demo = story.Story(world, console, kind)
         for step in steps.STEPS:
             step(demo)
         tree.show(demo, documents.CORRECTED.revision)
         figures.show(demo)
         release.ship(demo, documents.CORRECTED.revision + figures.CHANGES + 1)
         if keep:
-            _keep(world, shown, "tiercast describe n2", f"tiercast server status --dir {world.directory('n2')}", "curl http://127.0.20.3:8080/")  # fmt: skip
+            _keep(world, console, "tiercast describe n2", f"tiercast server status --dir {world.directory('n2')}", "curl http://127.0.20.3:8080/")  # fmt: skip
         if keep and (
-            gone := _stopped(world)
+            stopped := _stopped(world)
         ):  # the user has stopped servers to see the effect, which is allowed
-            shown.say(f"{', '.join(gone)} stopped; stopping the remaining servers")
+            console.say(f"{', '.join(stopped)} stopped; stopping the remaining servers")
         else:
             steps.stop(demo)
-    except (observe.UnseenError, OSError) as wrong:
-        shown.say(f"failed: {redaction.reason(wrong)}")
-        shown.tails(world.telling_logs())
+    except (observe.UnseenError, OSError) as error:
+        console.say(f"failed: {redaction.reason(error)}")
+        console.tails(world.telling_logs())
         return ""
     return demo.closing
 
 
 def _web(world: "cluster.World", console: "output.Show", kind: "engine.Kind") -> str:
-    """Run the chain until Ctrl-C. Return the closing line, or an empty string if the chain did not start."""
+    """Run the demo with the web UI until Ctrl-C. Return the final message, or an empty string if the servers did
+    not start.
+    """
     from bench.demo import chain, observe, story  # noqa: PLC0415 as above
     from coordinator.support import redaction  # noqa: PLC0415
 
@@ -105,12 +108,12 @@ def _web(world: "cluster.World", console: "output.Show", kind: "engine.Kind") ->
     return "all processes were stopped and the temporary directory was removed"
 
 
-def _keep(world: "cluster.World", shown: "output.Show", *commands: str) -> None:
-    """Suggest commands, and keep the servers running until Ctrl-C."""
-    shown.say("the demo keeps running until you press Ctrl-C; try these commands in another terminal:")
-    shown.say(f"  export TIERCAST_CONTEXT_FILE={world.context_file}")
+def _keep(world: "cluster.World", console: "output.Show", *commands: str) -> None:
+    """Print commands for the user to try, and keep the demo's servers running until Ctrl-C."""
+    console.say("the demo keeps running until you press Ctrl-C; try these commands in another terminal:")
+    console.say(f"  export TIERCAST_CONTEXT_FILE={world.context_file}")
     for command in ("tiercast status", *commands):
-        shown.say(f"  {command}")
+        console.say(f"  {command}")
     with contextlib.suppress(KeyboardInterrupt):
         while True:
             signal.pause()

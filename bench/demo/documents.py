@@ -1,7 +1,7 @@
 """Defines the revisions that the demo applies, and the output that each program must give under each revision.
 
-The first revision is `examples/two-sites.yaml`, and each later one changes a few lines of it. The expected
-outputs are literal values, so that no code under test derives them.
+The first revision is `examples/two-sites.yaml`, and each later revision changes a few lines of it. The expected
+outputs are written out as literals, so that they do not depend on the code under test.
 """
 
 import difflib
@@ -47,7 +47,7 @@ Programs = Mapping[str, Program]
 
 
 class Edition(msgspec.Struct, frozen=True):
-    """One revision of the demo."""
+    """One revision that the demo applies: the edits to the document, and the programs that must then be running."""
 
     revision: int
     edits: tuple[Edit, ...]

@@ -26,12 +26,12 @@ class Kind(enum.StrEnum):
 
 
 _MEMBERS = {Kind.RAFT: 0, Kind.ETCD: 1, Kind.ETCD3: 3}
-_TOLD = {Kind.RAFT: "raft", Kind.ETCD: "etcd (1 member)", Kind.ETCD3: "etcd (3 members)"}
+_TITLES = {Kind.RAFT: "raft", Kind.ETCD: "etcd (1 member)", Kind.ETCD3: "etcd (3 members)"}
 
 
 def title(kind: Kind) -> str:
     """Return the name of the storage backend for display."""
-    return _TOLD[kind]
+    return _TITLES[kind]
 
 
 def endpoints(kind: Kind) -> set[observe.Endpoint]:
@@ -43,7 +43,8 @@ def check(kind: Kind) -> None:
     """Raise `NotFoundError` if etcd is needed but not installed."""
     if _MEMBERS[kind] and shutil.which("etcd") is None:
         raise errors.NotFoundError(
-            "etcd is not installed on this machine", hint="on Debian: apt-get install etcd-server"
+            "etcd is not installed on this machine",
+            hint="install etcd; on Debian, run `apt-get install etcd-server`",
         )
 
 
@@ -62,7 +63,7 @@ def start(world: demo_cluster.World, kind: Kind) -> None:
         return
     cluster = ",".join(f"{name}=http://{host}:{PEER_PORT}" for name, host in members)
     result = shutil.which("etcd")
-    assert result is not None, "nothing has been started"
+    assert result is not None, "the preflight check has found etcd"
     for name, host in members:
         client, peer = f"http://{host}:{CLIENT_PORT}", f"http://{host}:{PEER_PORT}"
         world.launch(
@@ -77,11 +78,13 @@ def start(world: demo_cluster.World, kind: Kind) -> None:
 
 
 def leads(kind: Kind) -> bool:
-    """Return whether every member knows a leader."""
-    return all(_follows(host) for host in _HOSTS[: _MEMBERS[kind]])
+    """Return whether every member of the demo's etcd cluster reports a leader. This is always true for the built-in
+    store.
+    """
+    return all(_has_leader(host) for host in _HOSTS[: _MEMBERS[kind]])
 
 
-def _follows(host: str) -> bool:
+def _has_leader(host: str) -> bool:
     link = http.client.HTTPConnection(host, CLIENT_PORT, timeout=2)
     try:
         link.request("POST", "/v3/maintenance/status", b"{}")

@@ -12,8 +12,8 @@ _CONVERGED = re.compile(r", (\d+) ms \(")
 
 
 def show(position: story.Story) -> None:
-    """Show the memory use and the speed of the running system. Raises `UnseenError` if the expected result is not
-    observed.
+    """Measure and print the memory use, the convergence time and the CLI's start-up time. Raises `UnseenError` if a
+    command fails.
     """
     greeter = documents.CORRECTED.programs["greetc2"]
     server = addresses.PLACES[greeter.server]
@@ -24,9 +24,9 @@ def show(position: story.Story) -> None:
         "worker process with the ws, dc and ic roles": addresses.WS,
     }
     with position.show.step("measure memory use and speed"):
-        held = observe.holders(processes.values())
+        listeners = observe.holders(processes.values())
         for name, endpoint in processes.items():
-            resident = observe.resident_kib(held[endpoint].pid) / 1024
+            resident = observe.resident_kib(listeners[endpoint].pid) / 1024
             position.show.seen(f"{name}: {resident:.1f} MiB in memory")
         starts = sorted(position.run("version").took_s for _ in range(STARTS))
         took = sorted(_converged_ms(position))
@@ -40,8 +40,8 @@ def show(position: story.Story) -> None:
 
 
 def _converged_ms(position: story.Story) -> list[int]:
-    """Apply revisions that each change one greeting, and return the coordinator's measurements from the
-    activation to the last ack of the six servers.
+    """Apply several revisions that each change one greeting. Return the milliseconds from each activation until all
+    six servers had acknowledged it, as measured by the coordinator.
     """
     result, greeting = [], "how do you do"
     for number in range(CHANGES):

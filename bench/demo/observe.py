@@ -1,7 +1,7 @@
 """Observes running programs from outside: what they serve on their ports, and which process holds a port.
 
-Nothing here uses Tiercast. Programs are queried with their own protocols, and the kernel through /proc. Each
-check runs once, without retries, so that a premature `ready` is detected.
+The module does not rely on Tiercast's own status. It queries programs with their own protocols, and reads /proc.
+Each check runs once, without retries, so the demo fails if Tiercast reports `ready` too early.
 """
 
 import contextlib
@@ -28,7 +28,7 @@ Endpoint = tuple[str, int]
 
 
 class UnseenError(errors.TiercastError):
-    """An expected state was not observed."""
+    """A check of the demo or of a benchmark failed, because the system did not behave as expected."""
 
 
 class Process(msgspec.Struct, frozen=True):
@@ -39,7 +39,7 @@ class Process(msgspec.Struct, frozen=True):
 
 
 def line(address: str, port: int) -> str:
-    """Return the line that a greeter sends. Raises `OSError` on failure."""
+    """Connect to a program and return the line of text that it sends. Raises `OSError` on failure."""
     with socket.create_connection((address, port), TIMEOUT_S) as connected:
         data = b""
         while piece := connected.recv(4096):
@@ -48,13 +48,13 @@ def line(address: str, port: int) -> str:
 
 
 def page(address: str, port: int) -> str:
-    """Return the first page of a web server. Raises `OSError` on failure."""
+    """Fetch the page `/` from a web server. Raises `OSError` on failure."""
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     try:
         with opener.open(f"http://{address}:{port}/", timeout=TIMEOUT_S) as answer:
             data: bytes = answer.read(65536)
-    except http.client.HTTPException as wrong:
-        raise ConnectionError(redaction.reason(wrong)) from wrong
+    except http.client.HTTPException as error:
+        raise ConnectionError(redaction.reason(error)) from error
     return data.decode("utf-8", "replace").strip()
 
 
@@ -89,8 +89,8 @@ def holders(endpoints: Iterable[Endpoint]) -> dict[Endpoint, Process]:
         for inode in _sockets(stat.pid):
             if inode in wanted:
                 # a fork shares its parent's sockets; the older process holds the port
-                held, now = result.get(wanted[inode]), Process(stat.pid, stat.start_ticks)
-                if held is None or now.start_ticks < held.start_ticks:
+                oldest, now = result.get(wanted[inode]), Process(stat.pid, stat.start_ticks)
+                if oldest is None or now.start_ticks < oldest.start_ticks:
                     result[wanted[inode]] = now
     return result
 
@@ -152,12 +152,12 @@ def seen(programs: documents.Programs, revision: int) -> Mapping[str, Process]:
         where = f"{role} on {program.server} ({':'.join(map(str, endpoint(program)))})"
         try:
             text = answer(program)
-        except OSError as wrong:
-            raise UnseenError(f"{where} does not respond: {redaction.reason(wrong)}") from wrong
+        except OSError as error:
+            raise UnseenError(f"{where} does not respond: {redaction.reason(error)}") from error
         if text != expected:
             raise UnseenError(f"{where} responded with {text!r} instead of {expected!r}")
-    held = holders(endpoint(program) for program in programs.values())
-    return {role: held[endpoint(program)] for role, program in programs.items()}
+    listeners = holders(endpoint(program) for program in programs.values())
+    return {role: listeners[endpoint(program)] for role, program in programs.items()}
 
 
 class Watch:

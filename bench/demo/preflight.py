@@ -18,13 +18,13 @@ def check(kind: engine.Kind = engine.Kind.RAFT) -> None:
     refused = {endpoint: reason for endpoint in endpoints if (reason := _refusal(endpoint))}
     if not refused:
         return
-    held = observe.holders(refused)
+    listeners = observe.holders(refused)
     lines = [
-        f"{address}:{port} ({reason}{_owner(held.get((address, port)))})"
+        f"{address}:{port} ({reason}{_owner(listeners.get((address, port)))})"
         for (address, port), reason in refused.items()
     ]
     more = f", and {len(lines) - 5} more" if len(lines) > 5 else ""
-    raise errors.InUseError(f"the demo needs {', '.join(lines[:5])}{more}", hint=_hint(held))
+    raise errors.InUseError(f"the demo cannot listen on {', '.join(lines[:5])}{more}", hint=_hint(listeners))
 
 
 def needed() -> set[observe.Endpoint]:
@@ -41,8 +41,8 @@ def _refusal(endpoint: observe.Endpoint) -> str:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             probe.bind(endpoint)
-        except OSError as wrong:
-            return redaction.reason(wrong)
+        except OSError as error:
+            return redaction.reason(error)
     return ""
 
 
@@ -56,10 +56,10 @@ def _owner(process: observe.Process | None) -> str:
     return f": pid {process.pid}, {b' '.join(words).decode(errors='replace').strip()[:100]}"
 
 
-def _hint(held: dict[observe.Endpoint, observe.Process]) -> str:
-    if not held:
+def _hint(listeners: dict[observe.Endpoint, observe.Process]) -> str:
+    if not listeners:
         return "find the processes that use these ports with `ss -lntp`"
-    pids = " ".join(str(pid) for pid in sorted({process.pid for process in held.values()}))
+    pids = " ".join(str(pid) for pid in sorted({process.pid for process in listeners.values()}))
     return (
         f"check whether another demo is running; if one was killed, remove its processes with: kill -9 {pids}"
     )

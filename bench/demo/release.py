@@ -34,7 +34,9 @@ _EDITS = {
 
 
 def ship(position: story.Story, first_revision: int) -> None:
-    """Upload and apply both releases. Raises `UnseenError` if the expected result is not observed."""
+    """Upload and apply two releases of the sample application, and check that both servers run each release. Raises
+    `UnseenError` if a check fails.
+    """
     with position.show.step("ship an application to north, and then an update: `artifact put`, `apply`"):
         for revision, (version, edits) in enumerate(_EDITS.items(), first_revision):
             folder = releases.build(position.world.root / "build", version, DATA_BYTES)

@@ -1,4 +1,4 @@
-"""The steps of the demo. Each raises `UnseenError` at the first unexpected observation."""
+"""The steps of the demo. Each step raises `UnseenError` as soon as a check fails."""
 
 import json
 import subprocess
@@ -26,7 +26,7 @@ def begin(position: story.Story) -> None:
         words += ["--master-domain", "acme", "--dir", str(position.world.directory(first.name))]
         position.run("server", "init", *words, *lines)
         position.world.start(first.name)
-        position.until(lambda: _status(position), "the API answers")
+        position.until(lambda: _status(position), "the API responds")
         position.hold(addresses.MIC)
         position.show.seen(
             f"revision {documents.BASIC} is the initial document, with the roles mic, dc and ws on {first.name}",
@@ -39,17 +39,17 @@ def join(position: story.Story) -> None:
     with position.show.step(
         f"join five more servers, {' '.join(OTHERS)}: `token create`, `server join`, `server run`"
     ):
-        asking = [(name, _joining(position, name)) for name in OTHERS]
+        asking = [(name, _start_join(position, name)) for name in OTHERS]
         for name, (running, words, begun) in asking:
             story.good(position.world.ended(running, words, begun))
             position.world.start(name)
-        position.until(lambda: _parked(position) == OTHERS, "all five are parked")
+        position.until(lambda: _parked(position) == OTHERS, "all five servers are connected and unassigned")
         position.show.seen(
-            "all five are connected and unassigned (parked), because the document does not list them yet"
+            "all five servers are connected and unassigned (parked), because the document does not list them yet"
         )
 
 
-def _joining(position: story.Story, name: str) -> "tuple[subprocess.Popen[str], tuple[str, ...], float]":
+def _start_join(position: story.Story, name: str) -> "tuple[subprocess.Popen[str], tuple[str, ...], float]":
     """Start `server join` in the background. Five of these commands run concurrently."""
     line = position.run("token", "create", "--server", name, "-o", "name").last
     where = ["--at", f"{addresses.MIC[0]}:{addresses.MIC[1]}", "--dir", str(position.world.directory(name))]
@@ -119,21 +119,21 @@ def change(position: story.Story) -> None:
             for role, program in edition.programs.items()
         ]
         position.held()
-        kept = lines.count("")
+        unchanged_count = lines.count("")
         position.show.seen(
             closing,
             *filter(None, lines),
-            f"{kept} roles, the coordinator, the web role and all server agents kept their pids",
+            f"{unchanged_count} roles, the coordinator, the web role and all server agents kept their pids",
         )
 
 
 def cut(position: story.Story) -> None:
-    """Kill all processes of one site."""
+    """Simulate a power cut by killing all processes of the site north."""
     with position.show.step("simulate a power cut at the site north: kill every process of its servers"):
         killed = position.world.cut_power(NORTH)
         for role, program in position.programs.items():
             if story.is_north(program) and observe.answers(observe.endpoint(program)):
-                raise UnseenError(f"{role} still responds")
+                raise UnseenError(f"{role} still responds, although all processes of its site were killed")
         for server in addresses.of_site(story.NORTH):
             del position.fixed[server.address, limits.PORT_SHELL]
         position.show.seen(f"killed {killed} processes; nothing at north responds")
@@ -158,7 +158,9 @@ def without_north(position: story.Story) -> None:
 
 
 def come_back(position: story.Story) -> None:
-    """Restart the site, which is two revisions behind and catches up in one step."""
+    """Apply another revision and restart the site north. Check that the site goes directly to the newest revision
+    and skips the one that it missed.
+    """
     edition = documents.CORRECTED
     missed = documents.WITHOUT_NORTH.revision
     with position.show.step(
@@ -201,7 +203,7 @@ def _central_runs(edition: documents.Edition) -> bool:
 
 
 def stop(position: story.Story) -> None:
-    """Stop all servers in order."""
+    """Stop all servers with `server stop`, and check that they exit cleanly."""
     with position.show.step(
         "run `server stop` on all six servers: the worker processes stop first, then the server agents"
     ):

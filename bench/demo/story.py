@@ -1,7 +1,8 @@
 """Holds the state of one demo run, and the checks that all steps share.
 
-Changes are verified at the running programs (`observe`), never through `status`. The command line is used only
-for what nothing else knows: unassigned and offline servers, and whether a rollout has converged.
+The demo verifies each change by querying the running programs, never by trusting `tiercast status`. It asks the CLI
+only for what the programs cannot show: which servers are unassigned or offline, and whether a rollout has
+converged.
 """
 
 import pathlib
@@ -18,7 +19,7 @@ NORTH = "north"
 
 
 class Story:
-    """One run of the demo."""
+    """The state of one demo run: its servers, its current document, and the processes that were last observed."""
 
     def __init__(
         self, world: cluster.World, shown: output.Show, kind: engine.Kind = engine.Kind.RAFT
@@ -46,7 +47,9 @@ class Story:
         return self.world.root / f"two-sites-{edition.revision}.yaml"
 
     def edit(self, edition: documents.Edition) -> list[str]:
-        """Write the revision's file, and return the lines that differ."""
+        """Apply an edition's edits to the current document, write the result to a file, and return the changed
+        lines.
+        """
         old, self._text = self._text, documents.edited(self._text, edition.edits)
         self.file(edition).write_text(self._text, encoding="utf-8")
         return documents.differing(old, self._text)
@@ -58,8 +61,9 @@ class Story:
     # --- processes -------------------------------------------------------------------------------------------------
 
     def see(self, edition: documents.Edition, *, central: bool = False) -> dict[str, observe.Process]:
-        """Check the output of every program, and return the former processes. Raises `UnseenError` if the
-        expected result is not observed.
+        """Check that every program serves the output that `edition` expects, and record the programs' processes.
+        Return the processes from the previous check. If `central` is set, skip the site north. Raises `UnseenError`
+        if an output is wrong.
         """
         before = self.processes
         programs = {r: p for r, p in edition.programs.items() if not (central and is_north(p))}
@@ -77,7 +81,9 @@ class Story:
                 )
 
     def hold(self, *endpoints: observe.Endpoint) -> None:
-        """Record the processes that hold these ports; they must not change from here on."""
+        """Record which processes listen on these ports, so that `held` can later check that they have not
+        restarted.
+        """
         for endpoint in endpoints:
             self.fixed[endpoint] = observe.holder(endpoint)
 
@@ -88,7 +94,7 @@ class Story:
             if now != process:
                 where = f"{endpoint[0]}:{endpoint[1]}"
                 raise UnseenError(
-                    f"{where} should not have restarted, but its pid changed from {process.pid} to {now.pid}"
+                    f"the process that listens on {where} should not have restarted, but its pid changed from {process.pid} to {now.pid}"
                 )
 
     # --- the command line -----------------------------------------------------------------------------------------

@@ -24,7 +24,9 @@ class Moment(msgspec.Struct, frozen=True):
 
 
 def show(position: story.Story, revision: int) -> None:
-    """Print the tree. Raises `UnseenError` if a tier never reported the revision."""
+    """Print when each site relay, server agent and worker process received a revision. Raises `UnseenError` if one
+    of them never logged the revision.
+    """
     issued = _issued(position, revision)
     with position.show.step(f"show when each tier received revision {revision}"):
         position.show.seen(f"coordinator {addresses.FIRST.name:<26} r{revision} issued   {_clock(issued)}")
@@ -48,8 +50,8 @@ def _site(world: cluster.World, site: str, revision: int, issued: float) -> Iter
 
 
 def _ic(world: cluster.World, servers: tuple[addresses.Place, ...], revision: int) -> float:
-    """Return when the site relay received the revision, either from the coordinator or, at its start, from its
-    server's copy.
+    """Return the time at which a site's relay received the revision. A relay that has just started may get the
+    revision from its server's local cache instead of from the coordinator.
     """
     logs = [log for server in servers for log in (world.directory(server.name) / "logs").glob("*ic*@*.log")]
     lines = [moment for moment in _moments(logs, revision) if moment.event in ("mirrored", "node acks")]

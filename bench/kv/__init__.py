@@ -1,1 +1,1 @@
-"""Benchmarks of the users' keys and of local watches."""
+"""Benchmarks of the key-value store, of published keys, and of watches on a server's local socket."""

@@ -1,5 +1,7 @@
-"""`tiercast bench kv`: compares the key-value store, over HTTPS and the etcd API, with etcd, and measures many
-local watchers.
+"""`tiercast bench kv`: compares Tiercast's key-value store with etcd.
+
+Tiercast is measured over both HTTPS and the etcd API. The command also measures many programs that watch a server's
+local socket.
 """
 
 import asyncio
@@ -38,21 +40,21 @@ SYSTEMS = ("https", "etcd-api", "etcd")
     type=click.IntRange(1, 100_000),
     default=2_000,
     show_default=True,
-    help="Puts that watchers are told of.",
+    help="The number of puts in the watch measurement.",
 )
 @click.option(
     "--watchers",
     type=click.IntRange(0, 2_000),
     default=1_000,
     show_default=True,
-    help="Local ones; 0: leave them out.",
+    help="The number of watchers on a server's local socket. Use 0 to skip this measurement.",
 )
 @click.option(
     "--changes",
     type=click.IntRange(1, 1_000),
     default=20,
     show_default=True,
-    help="That local watchers are told of.",
+    help="The number of changes to send to local watchers, or to publish with --published.",
 )
 @click.option(
     "--failovers",
@@ -67,13 +69,23 @@ SYSTEMS = ("https", "etcd-api", "etcd")
 @click.option(
     "--published",
     is_flag=True,
-    help="Measure published keys instead, beside etcd and NATS.",
+    help="Measure published keys instead, and compare them with etcd and NATS.",
 )
 @click.option(
-    "--servers", type=click.IntRange(1, 5_000), default=1_000, show_default=True, help="With --published."
+    "--servers",
+    type=click.IntRange(1, 5_000),
+    default=1_000,
+    show_default=True,
+    help="The number of servers for --published.",
 )
-@click.option("--sites", type=click.IntRange(1, 100), default=10, show_default=True, help="With --published.")
-@click.option("--none", "local_only", is_flag=True, help="Only the local watchers.")
+@click.option(
+    "--sites",
+    type=click.IntRange(1, 100),
+    default=10,
+    show_default=True,
+    help="The number of sites for --published.",
+)
+@click.option("--none", "local_only", is_flag=True, help="Measure only the local watchers.")
 @click.option(
     "-o", "--output", "form", type=click.Choice(("table", "json")), default="table", show_default=True
 )
@@ -123,7 +135,7 @@ async def _published(servers: int, sites: int, changes: int) -> list[measures.Me
         ("nats-server", fan_out.of_nats),
     ):
         if shutil.which(program) is None:
-            click.echo(f"{program} is not installed and is left out", err=True)
+            click.echo(f"{program} is not installed, so it is not measured", err=True)
             continue
         with tempfile.TemporaryDirectory(prefix="tiercast-bench-") as directory:
             result += await measure(pathlib.Path(directory), servers, changes)
@@ -139,10 +151,10 @@ async def _systems(wanted: Sequence[str], seconds: float, events: int) -> list[m
             for name, connected in (("https", systems.Http.made), ("etcd-api", systems.listener)):
                 if name in wanted:
                     async with connected(running) as system:
-                        result += await _measured(system, seconds, events)
+                        result += await _measure_system(system, seconds, events)
     if "etcd" in wanted and shutil.which("etcd"):
         async with systems.etcd_member() as system:
-            result += await _measured(system, seconds, events)
+            result += await _measure_system(system, seconds, events)
     return result
 
 
@@ -161,7 +173,7 @@ async def _failovers(wanted: Sequence[str], rounds: int) -> list[measures.Measur
     return result
 
 
-async def _measured(system: systems.System, seconds: float, events: int) -> list[measures.Measure]:
+async def _measure_system(system: systems.System, seconds: float, events: int) -> list[measures.Measure]:
     result: list[measures.Measure] = []
     try:
         for clients in load.CLIENTS:

@@ -35,15 +35,11 @@ class Client:
         self._metadata = (("token", token),) if token else ()
 
     async def put(self, key: bytes, value: bytes) -> None:
-        """Write a key, and retry after a temporary error. Raises `UnseenError` if the expected result is not
-        observed.
-        """
+        """Write a key, and retry after a temporary error. Raises `UnseenError` for any other error."""
         await self._call(self._keys.Put, rpc_pb2.PutRequest(key=key, value=value))
 
     async def get(self, key: bytes) -> bytes | None:
-        """Read a key linearizably, and retry after a temporary error. Raises `UnseenError` if the expected result
-        is not observed.
-        """
+        """Read a key linearizably, and retry after a temporary error. Raises `UnseenError` for any other error."""
         response = await self._call(self._keys.Range, rpc_pb2.RangeRequest(key=key))
         return response.kvs[0].value if response.kvs else None
 
@@ -56,9 +52,7 @@ class Client:
         return True
 
     async def leader(self) -> str:
-        """Return the address at which the leader serves clients. Raises `UnseenError` if the expected result is
-        not observed.
-        """
+        """Return the address at which the leader serves clients. Raises `UnseenError` if the cluster has no leader."""
         status = await self._call(rpc_pb2_grpc.MaintenanceStub(self._channel).Status, rpc_pb2.StatusRequest())
         cluster = await self._call(
             rpc_pb2_grpc.ClusterStub(self._channel).MemberList, rpc_pb2.MemberListRequest()
@@ -85,7 +79,9 @@ class Client:
                 return await method(request, metadata=self._metadata)
             except grpc.RpcError as problem:
                 if problem.code() not in _TEMPORARY:
-                    raise observe.UnseenError(f"a request failed: {problem.details()}") from problem
+                    raise observe.UnseenError(
+                        f"a request to the etcd API failed: {problem.details()}"
+                    ) from problem
             await asyncio.sleep(AGAIN_S)
 
 

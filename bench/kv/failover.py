@@ -53,7 +53,7 @@ structure: {{central: {{c1: [mic1, ic1, dc1, ws1], c2: [mic2], c3: [mic3]}}}}
 
 
 class Cluster(Protocol):
-    """Three members, which are identified by the names in `endpoints`."""
+    """A three-member cluster whose leader the benchmark can kill. The keys of `endpoints` are the members' names."""
 
     name: str
     endpoints: Mapping[str, etcd_client.Endpoint]
@@ -63,7 +63,7 @@ class Cluster(Protocol):
         ...
 
     async def restart(self, member: str) -> None:
-        """Kill what is left of a member, and start it again."""
+        """Kill any remaining processes of a member, and start the member again."""
         ...
 
 
@@ -88,7 +88,7 @@ class Coordinators:
 
 @contextlib.asynccontextmanager
 async def coordinators() -> AsyncIterator[Cluster]:
-    """Start a system with three coordinators. Raises `UnseenError` if the expected result is not observed."""
+    """Start a system with three coordinators. Raises `UnseenError` if the system does not start."""
     with cluster.World(PLACES) as world:
         await asyncio.to_thread(_start_three, world)
         yield Coordinators(world)
@@ -152,8 +152,8 @@ async def etcd_members() -> AsyncIterator[Cluster]:
 
 
 async def measure(members: Cluster, rounds: int) -> list[measures.Measure]:
-    """Kill and freeze the leader `rounds` times each, and then pause it once. Raises `UnseenError` if the
-    expected result is not observed.
+    """Measure how long writes stop when the leader fails. The leader is killed `rounds` times, frozen `rounds`
+    times, and paused briefly once. Raises `UnseenError` if the cluster does not recover.
     """
     figures = []
     for fault, count in (("killed", rounds), ("frozen", rounds), (f"paused for {PAUSE_S:g} s", 1)):
@@ -173,7 +173,9 @@ async def measure(members: Cluster, rounds: int) -> list[measures.Measure]:
 
 
 async def _outage(members: Cluster, fault: str) -> tuple[float, float]:
-    """Cause one fault. Return the longest time without an acknowledged write, and the load of other programs."""
+    """Inject one fault into the leader. Return the longest time without an acknowledged write, and the share of the
+    CPU that unrelated programs used.
+    """
     async with asyncio.timeout(LIMIT_S), contextlib.AsyncExitStack() as stack:
         clients = [
             await stack.enter_async_context(etcd_client.connected(endpoint))
@@ -210,7 +212,9 @@ def longest_gap_s(times: Sequence[float]) -> float:
 
 
 def is_steady(acknowledged: Sequence[float], since: float) -> bool:
-    """Return whether the last `STEADY_S` of writes, all of them after `since`, had no interruption."""
+    """Return whether writes have succeeded without interruption for the last `STEADY_S` seconds, counting only from
+    `since`. `acknowledged` holds the times of the successful writes.
+    """
     start = acknowledged[-1] - STEADY_S
     recent = [moment for moment in acknowledged if moment >= start]
     return start >= since and longest_gap_s([start, *recent]) < PUT_S

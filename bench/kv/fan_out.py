@@ -1,4 +1,6 @@
-"""Measures one change that many watchers wait for, in etcd and in NATS, and defines the measurement for all systems."""
+"""Measures how quickly a change to one key reaches many watchers. The module provides the measurement for all
+systems, and runs it against etcd and NATS.
+"""
 
 import asyncio
 import os
@@ -65,10 +67,11 @@ def figures(case: str, values: Mapping[str, float], used: load.Used) -> list[mea
 async def measure(
     case: str, put: Put, arrivals: Arrivals, pids: Mapping[str, Sequence[int]], changes: int
 ) -> list[measures.Measure]:
-    """Return the median time to the last watcher, and the CPU time per change of each group of processes.
+    """Change a key repeatedly. Return the median time until the last watcher has the new value, and the CPU time
+    per change for each group of processes in `pids`.
 
-    The CPU time excludes what the processes use while idle, because a slow run would otherwise look more expensive.
-    The group `watchers` is this process, which runs the simulated servers and the writer.
+    Idle CPU use is subtracted, because a slow run would otherwise look more expensive. The result includes an
+    additional group, `watchers`, for this process, which runs the simulated servers and the writer.
     """
     for _ in range(WARM_UP):
         await arrivals.time(put)
@@ -91,7 +94,7 @@ async def measure(
 
 
 async def _usage(pids: Mapping[str, Sequence[int]], work: Awaitable[None]) -> tuple[dict[str, float], float]:
-    """Return the CPU seconds that each group used during the work, and its duration."""
+    """Await `work`, and return the CPU seconds that each group of processes used and the elapsed seconds."""
     before, began = {name: cpu_s(group) for name, group in pids.items()}, time.monotonic()
     await work
     return {name: cpu_s(group) - before[name] for name, group in pids.items()}, time.monotonic() - began
@@ -116,7 +119,7 @@ class _NatsWatcher(nats_clients.Connection):
 
 
 class _EtcdWithTls(etcd.Etcd):
-    """One member that also serves clients over TLS, on a second port."""
+    """A single-member etcd cluster that also serves clients over TLS, on a second port."""
 
     def __init__(self, directory: pathlib.Path) -> None:
         super().__init__(directory, 1)

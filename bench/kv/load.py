@@ -24,8 +24,8 @@ _PAGE = os.sysconf("SC_PAGE_SIZE")
 
 
 class Used:
-    """Measures, from its creation on, the CPU time of the given processes, of this process and of all other
-    programs.
+    """Tracks CPU use from the moment at which it is created. It separates the measured processes, this process, and
+    unrelated programs.
     """
 
     def __init__(self, pids: Sequence[int]) -> None:
@@ -63,14 +63,18 @@ def _read(pids: Sequence[int], name: str) -> Iterator[str]:
 
 
 async def puts(system: systems.System, clients: int, seconds: float) -> list[measures.Measure]:
-    """Measure clients that each send one put after the other, to 10,000 keys in turn."""
+    """Measure put throughput. Each client sends its requests sequentially, and the requests cycle through 10,000
+    keys.
+    """
     return await _requests(
         system, "put", lambda number: system.put(f"p{number % 10_000}", VALUE), clients, seconds
     )
 
 
 async def gets(system: systems.System, clients: int, seconds: float) -> list[measures.Measure]:
-    """Measure clients that each send one linearizable get after the other. Raises `UnseenError` for a wrong value."""
+    """Measure get throughput. Each client sends linearizable reads sequentially. Raises `UnseenError` if a read
+    returns a wrong value.
+    """
     for number in range(READ_KEYS):
         await system.put(f"g{number}", VALUE)
 
@@ -104,12 +108,12 @@ async def _requests(
         f"{kind}_p99_ms": took[int(len(took) * 0.99)] * 1000,
         f"server_cpu_us_per_{kind}": used.cpu_s() * 1e6 / len(took),
     }
-    return _measured(system, f"{kind}s of {len(VALUE)} bytes, {clients} clients", figures, used)
+    return _to_figures(system, f"{kind}s of {len(VALUE)} bytes, {clients} clients", figures, used)
 
 
 async def events(system: systems.System, count: int) -> list[measures.Measure]:
-    """Measure the time until `WATCHERS` clients that watch a prefix have received all `count` keys, which 64
-    clients put.
+    """Measure watch throughput. 64 clients write `count` keys, and the measurement ends when all `WATCHERS`
+    watchers have received every key.
     """
     seen, begun, done = [0] * WATCHERS, [asyncio.Event() for _ in range(WATCHERS)], asyncio.Event()
 
@@ -147,10 +151,10 @@ async def events(system: systems.System, count: int) -> list[measures.Measure]:
         "server_cpu_us_per_event": used.cpu_s() * 1e6 / (count * WATCHERS),
         "server_rss_bytes": float(rss_bytes(system.pids())),
     }
-    return _measured(system, f"{count} puts told to {WATCHERS} watchers", figures, used)
+    return _to_figures(system, f"{count} puts told to {WATCHERS} watchers", figures, used)
 
 
-def _measured(
+def _to_figures(
     system: systems.System, case: str, figures: dict[str, float], used: Used
 ) -> list[measures.Measure]:
     foreign = used.foreign()

@@ -1,4 +1,6 @@
-"""Measures many local watchers of a server's own view: the view socket in its own process, the watchers in this one."""
+"""Measures many programs that watch a server's configuration through its local socket. The socket is served by a
+child process, and the watchers run in this process.
+"""
 
 import asyncio
 import pathlib
@@ -19,7 +21,7 @@ _ROLES = 10
 
 
 def view(revision: int) -> local_view.Outlook:
-    """Return the view of a server with a few roles."""
+    """Return a sample of the configuration that a server shows to local programs, with ten roles."""
     roles = {
         names.RoleName(f"web{number}"): local_view.SeenRole("process", f"web{number}@n1", "10.2.0.11", {"command": ["/bin/true"]})
         for number in range(_ROLES)
@@ -38,14 +40,16 @@ async def measure(watchers: int, changes: int) -> list[measures.Measure]:
             async with asyncio.timeout(TOLD_S):
                 while not await _listens(path):  # noqa: ASYNC110 another process does
                     await asyncio.sleep(0.01)
-            return await _measured(served, path, watchers, changes)
+            return await _measure_watchers(served, path, watchers, changes)
         finally:
             served.kill()
             await served.wait()
 
 
 async def _listens(path: str) -> bool:
-    """Return whether the socket accepts connections. Its file exists before it does."""
+    """Return whether a Unix socket accepts connections. Checking for the file is not enough, because the file is
+    created before the server listens.
+    """
     try:
         _reader, writer = await asyncio.open_unix_connection(path)
     except (FileNotFoundError, ConnectionRefusedError):
@@ -54,7 +58,7 @@ async def _listens(path: str) -> bool:
     return True
 
 
-async def _measured(
+async def _measure_watchers(
     served: asyncio.subprocess.Process, path: str, watchers: int, changes: int
 ) -> list[measures.Measure]:
     pids, used = [served.pid], load.Used([served.pid])
@@ -91,18 +95,20 @@ async def _measured(
 
 
 async def serve(path: str) -> None:
-    """Serve a view that changes with every line of standard input, until that ends."""
+    """Serve a sample configuration on a Unix socket. Each line on standard input publishes a new revision, and the
+    server stops when the input ends.
+    """
     revision = 1
-    made = view_socket.Window(lambda: (view(revision), b"{}"))
+    window = view_socket.Window(lambda: (view(revision), b"{}"))
     reader = asyncio.StreamReader()
     await asyncio.get_running_loop().connect_read_pipe(
         lambda: asyncio.StreamReaderProtocol(reader), sys.stdin
     )
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(made.serve, path)
+        tasks.start_soon(window.serve, path)
         while await reader.readline():
             revision += 1
-            made.notify()
+            window.notify()
         tasks.cancel_scope.cancel()
 
 

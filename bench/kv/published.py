@@ -1,7 +1,8 @@
-"""Measures published keys on a real coordinator and real site relays, each relay on a real server.
+"""Measures how published keys reach servers, with a real coordinator and one real server and site relay per site.
 
-The other servers are minimal clients in this process, like those of the compared systems. They use mutual TLS, and
-store nothing. In one case, each of them also verifies every update on its own. Local watchers connect to the real servers.
+All other servers are simulated by minimal clients in this process, like the clients of the compared systems. The
+simulated servers use mutual TLS and store nothing. In one scenario, each simulated server also verifies every
+update. Local watchers connect to the real servers.
 """
 
 import asyncio
@@ -82,7 +83,7 @@ async def _watching(watchers: Sequence[Watcher]) -> AsyncIterator[None]:
 
 
 class _Tree:
-    """The running system."""
+    """A running coordinator with its site relays, on which the benchmarks of published keys are run."""
 
     def __init__(self, world: cluster.World, relays: Sequence[addresses.Place], http: systems.Http) -> None:
         self._world, self._relays, self._http = world, relays, http
@@ -151,7 +152,9 @@ class _Tree:
             return await self._measure(f"one key to {count} servers that verify it", KEY, count, changes)
 
     async def _burst(self, watchers: str) -> list[measures.Measure]:
-        """Measure the age of the values that arrive, and the memory, in each half of a burst of changes."""
+        """Change one key rapidly for `BURST_S` seconds. Measure the delivery lag and the memory separately for each
+        half of that time, to show whether they grow.
+        """
         lags: list[float] = []
         await asyncio.gather(
             *(self._http.put("unpublished", b"") for _ in range(WRITERS))
@@ -179,7 +182,9 @@ class _Tree:
         return fan_out.figures(f"tiercast, {BURST_PER_S} changes a second to {watchers}", values, used)
 
     async def burst(self) -> list[measures.Measure]:
-        """Measure a burst with one watcher on each real server, so that this process has time to write."""
+        """Measure a burst of rapid changes with only one watcher per site. Few watchers leave this process enough
+        CPU time to send the writes.
+        """
         count = len(self._relays)
         async with _watching([functools.partial(self._program, number, KEY) for number in range(count)]):
             return await self._burst(f"{count} local watchers")
@@ -211,7 +216,7 @@ class _Tree:
 
 
 async def measure(servers: int, sites: int, changes: int) -> list[measures.Measure]:
-    """Return all figures of published keys. The numbers of local watchers and keys grow with `servers`."""
+    """Run all benchmarks of published keys. The numbers of local watchers and of keys are scaled with `servers`."""
     relays = [
         addresses.Place(f"s{number}-a", f"s{number}", f"127.0.72.{number + 1}") for number in range(sites)
     ]

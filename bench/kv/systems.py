@@ -66,7 +66,9 @@ class System(Protocol):
     async def get(self, key: str) -> bytes | None: ...
 
     async def follow(self, content: Told) -> None:
-        """Watch all changes below `PREFIX` until cancelled. Call `told(0)` as soon as the watch is open."""
+        """Watch all changes below `PREFIX` until cancelled. Call `content` with 0 as soon as the watch is open, and
+        then with the number of events in each response.
+        """
         ...
 
 
@@ -133,7 +135,9 @@ class Http:
                     await response.read()
                     return
                 if response.status not in {429, 503}:
-                    raise observe.UnseenError(f"a put failed: {response.status} {await response.text()}")
+                    raise observe.UnseenError(
+                        f"a put request failed with HTTP status {response.status} {await response.text()}"
+                    )
             await asyncio.sleep(AGAIN_S)
 
     async def get(self, key: str) -> bytes | None:
@@ -143,7 +147,9 @@ class Http:
                     items = msgspec.json.decode(await response.read()).get("items")
                     return items[0]["value"].encode() if items else None
                 if response.status not in {429, 503}:
-                    raise observe.UnseenError(f"a get failed: {response.status} {await response.text()}")
+                    raise observe.UnseenError(
+                        f"a get request failed with HTTP status {response.status} {await response.text()}"
+                    )
             await asyncio.sleep(AGAIN_S)
 
     async def follow(self, on_change: Told) -> None:
@@ -161,7 +167,9 @@ class Http:
                     continue
                 answer = msgspec.json.decode(await response.read())
             if response.status != 200 or answer.get("reset"):
-                raise observe.UnseenError(f"a watch has lost events: {response.status} {answer}")
+                raise observe.UnseenError(
+                    f"a watch failed or lost events: HTTP status {response.status} {answer}"
+                )
             on_change(len(answer.get("events", ())))
             revision = answer["revision"] + 1
 

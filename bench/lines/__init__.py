@@ -1,1 +1,1 @@
-"""`tiercast bench lines`: measures systems whose sites are connected by slow lines."""
+"""`tiercast bench lines`: measures systems whose sites are connected by slow network links."""

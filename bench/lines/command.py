@@ -29,13 +29,13 @@ LINES = ("80ms,256kbit", "600ms,256kbit", "600ms,256kbit,1%")
 )  # fmt: skip
 @click.option(
     "--line", "texts", multiple=True, default=LINES, show_default=True,
-    help="A round-trip time, optionally with a bandwidth and a packet loss. Repeat the option for more lines.",
+    help="A round-trip time, optionally with a bandwidth and a packet loss. Repeat the option to measure several links.",
 )  # fmt: skip
 @click.option("--document-size", type=command.Size(), default="1KiB", show_default=True)
 @click.option("--change", type=click.Choice(workload.CHANGES), default="small", show_default=True)
 @click.option(
     "--revisions", type=click.IntRange(1, 90), default=5, show_default=True,
-    help="The number of revisions for each system and line.",
+    help="The number of revisions for each system and link.",
 )  # fmt: skip
 @click.option(
     "--only", "parts", type=click.Choice(run.PARTS), multiple=True,
@@ -51,10 +51,10 @@ LINES = ("80ms,256kbit", "600ms,256kbit", "600ms,256kbit,1%")
 )  # fmt: skip
 @printing.output("table", "json")
 def lines(form: str, texts: tuple[str, ...], peers: str, **options: Any) -> int:  # noqa: ANN401 click has checked them
-    """Measure a change, a reconnection and the idle traffic over slow lines to the sites.
+    """Measure a change, a reconnection and the idle traffic over slow network links to the sites.
 
-    The lines are emulated in a private network namespace, so this command must run as root. Tiercast runs with mutual
-    TLS and the product's agents. The other systems use plain TCP.
+    The links are emulated in a private network namespace, so this command must run as root. Tiercast runs with
+    mutual TLS and its real agent code. The other systems use plain TCP.
     """
     settings = run.Settings(
         sites=options["sites"],
@@ -74,13 +74,13 @@ def lines(form: str, texts: tuple[str, ...], peers: str, **options: Any) -> int:
 
 def _enter_private_network() -> None:
     """Move this process to a new network namespace, so that the machine's own routes stay unchanged. Raises
-    `UsageError`.
+    `UsageError` if that is not possible.
     """
     hint = "run the command as root, on a machine that has iproute2 and TUN devices"
     if shutil.which("ip") is None:
-        raise errors.UsageError("cannot emulate lines: the `ip` command is not installed", hint=hint)
+        raise errors.UsageError("cannot emulate slow links: the `ip` command is not installed", hint=hint)
     if not os.access(emulator.TUN, os.R_OK | os.W_OK):
-        raise errors.UsageError(f"cannot emulate lines: {emulator.TUN} is not accessible", hint=hint)
+        raise errors.UsageError(f"cannot emulate slow links: {emulator.TUN} is not accessible", hint=hint)
     try:
         syscalls.enter_new_network()
     except OSError as problem:

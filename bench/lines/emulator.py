@@ -1,12 +1,12 @@
-"""Emulates the lines of all sites at the level of IP packets, in a process of its own.
+"""Emulates the slow network links of all sites at the level of IP packets, in a separate process.
 
-Each site has an address that is routed to a TUN device. The emulator reads a packet, holds it for as long as the
-site's line would, swaps its two addresses and writes it back. A connection to a site's address therefore reaches the
-same port on 127.0.0.1. Both ends use the kernel's own TCP, so the handshake, slow start and retransmissions are real.
-Swapping the addresses changes no checksum.
+Each site has an address that is routed to a TUN device. The emulator reads a packet, delays it as the site's link
+would, swaps its source and destination addresses, and writes it back. A connection to a site's address therefore
+reaches the same port on 127.0.0.1. Both ends use the kernel's own TCP, so the handshake, slow start and
+retransmissions are real. Swapping the addresses changes no checksum.
 
-The process must run in a private network namespace. It reads JSON lines from standard input, responds to each, and
-exits when the input ends.
+The process must run in a private network namespace. It reads JSON requests from standard input, responds to each,
+and exits when the input ends.
 """
 
 import contextlib
@@ -36,7 +36,7 @@ _SYN, _ACK = 0x02, 0x10
 
 
 class _Site:
-    """The state of one site's line."""
+    """The state of one site's emulated network link."""
 
     def __init__(self, number: int) -> None:
         self.up = model.Direction(random.Random(f"up/{number}"))
@@ -47,7 +47,7 @@ class _Site:
 
 
 class Emulator:
-    """The lines of all sites, and the packets that are on them."""
+    """Emulates the network links of all sites, and holds the packets that are in transit."""
 
     def __init__(self, sites: int) -> None:
         self._sites = [_Site(number) for number in range(sites)]
@@ -59,7 +59,9 @@ class Emulator:
         """A heap of the packets, with their arrival times first."""
 
     def take(self, packet: bytes, now: float) -> None:
-        """Put a packet on the line of the site to whose address it was sent."""
+        """Queue an IP packet on the emulated link of the site that it is addressed to. The packet is dropped if
+        that link is cut.
+        """
         if packet[0] != _IPV4_WITHOUT_OPTIONS or packet[9] != _TCP or not 0 < packet[19] <= len(self._sites):
             return
         site, port = self._sites[packet[19] - 1], packet[22:24]
@@ -74,7 +76,9 @@ class Emulator:
             heapq.heappush(self.in_flight, (arrival, next(self._order), swapped))
 
     def respond(self, request: dict[str, Any]) -> dict[str, object]:
-        """Apply the optional settings `line` and `cut` (a list of sites), and return the counters of all sites."""
+        """Handle a control request, and return the traffic counters of all sites. The request may set `line`, the
+        properties of all links, and `cut`, the list of sites to disconnect.
+        """
         if "line" in request:
             self._line = msgspec.convert(request["line"], model.Line)
         if "cut" in request:

@@ -1,4 +1,6 @@
-"""Describes a line between the coordinator and a site, and computes when a packet arrives. This module does no I/O."""
+"""Models a network link between the coordinator and a site, and computes when a packet arrives. This module does no
+I/O.
+"""
 
 import random
 from collections.abc import Sequence
@@ -21,7 +23,9 @@ _HIGHEST_LOSS = 0.2
 
 
 class Line(msgspec.Struct, frozen=True):
-    """The properties of a line. They apply to each direction separately."""
+    """The delay, bandwidth and packet loss of an emulated network link. Bandwidth and loss apply to each direction
+    separately.
+    """
 
     round_trip_s: float = 0.0
     bytes_per_s: float = 0.0
@@ -37,9 +41,11 @@ class Line(msgspec.Struct, frozen=True):
 
 
 def parse(text: str) -> Line:
-    """Parse a line such as `600ms,256kbit,1%`. Raises `UsageError`."""
+    """Parse the description of a network link, such as `600ms,256kbit,1%`. Raises `UsageError` if the description
+    is invalid.
+    """
     delay, *others = (part.strip() for part in text.split(","))
-    invalid = errors.UsageError(f"invalid line {text[:40]!r}", hint=f"write {FORM}")
+    invalid = errors.UsageError(f"invalid --line value {text[:40]!r}", hint=f"write {FORM}")
     try:
         losses = [float(part[:-1]) / 100 for part in others if part.endswith("%")]
         bandwidths = [units.bytes_per_s(part) for part in others if not part.endswith("%")]
@@ -50,22 +56,26 @@ def parse(text: str) -> Line:
         raise invalid
     if not 0 < line.round_trip_s <= _LONGEST_S:
         raise errors.UsageError(
-            f"the round-trip time is out of range: {delay} (above 0, and at most {_LONGEST_S:g}s)"
+            f"the round-trip time {delay} is out of range; it must be above 0 and at most {_LONGEST_S:g}s"
         )
     if bandwidths and line.bytes_per_s < _SLOWEST_BYTES_PER_S:
         raise errors.UsageError(f"the bandwidth of {text[:40]!r} is too low (minimum 32kbit)")
     if not 0 <= line.loss <= _HIGHEST_LOSS:
-        raise errors.UsageError(f"the loss of {text[:40]!r} is out of range (0% to {_HIGHEST_LOSS:.0%})")
+        raise errors.UsageError(
+            f"the packet loss of {text[:40]!r} is out of range (0% to {_HIGHEST_LOSS:.0%})"
+        )
     return line
 
 
 def environment(sites: Sequence[int]) -> dict[str, str]:
-    """Return the environment of a process whose connections use the lines of these sites in turn."""
+    """Return the environment variables that make a process connect over the emulated links of these sites.
+    Successive connections cycle through the sites.
+    """
     return {ADDRESSES: ",".join(f"198.18.0.{site + 1}" for site in sites)}
 
 
 class Direction:
-    """One direction of one line: a queue, a transmitter with a fixed rate, and a delay."""
+    """One direction of an emulated network link: a queue, a transmitter with a fixed rate, and a delay."""
 
     def __init__(self, chance: random.Random) -> None:
         self.bytes = 0

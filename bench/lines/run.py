@@ -1,7 +1,8 @@
-"""Starts systems behind emulated lines, and measures a change, the return of a site and the idle traffic.
+"""Starts systems behind emulated network links, and measures a change, the reconnection of a site and the idle
+traffic.
 
-A system is started once for each round-trip time, because TCP adapts to it. The bandwidth limit and the loss apply
-only after the start, so that the first download does not lengthen the run.
+A system is restarted for each round-trip time, because TCP adapts to the round-trip time. The bandwidth limit and
+the packet loss apply only after the system has started, so that the initial download does not lengthen the run.
 """
 
 import asyncio
@@ -46,7 +47,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Running:
-    """One running system and the emulator of its lines."""
+    """One running system under test, together with the emulator of its network links."""
 
     def __init__(self, settings: Settings, name: str, emulator: programs.Program, path: pathlib.Path) -> None:
         self.stand, self.emulator = running_system.Stand(), emulator
@@ -56,12 +57,12 @@ class _Running:
         self._line = model.Line()
 
     async def use(self, line: model.Line) -> None:
-        """Give all lines these properties."""
+        """Set the delay, bandwidth and packet loss of all emulated links."""
         self._line = line
         await self.emulator.ask({"line": line})
 
     def figures(self, values: Mapping[str, float], foreign: float) -> list[measures.Measure]:
-        """Return the values as figures of this system and the current line."""
+        """Convert measured values to benchmark results, labelled with the system and the current link properties."""
         settings = self._settings
         case = (
             f"{self._name}, {settings.servers} agents, {settings.sites} sites, "
@@ -73,7 +74,7 @@ class _Running:
         ]
 
     async def publish(self) -> running_system.Measured:
-        """Publish the next revision, and wait until the lines are empty again."""
+        """Publish the next revision, and wait until no packets are in transit any more."""
         measured = await self.stand.measure(self._next_revision(), self._settings.servers)
         await asyncio.sleep(PAUSE_S + self._line.round_trip_s / 2)
         return measured
@@ -82,20 +83,24 @@ class _Running:
         return workload.write(self._bodies, 1, self._path)[0]
 
     async def change(self, loopback_ms: float) -> dict[str, float]:
-        """Measure the revisions. The bytes include the packet headers and the heartbeats of that time."""
+        """Publish several revisions, and measure their convergence time and traffic. The traffic includes packet
+        headers and heartbeats. `loopback_ms` is the convergence time without any network delay.
+        """
         before = await self.emulator.ask({})
         times = [(await self.publish()).convergence_ms for _ in range(self._settings.revisions)]
         after, count = await self.emulator.ask({}), self._settings.sites * len(times)
         values = {"converged_ms": statistics.median(times), "slowest_ms": max(times)}
         if self._line.round_trip_s:
             values["round_trips"] = (values["converged_ms"] - loopback_ms) / 1000 / self._line.round_trip_s
-            for way in ("down", "up"):
-                values[f"bytes_{way}_per_site"] = (sum(after[way]) - sum(before[way])) / count
+            for direction in ("down", "up"):
+                values[f"bytes_{direction}_per_site"] = (
+                    sum(after[direction]) - sum(before[direction])
+                ) / count
         return values
 
     async def reconnect(self) -> dict[str, float]:
-        """Cut the first site's line, publish a revision, and restore the line. The site is current when its last
-        server has that revision.
+        """Measure how quickly a site catches up after an outage. Cut the first site's link, publish a revision,
+        restore the link, and wait until all of the site's servers have the revision.
         """
         revision, publisher = self._next_revision(), self.stand.publisher
         await publisher.ask({"prepare": str(revision.path)})
@@ -110,7 +115,9 @@ class _Running:
             converged.cancel()
         dialled = (await self.emulator.ask({}))["dialled_at"][0]
         if dialled < restored - PAUSE_S:
-            raise programs.FailedError("the site kept its connection during the outage")
+            raise programs.FailedError(
+                "cannot measure a reconnection, because the site's connection survived the outage"
+            )
         agents = self.stand.programs[running_system.AGENTS]
         current = max([(await each.ask({"report": revision.digest}))["last"] for each in agents])
         await asyncio.sleep(PAUSE_S + self._line.round_trip_s)
@@ -166,9 +173,11 @@ async def _measure(
 
 
 async def _idle(settings: Settings) -> list[measures.Measure]:
-    """Count the bytes of an ordinary site and of a site with the longest heartbeat interval at the same time.
+    """Measure the idle traffic of two sites at the same time: one with the default heartbeat interval, and one with
+    the longest interval.
 
-    The count covers one long interval. It starts between two heartbeats, so that it includes exactly one.
+    The measurement lasts as long as the longest interval. It starts between two heartbeats, so that it includes
+    exactly one heartbeat of the slower site.
     """
     longest_s = site_heartbeat.LONGEST_S
     small = msgspec.structs.replace(settings, sites=2, servers=2)
@@ -185,7 +194,9 @@ async def _idle(settings: Settings) -> list[measures.Measure]:
             bench="lines",
             case=f"tiercast, idle, heartbeat every {interval_s:g} s; {line}",
             figure="bytes_per_site_and_day",
-            value=sum(after[way][site] - before[way][site] for way in ("down", "up")) * DAY_S / longest_s,
+            value=sum(after[direction][site] - before[direction][site] for direction in ("down", "up"))
+            * DAY_S
+            / longest_s,
         )
         for site, interval_s in enumerate((limits.HEARTBEAT_S, longest_s))
     ]

@@ -1,6 +1,7 @@
-"""Code shared by the Python clients of the compared systems: receipts, the command loop and a minimal connection.
+"""Code shared by the Python clients of the systems that Tiercast is compared with: counting deliveries, serving the
+benchmark's requests, and opening connections.
 
-It is as fast as Python allows, so that the results measure the system rather than its client.
+The code is kept minimal, so that the results measure each system rather than its client.
 """
 
 import asyncio
@@ -54,7 +55,7 @@ class Receipts:
 
 
 class Acks:
-    """Counts the acks for a publisher."""
+    """Counts the acknowledgements that a publisher receives for the current revision."""
 
     def __init__(self, wanted: int) -> None:
         self.wanted = wanted
@@ -83,7 +84,9 @@ class Acks:
 
 
 async def publishing(line: program.Line, acks: Acks, put: Callable[[int, bytes], Awaitable[float]]) -> None:
-    """Respond to every `publish` request. `put` publishes the document and returns the time."""
+    """Serve the benchmark's `publish` requests: publish each document, wait for all acknowledgements, and report
+    the timings. `put` publishes a document and returns the time at which it was stored.
+    """
     revision = 0
     while (question := await line.next()) is not None:
         body = _read(question["publish"])
@@ -101,12 +104,14 @@ async def publishing(line: program.Line, acks: Acks, put: Callable[[int, bytes],
 
 
 def _read(path: str) -> bytes:
-    """Read the file before the measurement starts."""
+    """Read a document from a file. Callers do this before the timer starts, so blocking is harmless."""
     return pathlib.Path(path).read_bytes()
 
 
 async def connect(protocol: asyncio.Protocol, port: int) -> None:
-    """One connection to this machine, directly or over an emulated line, without Nagle's delay."""
+    """Open a TCP connection to a port on this machine, directly or over an emulated network link. Nagle's algorithm
+    is disabled.
+    """
     loop = asyncio.get_running_loop()
     plugged = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
     plugged.setblocking(False)
@@ -119,13 +124,13 @@ async def reached(make: Callable[[], Connecting], port: int) -> Connecting:
     """Connect to a server that may still be starting. Raises `TimeoutError` if it does not start in time."""
     async with asyncio.timeout(STARTED_S):
         while True:
-            made = make()
+            connection = make()
             try:
-                await connect(made, port)
+                await connect(connection, port)
             except OSError:
                 await asyncio.sleep(RETRY_S)
             else:
-                return made
+                return connection
 
 
 async def connect_all(protocols: list[asyncio.Protocol], ports: list[int]) -> None:

@@ -1,7 +1,9 @@
-"""Minimal clients of etcd over its gRPC API: each agent watches and acks over one connection.
+"""Minimal etcd clients for the propagation benchmark, which use the gRPC API. Each agent watches and acknowledges
+over one connection.
 
-The publisher puts `config` and watches the prefix `acks/`; an ack is a put of `acks/<agent>`. Every put is a durable
-commit of etcd's consensus. With thousands of puts under way etcd answers `too many requests`; such a put is repeated.
+The publisher writes the key `config` and watches the prefix `acks/`. An agent acknowledges by writing
+`acks/<agent>`. etcd commits every write durably through Raft. If thousands of writes are in progress, etcd may
+respond with `too many requests`, and the client then retries the write.
 """
 
 import asyncio
@@ -101,22 +103,22 @@ class Publisher(Watching):
 async def publisher(line: program.Line) -> None:
     """Run the publisher. The arguments are the port and the number of agents."""
     acks = crowd.Acks(int(sys.argv[3]))
-    made = await crowd.reached(lambda: Publisher(acks), int(sys.argv[2]))
-    await made.watching.wait()
-    await made.publish(0, b"")
+    client = await crowd.reached(lambda: Publisher(acks), int(sys.argv[2]))
+    await client.watching.wait()
+    await client.publish(0, b"")
     line.say(ready=True)
-    await crowd.publishing(line, acks, made.publish)
+    await crowd.publishing(line, acks, client.publish)
 
 
 async def agents(line: program.Line) -> None:
     """Run a range of agents. The arguments are the port, the first agent and the end of the range (exclusive)."""
     port, first, last = (int(item) for item in sys.argv[2:5])
     receipts = crowd.Receipts()
-    made = [Agent(number, receipts) for number in range(first, last)]
-    await crowd.connect_all(list(made), [port] * len(made))
-    for agent in made:
+    clients = [Agent(number, receipts) for number in range(first, last)]
+    await crowd.connect_all(list(clients), [port] * len(clients))
+    for agent in clients:
         await agent.watching.wait()
-    line.say(agents=len(made))
+    line.say(agents=len(clients))
     await receipts.answer(line)
 
 

@@ -1,7 +1,7 @@
-"""The subset of gRPC over HTTP/2 that a minimal etcd client needs: ignores headers, uses maximum windows.
+"""Implements the subset of gRPC over HTTP/2 (RFC 9113) that a minimal etcd client needs.
 
-The client's windows are opened once, so that it sends no updates during a run; the server's windows are respected.
-Frames are those of RFC 9113; header blocks are sent as literals and never decoded.
+The client opens its flow-control windows to the maximum once, so that it sends no window updates during a run. It
+respects the server's windows. It sends headers as literals and never decodes the headers that it receives.
 """
 
 import asyncio
@@ -38,7 +38,7 @@ def headers(path: bytes) -> bytes:
 
 
 class Connection(asyncio.Protocol):
-    """One connection with its streams."""
+    """An HTTP/2 client connection that carries gRPC calls, one per stream."""
 
     def __init__(self) -> None:
         self._buffer = bytearray()
@@ -78,7 +78,7 @@ class Connection(asyncio.Protocol):
         return stream
 
     def _flush(self) -> None:
-        """Send as much as the server's windows allow."""
+        """Send as much queued data as the server's flow-control windows allow."""
         while self._unsent:
             stream, piece, last = self._unsent[0]
             if len(piece) > min(self._room, self._stream_room.get(stream, 0)):
@@ -135,14 +135,14 @@ class Connection(asyncio.Protocol):
         self._flush()
 
     def _data(self, stream: int, payload: bytes) -> None:
-        held = self._messages[stream]
-        held += payload
-        while len(held) >= _GRPC.size:
-            _, size = _GRPC.unpack_from(held)
-            if len(held) < _GRPC.size + size:
+        pending = self._messages[stream]
+        pending += payload
+        while len(pending) >= _GRPC.size:
+            _, size = _GRPC.unpack_from(pending)
+            if len(pending) < _GRPC.size + size:
                 return
-            message = bytes(held[_GRPC.size : _GRPC.size + size])
-            del held[: _GRPC.size + size]
+            message = bytes(pending[_GRPC.size : _GRPC.size + size])
+            del pending[: _GRPC.size + size]
             self.message(stream, message)
 
 

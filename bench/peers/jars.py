@@ -16,13 +16,17 @@ def classpath() -> str:
 
 
 def version() -> str:
-    """Return the version in a jar's name, or an empty result if there is none."""
+    """Return the installed ZooKeeper version, taken from the name of its jar, or an empty string if no jar is
+    found.
+    """
     libraries = DEBIAN.parent if DEBIAN.is_file() else _libraries()
     result = [] if libraries is None else sorted(libraries.glob("zookeeper-[0-9]*.jar"))
     return result[0].stem if result else ""
 
 
 def _libraries() -> pathlib.Path | None:
-    """Return the jars of an archive whose script is on the path."""
+    """Return the `lib` folder of the ZooKeeper distribution whose `zkServer.sh` is on PATH, or None if there is
+    none.
+    """
     script = shutil.which(_SCRIPT)
     return None if script is None else pathlib.Path(script).resolve().parent.parent / "lib"

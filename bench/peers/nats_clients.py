@@ -140,22 +140,22 @@ class Publisher(Connection):
 async def publisher(line: program.Line) -> None:
     """Run the publisher. The arguments are the port and the number of agents."""
     acks = crowd.Acks(int(sys.argv[3]))
-    made = await crowd.reached(lambda: Publisher(acks), int(sys.argv[2]))
-    await made.create_bucket()
-    await made.watch(f"{ACK}.>")
+    client = await crowd.reached(lambda: Publisher(acks), int(sys.argv[2]))
+    await client.create_bucket()
+    await client.watch(f"{ACK}.>")
     line.say(ready=True)
-    await crowd.publishing(line, acks, made.publish)
+    await crowd.publishing(line, acks, client.publish)
 
 
 async def agents(line: program.Line) -> None:
     """Run a range of agents. The arguments are the port, the first agent and the end of the range (exclusive)."""
     port, first, last = (int(item) for item in sys.argv[2:5])
     receipts = crowd.Receipts()
-    made = [Agent(number, receipts) for number in range(first, last)]
-    await crowd.connect_all(list(made), [port] * len(made))
-    for agent in made:
+    clients = [Agent(number, receipts) for number in range(first, last)]
+    await crowd.connect_all(list(clients), [port] * len(clients))
+    for agent in clients:
         await agent.watch(CONFIG)
-    line.say(agents=len(made))
+    line.say(agents=len(clients))
     await receipts.answer(line)
 
 

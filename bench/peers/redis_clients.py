@@ -1,7 +1,8 @@
-"""Clients of Redis: each agent subscribes and acks over one connection (RESP3), the publisher sets and publishes.
+"""Minimal Redis clients for the propagation benchmark. Each agent subscribes and acknowledges over one RESP3
+connection, and the publisher stores and publishes each document.
 
-An ack is `SET ack:<agent> <revision>` and `INCR acks:<revision>` in one write; the agent whose INCR returns the
-number of agents notifies the publisher.
+An agent acknowledges by sending `SET ack:<agent> <revision>` and `INCR acks:<revision>` in one write. The last
+agent, whose INCR returns the total number of agents, notifies the publisher.
 """
 
 import asyncio
@@ -137,10 +138,10 @@ class Publisher(Reader):
 async def publisher(line: program.Line) -> None:
     """Run the publisher. The arguments are the port and the number of agents."""
     acks = crowd.Acks(int(sys.argv[3]))
-    made = await crowd.reached(lambda: Publisher(acks), int(sys.argv[2]))
-    await made.subscribed.wait()
+    client = await crowd.reached(lambda: Publisher(acks), int(sys.argv[2]))
+    await client.subscribed.wait()
     line.say(ready=True)
-    await crowd.publishing(line, acks, made.put)
+    await crowd.publishing(line, acks, client.put)
 
 
 async def agents(line: program.Line) -> None:
@@ -149,11 +150,11 @@ async def agents(line: program.Line) -> None:
     """
     port, first, last, wanted = (int(item) for item in sys.argv[2:6])
     receipts = crowd.Receipts()
-    made = [Agent(number, wanted, receipts) for number in range(first, last)]
-    await crowd.connect_all(list(made), [port] * len(made))
-    for agent in made:
+    clients = [Agent(number, wanted, receipts) for number in range(first, last)]
+    await crowd.connect_all(list(clients), [port] * len(clients))
+    for agent in clients:
         await agent.subscribed.wait()
-    line.say(agents=len(made))
+    line.say(agents=len(clients))
     await receipts.answer(line)
 
 

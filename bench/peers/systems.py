@@ -26,14 +26,14 @@ class Etcd:
 
     async def start(self, order: running_system.Order, made: running_system.Stand) -> None:
         client, peer = crowd.free_port(), crowd.free_port()
-        here, there = f"http://{crowd.HOST}:{client}", f"http://{crowd.HOST}:{peer}"
+        client_url, peer_url = f"http://{crowd.HOST}:{client}", f"http://{crowd.HOST}:{peer}"
         argv = (
             "etcd", "--name", "bench", "--data-dir", str(order.directory / "data"), "--log-level", "error",
-            "--listen-client-urls", here, "--advertise-client-urls", here,
-            "--listen-peer-urls", there, "--initial-advertise-peer-urls", there, "--initial-cluster", f"bench={there}",
+            "--listen-client-urls", client_url, "--advertise-client-urls", client_url,
+            "--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url, "--initial-cluster", f"bench={peer_url}",
         )  # fmt: skip
         made.servers.append(made.add(SERVER, await programs.start("etcd", argv, order.directory)))
-        await _flat("etcd_clients", client, order, made)
+        await _start_clients("etcd_clients", client, order, made)
 
 
 class Redis:
@@ -58,7 +58,7 @@ class Redis:
         made.servers.append(
             made.add(SERVER, await programs.start("redis-server", (*argv, *more), order.directory))
         )
-        await _flat("redis_clients", port, order, made, str(order.agents))
+        await _start_clients("redis_clients", port, order, made, str(order.agents))
 
 
 class Nats:
@@ -81,7 +81,7 @@ class Nats:
         )
         argv = ("nats-server", "-c", str(settings))
         made.servers.append(made.add(SERVER, await programs.start("nats-server", argv, order.directory)))
-        await _flat("nats_clients", port, order, made)
+        await _start_clients("nats_clients", port, order, made)
 
 
 class ZooKeeper:
@@ -115,14 +115,14 @@ class ZooKeeper:
             "org.apache.zookeeper.server.quorum.QuorumPeerMain", str(settings),
         )  # fmt: skip
         made.servers.append(made.add(SERVER, await programs.start("zookeeper", argv, order.directory)))
-        await _flat("zookeeper_clients", port, order, made)
+        await _start_clients("zookeeper_clients", port, order, made)
 
 
-async def _flat(
-    module: str, port: int, order: running_system.Order, made: running_system.Stand, *more: str
+async def _start_clients(
+    module: str, port: int, order: running_system.Order, testbed: running_system.Stand, *more: str
 ) -> None:
     """Start the publisher and the agents of a system without relays. Raises `FailedError` if one of them fails."""
-    run = _Python(module, order, made)
+    run = _Python(module, order, testbed)
 
     async def join() -> None:
         publisher = await run(
@@ -144,11 +144,11 @@ async def _flat(
         for program in crowds:
             await program.hear()
 
-    await made.served(join())
+    await testbed.served(join())
 
 
-class _Begin:
-    """Starts one process of a system, under its role in the measurement."""
+class _Launcher:
+    """Starts processes of a system under test, and registers each as a publisher, a relay or a group of agents."""
 
     def __init__(self, order: running_system.Order, made: running_system.Stand, *command: str) -> None:
         self._order, self._made, self._command = order, made, command
@@ -156,22 +156,26 @@ class _Begin:
     async def __call__(
         self, role: str, part: str, *arguments: str, behind: Sequence[int] = ()
     ) -> programs.Program:
-        """Start the process. `behind` has the numbers of its agents or its relay if they connect over a line."""
+        """Start one process of the system. If the process connects over emulated network links, `behind` holds the
+        numbers of its agents or of its relay, which select the links.
+        """
         name = f"{part}{len(self._made.programs.get(role, []))}"
         argv = (*self._command, part, *arguments)
         environment = self._order.behind_lines(behind) if behind else {}
         return self._made.add(role, await programs.start(name, argv, self._order.directory, environment))
 
 
-class _Python(_Begin):
-    """A process that runs a Python module of this package."""
+class _Python(_Launcher):
+    """Starts a Python module of this package as a process of the system under test."""
 
     def __init__(self, module: str, order: running_system.Order, made: running_system.Stand) -> None:
         super().__init__(order, made, sys.executable, "-P", "-m", f"bench.peers.{module}")
 
 
 class Tree:
-    """A minimal tree in Python, which serves as a lower bound."""
+    """A minimal relay tree written in Python. It shows the best time that a Python system with relays could
+    achieve.
+    """
 
     name = "tree-python"
     flat = False
@@ -181,11 +185,11 @@ class Tree:
         return ""
 
     async def start(self, order: running_system.Order, made: running_system.Stand) -> None:
-        await _grow(order, _Python("tree", order, made), str(order.agents))
+        await _start_tree(order, _Python("tree", order, made), str(order.agents))
 
 
 class CTree:
-    """A minimal tree in C, which serves as a lower bound."""
+    """A minimal relay tree written in C. It shows the best time that a system with relays could achieve."""
 
     name = "tree-c"
     flat = False
@@ -203,21 +207,23 @@ class CTree:
             check=False,
         )
         if built.returncode:
-            raise programs.FailedError("tree.c does not compile", hint=built.stderr[-600:])
+            raise programs.FailedError(
+                "the minimal relay tree in C (tree.c) failed to compile", hint=built.stderr[-600:]
+            )
 
-        await _grow(order, _Begin(order, made, str(binary)), str(order.sites))
+        await _start_tree(order, _Launcher(order, made, str(binary)), str(order.sites))
 
 
-async def _grow(order: running_system.Order, begin: _Begin, wanted: str) -> None:
-    """Start the root, the relays and the agents."""
+async def _start_tree(order: running_system.Order, begin: _Launcher, wanted: str) -> None:
+    """Start the processes of a minimal relay tree: the root, one relay per site, and the agents."""
     root = await begin(running_system.PUBLISHER, "root", wanted, str(order.directory / "root.body"))
     port = str((await root.hear())["port"])
-    held = [len(range(site, order.agents, order.sites)) for site in range(order.sites)]
+    agents_per_site = [len(range(site, order.agents, order.sites)) for site in range(order.sites)]
     relays = [
         await begin(
             RELAY, "relay", port, str(count), str(order.directory / f"relay{site}.body"), behind=[site]
         )
-        for site, count in enumerate(held)
+        for site, count in enumerate(agents_per_site)
     ]
     ports = ",".join([str((await item.hear())["port"]) for item in relays])
     crowds = [

@@ -1,9 +1,10 @@
-"""A minimal three-level tree in Python that serves as a lower bound. It sends bare frames on the same event loop
-as Tiercast.
+"""A minimal three-level relay tree in Python, which shows the best time that such a system could achieve. It uses
+the same event loop as Tiercast.
 
-A downward frame has the length and the revision (4 bytes each), followed by the body. An upward frame has the
-revision and a count (4 bytes each), and a relay sends it once all its agents have responded. The root and the
-relays write and fsync what they forward, and the agents check the SHA-256 digest.
+A frame from parent to child holds the length and the revision (4 bytes each), followed by the document. A frame
+from child to parent holds the revision and the number of acknowledgements (4 bytes each). A relay acknowledges once
+all its agents have. The root and the relays write and fsync each document that they forward, and the agents compute
+its SHA-256 digest.
 """
 
 import asyncio

@@ -1,11 +1,12 @@
-"""Minimal clients of ZooKeeper over its own protocol: each agent watches and acks over one connection, in a session
-of its own.
+"""Minimal ZooKeeper clients for the propagation benchmark. Each agent has its own connection and session.
 
-A watch notifies once, without the data: the agent then reads `/config` again with a new watch, and acks by creating
-`/acks/<revision>/<agent>`. The publisher creates `/acks/<revision>` and sets `/config` in one transaction, and
-watches everything below `/acks` (a persistent recursive watch, since ZooKeeper 3.6), whose events name the created
-nodes. Every set and create is a transaction that ZooKeeper syncs to its log before it answers. Records are those of
-`zookeeper.jute`: big endian; strings, buffers and frames are preceded by their length.
+- A ZooKeeper watch fires once and carries no data. After each notification, the agent reads `/config` again, sets a
+  new watch, and acknowledges by creating `/acks/<revision>/<agent>`.
+- The publisher creates `/acks/<revision>` and sets `/config` in one transaction. It counts acknowledgements with a
+  persistent recursive watch on `/acks`, which needs ZooKeeper 3.6 or later.
+- ZooKeeper syncs every write to its log before it responds.
+- Messages follow `zookeeper.jute`. Integers are big-endian, and strings, buffers and frames are prefixed with their
+  length.
 """
 
 import asyncio
@@ -65,14 +66,16 @@ def together(operations: Sequence[tuple[int, bytes]]) -> bytes:
 
 
 def taken(view: memoryview, position: int) -> tuple[memoryview, int]:
-    """Return the string or buffer at this position, and its end."""
+    """Decode the length-prefixed string or buffer at `position`. Return the value and the position after it."""
     (size,) = _LENGTH.unpack_from(view, position)
     start = position + _LENGTH.size
     return view[start : start + max(0, size)], start + max(0, size)
 
 
 class Session(asyncio.Protocol):
-    """One connection with its session. The first frame that it receives is the response to `hello`."""
+    """A connection to ZooKeeper, with its own session. The first frame from the server is the response to the
+    connect request.
+    """
 
     def __init__(self) -> None:
         self.opened = asyncio.Event()
@@ -117,14 +120,14 @@ class Session(asyncio.Protocol):
         if not self.opened.is_set():
             self.opened.set()
             return
-        xid, _, wrong = _REPLY.unpack_from(frame)
+        xid, _, error_code = _REPLY.unpack_from(frame)
         body = frame[_REPLY.size :]
         if xid == _TOLD:
             kind, _ = _HEADER.unpack_from(body)
             path, _ = taken(body, _HEADER.size)
             self.notified(kind, path)
         elif xid != _PONG:
-            self.answered(xid, wrong, body)
+            self.answered(xid, error_code, body)
 
     def notified(self, kind: int, path: memoryview) -> None:
         """Handle the notification of a watch."""
@@ -150,7 +153,7 @@ class Agent(Session):
             self.read()
 
     def answered(self, xid: int, wrong: int, body: memoryview) -> None:
-        assert wrong in (0, _NODE_EXISTS), f"ZooKeeper answers {wrong}"
+        assert wrong in (0, _NODE_EXISTS), f"ZooKeeper returned error {wrong}"
         if xid != self._reading:
             return
         value, _ = taken(body, 0)
@@ -171,8 +174,8 @@ class Publisher(Session):
     async def did(self, kind: int, body: bytes) -> None:
         self._done = asyncio.get_running_loop().create_future()
         self.ask(kind, body)
-        wrong = await self._done
-        assert wrong == 0, f"ZooKeeper answers {wrong} to a request of kind {kind}"
+        error_code = await self._done
+        assert error_code == 0, f"ZooKeeper returned error {error_code} for a request of kind {kind}"
 
     async def prepare(self) -> None:
         await self.did(_CREATE, created(CONFIG, bytes(_REVISION_BYTES)))
@@ -200,13 +203,13 @@ async def reached(acks: crowd.Acks, port: int) -> Publisher:
     """
     async with asyncio.timeout(STARTED_S):
         while True:
-            made = await crowd.reached(lambda: Publisher(acks), port)
+            client = await crowd.reached(lambda: Publisher(acks), port)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(GREETED_S):
-                    await made.opened.wait()
-            if made.opened.is_set() and not made.lost:
-                return made
-            made.hang_up()
+                    await client.opened.wait()
+            if client.opened.is_set() and not client.lost:
+                return client
+            client.hang_up()
             await asyncio.sleep(crowd.RETRY_S)
 
 
@@ -221,12 +224,12 @@ async def pinging(sessions: Sequence[Session]) -> None:
 async def publisher(line: program.Line) -> None:
     """Run the publisher. The arguments are the port and the number of agents."""
     acks = crowd.Acks(int(sys.argv[3]))
-    made = await reached(acks, int(sys.argv[2]))
-    await made.prepare()
+    client = await reached(acks, int(sys.argv[2]))
+    await client.prepare()
     line.say(ready=True)
     async with asyncio.TaskGroup() as tasks:
-        alive = tasks.create_task(pinging((made,)))
-        await crowd.publishing(line, acks, made.publish)
+        alive = tasks.create_task(pinging((client,)))
+        await crowd.publishing(line, acks, client.publish)
         alive.cancel()
 
 
@@ -234,16 +237,16 @@ async def agents(line: program.Line) -> None:
     """Run a range of agents. The arguments are the port, the first agent and the end of the range (exclusive)."""
     port, first, last = (int(item) for item in sys.argv[2:5])
     receipts = crowd.Receipts()
-    made = [Agent(number, receipts) for number in range(first, last)]
-    await crowd.connect_all(list(made), [port] * len(made))
-    for agent in made:
+    clients = [Agent(number, receipts) for number in range(first, last)]
+    await crowd.connect_all(list(clients), [port] * len(clients))
+    for agent in clients:
         await agent.opened.wait()
         agent.read()
-    for agent in made:
+    for agent in clients:
         await agent.watching.wait()
-    line.say(agents=len(made))
+    line.say(agents=len(clients))
     async with asyncio.TaskGroup() as tasks:
-        alive = tasks.create_task(pinging(made))
+        alive = tasks.create_task(pinging(clients))
         await receipts.answer(line)
         alive.cancel()
 

@@ -1,10 +1,10 @@
-"""Runs many agents in one process. Each has its own connection and uses the product's subscriber, intake and
-transport.
+"""Runs many simulated server agents in one process. Each agent has its own connection and uses Tiercast's real code
+for receiving revisions.
 
-In *propagation* mode, an agent acknowledges `ready` after checking the digest, without verifying signatures
-(`Believing`). This is the same work that the compared systems' clients do. In *full* mode, an agent verifies
-every signature and acknowledges only what is durable in its own ledger, as a server agent does. Neither mode
-starts programs.
+In *propagation* mode, an agent reports `ready` after it has checked the digest, and does not verify signatures. The
+clients of the compared systems do the same work. In *full* mode, an agent verifies every signature, and writes the
+revision to its local configuration cache before it acknowledges, as a real server agent does. Neither mode starts
+programs.
 """
 
 import pathlib
@@ -33,7 +33,7 @@ class Believing(signing.Keyring):
 
 
 class Agent:
-    """A subscriber that acks what it accepts."""
+    """A simulated server agent that acknowledges each revision as soon as it has accepted the revision."""
 
     def __init__(
         self, participants: roster.Roster, number: int, received: receipts.Receipts, mode: str
@@ -70,7 +70,7 @@ class Agent:
         return ()
 
     def perform(self, output: object) -> None:
-        """Handle the outputs that do not concern connections."""
+        """Update the count of connected agents when this agent connects or disconnects. Other outputs are ignored."""
         match output:
             case subscriber.Up():
                 self._received.linked += 1
@@ -82,9 +82,10 @@ class Agent:
 
 
 async def work(line: program.Line) -> None:
-    """Arguments: directory, first, last (not included), ports of the site relays, mode.
+    """Run a range of agents. The command-line arguments are the directory, the first agent, the end of the range
+    (exclusive), the ports of the site relays, and the mode.
 
-    Questions: `settle`, `linked`, `returned`, `report` (a digest).
+    The process responds to the requests `settle`, `linked`, `returned` and `report` (with a digest).
     """
     directory, first, last = pathlib.Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3])
     ports, mode = [int(port) for port in sys.argv[4].split(",")], sys.argv[5]

@@ -20,7 +20,7 @@ MEMORY = pathlib.Path("/proc/meminfo")
 
 
 class Need(msgspec.Struct, frozen=True, kw_only=True):
-    """The most resources that one run needs."""
+    """The size of a benchmark run, from which its peak need for descriptors, ports and memory is estimated."""
 
     agents: int
     links_of_one: int
@@ -37,7 +37,9 @@ def check(need: Need) -> None:
 
 
 def _descriptors(needed: int) -> None:
-    """Raise the soft limit on open files as far as needed. Child processes inherit the limit."""
+    """Raise the soft limit on open files to the hard limit, which child processes inherit. Raises `UsageError` if
+    the hard limit is below `needed`.
+    """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if hard != resource.RLIM_INFINITY and hard < needed:
         raise errors.UsageError(
@@ -50,7 +52,7 @@ def _descriptors(needed: int) -> None:
 
 def _ports(needed: int) -> None:
     first, last = (int(word) for word in PORT_RANGE.read_text().split())
-    free = last - first + 1 - len(_held(first, last))
+    free = last - first + 1 - len(_ports_in_use(first, last))
     if free < needed:
         raise errors.UsageError(
             f"too few free ports: {free} in the range {first}..{last} (the connections need {needed})",
@@ -58,8 +60,8 @@ def _ports(needed: int) -> None:
         )
 
 
-def _held(first: int, last: int) -> set[int]:
-    """Return how many ports of this range are in use. Ports in TIME_WAIT count as free."""
+def _ports_in_use(first: int, last: int) -> set[int]:
+    """Return the TCP ports from `first` to `last` that are in use. Ports in TIME_WAIT count as free."""
     result: set[int] = set()
     for table in SOCKETS:
         try:

@@ -42,9 +42,19 @@ class Size(click.ParamType[int]):
 
 
 @click.command()
-@click.option("--sites", type=click.IntRange(1, limits.SITES), default=10, show_default=True, help="ICs.")
 @click.option(
-    "--servers", type=click.IntRange(1, limits.SERVERS), default=1000, show_default=True, help="Agents."
+    "--sites",
+    type=click.IntRange(1, limits.SITES),
+    default=10,
+    show_default=True,
+    help="The number of sites, each with one relay.",
+)
+@click.option(
+    "--servers",
+    type=click.IntRange(1, limits.SERVERS),
+    default=1000,
+    show_default=True,
+    help="The number of simulated servers.",
 )
 @click.option("--document-size", type=Size(), default="64KiB", show_default=True)
 @click.option("--change", type=click.Choice(("full", "small", "both")), default="full", show_default=True)
@@ -67,7 +77,7 @@ class Size(click.ParamType[int]):
     type=click.Choice(roster.MODES),
     default=roster.PROPAGATION,
     show_default=True,
-    help="lean: minimal agents; full: agents verify signatures and write ledgers.",
+    help="Choose the agents: minimal (lean), real (propagation), or real with signature checks and disk writes (full).",
 )
 @click.option(
     "--peers",
@@ -97,45 +107,46 @@ def propagation(
     processes: int | None,
     page: pathlib.Path | None,
     picture: pathlib.Path | None,
-    **asked: object,
+    **options: object,
 ) -> int:
-    """Publish revisions at a real coordinator, through real site relays, to many agents; the time ends at the
-    coordinator with the last ack.
+    """Measure how long a revision takes to travel from a real coordinator, through real site relays, to many
+    agents. The time ends when the coordinator has the last acknowledgement.
 
-    Mode lean: minimal agents in Python that check the digest and ack, like the clients of other systems. Mode
-    propagation: the product's agents do the same. Mode full: they also verify signatures and write their ledgers
-    durably, which no other system does. Everything runs on this machine, over loopback, below one temporary
-    directory that is removed at the end.
+    With --mode lean, minimal Python agents check the digest and acknowledge, like the clients of the other systems.
+    With --mode propagation, Tiercast's real agent code does the same work. With --mode full, the agents also verify
+    signatures and write each revision to disk, which no other system does.
+
+    Everything runs on this machine over loopback, in a temporary directory that is removed at the end.
     """
-    wish = run.ChangeRequest(
-        sites=_int(asked["sites"]),
-        agents=_int(asked["servers"]),
-        document_bytes=_int(asked["document_size"]),
+    parameters = run.ChangeRequest(
+        sites=_int(options["sites"]),
+        agents=_int(options["servers"]),
+        document_bytes=_int(options["document_size"]),
         changes=workload.CHANGES if change == "both" else (change,),
-        revisions=_int(asked["revisions"]),
-        mode=str(asked["mode"]),
-        tls=bool(asked["tls"]) and not asked["also_tls"],
-        also_tls=bool(asked["also_tls"]),
+        revisions=_int(options["revisions"]),
+        mode=str(options["mode"]),
+        tls=bool(options["tls"]) and not options["also_tls"],
+        also_tls=bool(options["also_tls"]),
         processes=processes or os.cpu_count() or 1,
-        rounds_most=_int(asked["rounds"]),
-        directory=asked["directory"] if isinstance(asked["directory"], pathlib.Path) else None,
+        rounds_most=_int(options["rounds"]),
+        directory=options["directory"] if isinstance(options["directory"], pathlib.Path) else None,
     )
-    check_sites(wish.agents, wish.sites)
+    check_sites(parameters.agents, parameters.sites)
     chosen = run.systems_of(peers, systems.PEERS)
-    if wish.mode == roster.FULL and len(chosen) > 1:
+    if parameters.mode == roster.FULL and len(chosen) > 1:
         raise errors.UsageError(
             "--mode full cannot be compared with other systems, because their clients do not verify and store revisions",
             hint="omit --peers, or use --mode lean",
         )
     report.check((page, picture))
-    check(wish, chosen)
-    wanted = len(run.entrants(wish, chosen)) * len(wish.changes) * wish.revisions
-    shown = showing.Showing(form, wish.directory, wanted=wanted, pages=(page, picture))
-    return showing.run(shown, run.run(wish, chosen, showing.progress))
+    check(parameters, chosen)
+    wanted = len(run.entrants(parameters, chosen)) * len(parameters.changes) * parameters.revisions
+    reporter = showing.Showing(form, parameters.directory, wanted=wanted, pages=(page, picture))
+    return showing.run(reporter, run.run(parameters, chosen, showing.progress))
 
 
 def check_sites(servers: int, sites: int) -> None:
-    """Raise `UsageError` if the numbers of servers and sites do not fit together."""
+    """Raise `UsageError` if there are fewer servers than sites."""
     if servers < sites:
         raise errors.UsageError(
             f"every site needs a server, but there are {servers} servers for {sites} sites",

@@ -33,20 +33,23 @@ class Watch:
         return self._share(own)
 
     def beside_children(self) -> float:
-        """Return the same share as `foreign`, for a benchmark whose child processes have started and exited since
-        the watch began.
+        """Return the share of all cores that unrelated programs have used. Use this instead of `foreign` if the
+        benchmark's child processes have already exited.
         """
         return self._share(time.process_time() - self._own + _children_s() - self._children)
 
     def _share(self, own_s: float) -> float:
-        """Return the share, clamped to its valid range. The kernel counts in hundredths of a second, which is a
-        large error in a short period.
+        """Return the share of all cores that unrelated programs used, given the benchmark's own CPU time `own_s`.
+        The result is clamped to the range 0 to 1, because the kernel counts in steps of 10 ms, which is imprecise
+        over short periods.
         """
         others_s = busy_s() - self._busy - own_s
         return min(1.0, max(0.0, others_s / ((time.monotonic() - self._began) * _CORES)))
 
     def begin(self, made: running_system.Stand) -> "Watch":
-        """Return a watch that ignores the CPU time that its programs have used so far."""
+        """Record the CPU time that the system's processes have used so far, so that it is excluded from the
+        measurement. Return this watch.
+        """
         self._stood = {program.pid: program.weight().cpu_s for program in _all(made)}
         return self
 
@@ -54,8 +57,8 @@ class Watch:
         return cpu_s - self._stood.get(pid, 0.0)
 
 
-def _all(made: running_system.Stand) -> list[programs.Program]:
-    return [program for some in made.programs.values() for program in some]
+def _all(testbed: running_system.Stand) -> list[programs.Program]:
+    return [program for some in testbed.programs.values() for program in some]
 
 
 def _children_s() -> float:

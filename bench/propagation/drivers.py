@@ -1,4 +1,6 @@
-"""Creates the driver of the benchmark's Tiercast processes, over mutual TLS or plain loopback connections."""
+"""Creates the drivers that perform network I/O for the benchmark's Tiercast processes, over mutual TLS or plain TCP
+on loopback.
+"""
 
 from collections.abc import Callable
 
@@ -19,11 +21,13 @@ def driven(
     perform: Callable[[object], None],
     book: ledger.Ledger | None = None,
 ) -> driver.Driver:
-    """Return a driver for this server."""
+    """Return the driver that performs the network I/O for one process's state machine, with or without TLS as the
+    run requires.
+    """
     if not participants.tls:
-        made = plain.PlainDriver(machine, driver.DriverEnv(CLOCK, RANDOM, None), perform, book)
-        made.server_id = server
-        return made
+        plain_driver = plain.PlainDriver(machine, driver.DriverEnv(CLOCK, RANDOM, None), perform, book)
+        plain_driver.server_id = server
+        return plain_driver
     identity = authority.enrolled(participants.authority, server, CLOCK.wall())
     own = credentials.Credentials(identity, CLOCK)
     return driver.Driver(machine, driver.DriverEnv(CLOCK, RANDOM, own), perform, book)

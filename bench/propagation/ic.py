@@ -1,5 +1,5 @@
-"""Runs one site relay for the benchmark in its own process. It is the product's relay, with signature checks and
-a ledger on disk.
+"""Runs one site relay for the benchmark in its own process. The relay uses Tiercast's real code, so it verifies
+signatures and writes revisions to disk.
 """
 
 import os
@@ -32,10 +32,10 @@ async def work(line: program.Line) -> None:
     keyring = signing.Keyring.trusting(participants.seed.trust, participants.cluster)
     book = ledger.Ledger(disk.DirectoryDisk(directory / f"ic{number}", ledger.OFTEN))
     content = mirror.from_ledger({mirror.TRUST_KEY: participants.seed.trust, **book.load().objects}, keyring)
-    shelf, body = encoding.BodyCache(), book.body(content.digest)
+    cache, body = encoding.BodyCache(), book.body(content.digest)
     if body is not None:
-        shelf.add(content.digest, body)
-    machine = relay.Relay(me, content, shelf, lambda _body: None)
+        cache.add(content.digest, body)
+    machine = relay.Relay(me, content, cache, lambda _body: None)
 
     def perform(output: object) -> None:
         match output:

@@ -1,7 +1,8 @@
 """Minimal Python agents for Tiercast's protocol, which do only the work that the compared systems' clients do.
 
-An agent connects to its site relay, receives the offered revision, checks the body's digest and acknowledges it.
-It verifies no signature, keeps no ledger and has a single parent. Every agent decodes and hashes the body itself.
+An agent connects to its site relay, receives the offered revision, checks the document's digest and acknowledges
+the revision. The agent verifies no signature, stores nothing on disk and knows only one relay. Every agent decodes
+and hashes the document itself.
 """
 
 import asyncio
@@ -38,11 +39,11 @@ BEATS = 20  # heartbeats are sent in so many parts, so that none delays a revisi
 
 
 class Bodies:
-    """The latest documents of this process. The agents share one copy, after each has decoded and checked its
-    own.
+    """Caches the latest documents for all agents of this process, as bases for deltas. Each agent decodes and
+    checks a document itself, but only one copy is kept.
 
-    The clients of the compared systems keep no documents at all. A copy for each agent would push everything else
-    out of the CPU caches.
+    A copy for each agent would evict everything else from the CPU caches. That would distort the comparison,
+    because the clients of the other systems keep no documents at all.
     """
 
     def __init__(self) -> None:
@@ -56,7 +57,9 @@ class Bodies:
                 del self._held[next(iter(self._held))]
 
     def base(self, digest: str) -> tuple[bytes | None, prefix_digest.Trail]:
-        """Return the document to which a delta applies, with its hash states."""
+        """Return the cached document with this digest, to which a delta is applied, together with its intermediate
+        hash states. The document is None if it is not cached.
+        """
         return self._held.get(digest, (None, ()))
 
 
@@ -186,7 +189,7 @@ class Agent(asyncio.Protocol):
         """Handle a document that arrives uncompressed, as small documents do."""
         digest = target.active.digest
         if hashlib.sha256(body).hexdigest() != digest:
-            raise errors.ProtocolError("body has another digest than its target")
+            raise errors.ProtocolError("the digest of the received document does not match the signed target")
         self._bodies.take(digest, body)
         self._digest, self._assembly = digest, None
         self._ack(target)
@@ -220,8 +223,8 @@ def _state(target: objects.Target, seq: int) -> messages.AckState:
 
 
 def _ack_frame(target: objects.Target, seq: int) -> bytes:
-    """Encode the frame of an ack with this `_state`. Building a struct for each of its parts would take twice as
-    long.
+    """Encode the frame that acknowledges a target. The frame is built from plain tuples, because creating the
+    message structs would take twice as long.
     """
     active = target.active
     version, own = (target.generation, active.revision), split_acks.OWN.pack(1, seq, 0, 0)
@@ -230,7 +233,7 @@ def _ack_frame(target: objects.Target, seq: int) -> bytes:
 
 
 class _Joining:
-    """Connects agents."""
+    """Connects the agents of this process to their site relays, and reconnects them when necessary."""
 
     def __init__(self, participants: roster.Roster, ports: list[int], numbers: Iterable[int]) -> None:
         self.received, self.traffic, self._bodies = receipts.Receipts(), link.Counters(), Bodies()
@@ -247,39 +250,39 @@ class _Joining:
         """Keep connecting until the site relay accepts the agent, which the relay does only once it has a
         configuration. Raises `TimeoutError` if that takes too long.
         """
-        made = Agent(self._participants.cluster, self.received, self.traffic, self._bodies)
-        await self._accepted(made, number)
-        self.joined.append(made)
-        task = asyncio.create_task(self._stay(made, number))
+        agent = Agent(self._participants.cluster, self.received, self.traffic, self._bodies)
+        await self._accepted(agent, number)
+        self.joined.append(agent)
+        task = asyncio.create_task(self._stay(agent, number))
         self._staying.add(task)
 
-    async def _stay(self, made: Agent, number: int) -> None:
+    async def _stay(self, agent: Agent, number: int) -> None:
         """Reconnect after a lost connection. On a busy machine, a site relay may consider its agents silent and
         disconnect them.
         """
         while True:
-            await made.lost
-            await self._accepted(made, number)
+            await agent.lost
+            await self._accepted(agent, number)
 
-    async def _accepted(self, made: Agent, number: int) -> None:
+    async def _accepted(self, agent: Agent, number: int) -> None:
         async with self._at_once, asyncio.timeout(JOINED_S):
             while True:
                 try:
-                    await self._connect(made, number)
-                    if await made.welcomed:
+                    await self._connect(agent, number)
+                    if await agent.welcomed:
                         return
                 except (OSError, errors.IdentityError):  # an IC that still receives its first objects is slow
                     pass
                 await asyncio.sleep(RETRY_S)
 
-    async def _connect(self, made: Agent, number: int) -> None:
+    async def _connect(self, agent: Agent, number: int) -> None:
         loop, port = asyncio.get_running_loop(), self._ports[number % self._participants.sites]
         if not self._participants.tls:
             connected = await plain.connected(roster.ADDRESS, port, self._participants.agent(number))
-            await loop.create_connection(lambda: made, sock=connected)
+            await loop.create_connection(lambda: agent, sock=connected)
             return
         connected = await tcp.connect(roster.ADDRESS, port)
-        await tls_transport.start(connected, self._contexts[number], made, server_side=False)
+        await tls_transport.start(connected, self._contexts[number], agent, server_side=False)
 
 
 def _context(participants: roster.Roster, number: int) -> ssl.SSLContext:
@@ -288,8 +291,8 @@ def _context(participants: roster.Roster, number: int) -> ssl.SSLContext:
 
 
 async def _beat(agents: list[Agent]) -> None:
-    """Send heartbeats according to the clock. While thousands of handshakes slow down the event loop, several
-    groups of agents may be due at the same time.
+    """Send heartbeats for the agents in groups, on a fixed schedule. If the event loop falls behind, for example
+    during thousands of handshakes, the overdue groups are sent together.
     """
     loop = asyncio.get_running_loop()
     due = loop.time()
@@ -315,7 +318,9 @@ async def work(line: program.Line) -> None:
     line.say(agents=len(joining.joined))
     while (question := await line.next()) is not None:
         if beating.done():
-            raise errors.TiercastError("the heartbeats have ended") from beating.exception()
+            raise errors.TiercastError(
+                "the task that sends the agents' heartbeats stopped unexpectedly"
+            ) from beating.exception()
         if "settle" in question:
             program.settle()
         if "report" in question:

@@ -1,5 +1,5 @@
-"""Measures how long a small task has to wait while an event loop is busy. The task wakes 100 times per second and
-runs only on request.
+"""Measures event loop latency with a timer that fires 100 times per second. The timer runs only if a benchmark asks
+for this measurement.
 """
 
 import asyncio
@@ -38,8 +38,8 @@ class Lag:
 
 
 def waits(late_s: float) -> Sequence[float]:
-    """Return the delays of all tasks that would have been due if the loop had been on time. The result is an
-    upper bound.
+    """Return the delays of all timer ticks that were missed while the event loop was blocked for `late_s` seconds.
+    The values are upper bounds.
     """
     count = 1 + int(max(0.0, late_s) / EVERY_S)
     return [max(0.0, late_s - number * EVERY_S) for number in range(count)]

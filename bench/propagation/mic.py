@@ -84,14 +84,14 @@ class Watched:
         except TimeoutError:
             summary = self._ctx.master.convergence.summary
             raise errors.TimedOutError(
-                f"no convergence within {CONVERGED_S:.0f} s (ready {summary.ready} of reachable {summary.reachable}"
-                f" of asked {summary.asked})"
+                f"the revision did not converge within {CONVERGED_S:.0f} s: {summary.ready}/{summary.asked} servers"
+                f" are ready, and {summary.reachable} are reachable"
             ) from None
 
 
 async def opened(participants: roster.Roster, directory: pathlib.Path) -> RequestContext:
     """Start an active coordinator with a new store and a membership record for every agent."""
-    means = context.Dependencies(
+    deps = context.Dependencies(
         participants.cluster,
         roster.MIC_ID,
         roster.MIC,
@@ -100,7 +100,7 @@ async def opened(participants: roster.Roster, directory: pathlib.Path) -> Reques
         drivers.CLOCK,
         drivers.RANDOM,
     )
-    held = await raft.open_store(
+    store = await raft.open_store(
         directory / "store",
         cluster=participants.cluster,
         clock=drivers.CLOCK,
@@ -110,7 +110,7 @@ async def opened(participants: roster.Roster, directory: pathlib.Path) -> Reques
     memory = startup.Memory(
         high_water_mark.HighWater(disk.DirectoryDisk(directory / "mark")), participants.seed, None
     )
-    ctx = RequestContext((await startup.open_mic(means, held, memory)).ctx, participants)
+    ctx = RequestContext((await startup.open_mic(deps, store, memory)).ctx, participants)
     admissions = participants.admissions()
     for start in range(0, len(admissions), _SEATS_AT_ONCE):
         async with ctx.write_lock:
@@ -119,18 +119,18 @@ async def opened(participants: roster.Roster, directory: pathlib.Path) -> Reques
 
 
 def activation(ctx: context.RequestContext, body: bytes, document: expansion.Expanded) -> context.Change:
-    """Build the transaction of an apply, which writes the record, target, document, rollout, notes and audit
-    entry if the target is unchanged.
+    """Build the store transaction that an apply would commit. It writes the new revision with its target, history
+    entries and audit entry, provided that the current target has not changed.
     """
-    past, digest = ctx.state, model.digest(body)
-    before = past.content.target
+    current, digest = ctx.state, model.digest(body)
+    before = current.content.target
     assert before is not None
-    version = names.Version(past.version.generation, past.version.revision + 1)
+    version = names.Version(current.version.generation, current.version.revision + 1)
     rollout_id = names.RolloutId(f"r{version.revision}")
     record = objects.Record(
         version.generation,
         version.revision,
-        past.content.digest,
+        current.content.digest,
         digest,
         len(body),
         "bench",
@@ -142,7 +142,7 @@ def activation(ctx: context.RequestContext, body: bytes, document: expansion.Exp
         version.generation, before.content.seq + 1, pointer, None, rollout_id, ctx.may_change().term
     )
     signed = mirror.SignedRecord(ctx.sign(objects.Kind.RECORD, record), record)
-    content = past.content.take_all((signed, signed_revision.sign_target(ctx.signer, target, signed)))
+    content = current.content.take_all((signed, signed_revision.sign_target(ctx.signer, target, signed)))
     rollout = records.Rollout(
         rollout_id,
         version,
@@ -154,12 +154,12 @@ def activation(ctx: context.RequestContext, body: bytes, document: expansion.Exp
         author="bench",
     )
     after = msgspec.structs.replace(
-        past,
+        current,
         content=content,
         body=body,
         expanded=document,
-        records={**past.records, version.revision: record},
-        rollouts={**past.rollouts, rollout_id: rollout},
+        records={**current.records, version.revision: record},
+        rollouts={**current.rollouts, rollout_id: rollout},
     )
     pruned, after = state.prune(after, frozenset())
     ctx.rollout_progress.activated_at[rollout_id] = ctx.clock.monotonic()
@@ -172,7 +172,7 @@ def activation(ctx: context.RequestContext, body: bytes, document: expansion.Exp
         *revision_changes.puts(version.revision, _CHANGES),
         revision_traces.begun(version.revision, _CALLER, ctx.rollout_progress.activated_at[rollout_id]),
     )
-    guard = commands.compare_mod(keys.TARGET, past.target_mod)
+    guard = commands.compare_mod(keys.TARGET, current.target_mod)
     return context.Change(operations, after, compare=(guard,), caller=_CALLER, publish=True)
 
 
@@ -185,7 +185,9 @@ Prepared = tuple[bytes, expansion.Expanded]
 
 
 def prepared(path: str) -> Prepared:
-    """Return a decoded document in memory."""
+    """Read a document from a file, and return its bytes and its expanded form. This work happens before the timer
+    starts.
+    """
     body = pathlib.Path(path).read_bytes()
     return body, expansion.expand(model.decode(body))
 
@@ -210,10 +212,10 @@ def acks(judged: convergence.Convergence) -> int:
     """Count the servers whose newest ack says that they run the revision, whether or not they are connected. On a
     busy machine, a site relay may disconnect a server as silent just after its ack.
     """
-    held = [judged.facts[server].ack for server in judged.asked]
+    latest_acks = [judged.facts[server].ack for server in judged.asked]
     wanted = (judged.version, judged.digest, messages.Level.READY, messages.Outcome.OK)
     return sum(
-        ack is not None and (ack.version, ack.digest, ack.level, ack.outcome) == wanted for ack in held
+        ack is not None and (ack.version, ack.digest, ack.level, ack.outcome) == wanted for ack in latest_acks
     )
 
 

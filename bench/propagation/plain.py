@@ -1,7 +1,7 @@
-"""Runs the product's driver over plain TCP on loopback, without TLS. This is for benchmarks only.
+"""Runs Tiercast's connection driver over plain TCP on loopback, without TLS. This is for benchmarks only.
 
-Each end sends its server id in a fixed-length first line, and the other end accepts it without authentication.
-The module rejects addresses outside this machine. A test checks that no product module imports it or can be
+Each end first sends its server id in a fixed-length field, and the other end accepts the id without authentication.
+Addresses outside this machine are rejected. A test checks that no production module imports this module or can be
 configured to use it.
 """
 
@@ -57,47 +57,47 @@ class _PlainServer(serve.Server):
     async def _greet(self, connected: socket.socket, until: float) -> link.Link:
         connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         async with asyncio.timeout_at(until):
-            peer = await _introduced(connected, self._server_id)
-        made = link.Link(self._side, lambda _: peer)
-        await self._loop.connect_accepted_socket(lambda: made, connected)
-        return made
+            peer = await _exchange_ids(connected, self._server_id)
+        connection = link.Link(self._side, lambda _: peer)
+        await self._loop.connect_accepted_socket(lambda: connection, connected)
+        return connection
 
 
 async def _dial(parent: events.Parent, own: names.ServerId, side: driver.Side) -> None:
-    connected, peer = await _reached(parent.address, parent.port, own)
-    made = link.Link(side, lambda _: peer)
-    await asyncio.get_running_loop().create_connection(lambda: made, sock=connected)
+    connected, peer = await _connect(parent.address, parent.port, own)
+    connection = link.Link(side, lambda _: peer)
+    await asyncio.get_running_loop().create_connection(lambda: connection, sock=connected)
 
 
 async def connected(address: str, port: int, own: names.ServerId) -> socket.socket:
     """Return a connection on which the ids have been exchanged, for a client that does not use `Link`."""
-    return (await _reached(address, port, own))[0]
+    return (await _connect(address, port, own))[0]
 
 
-async def _reached(address: str, port: int, own: names.ServerId) -> tuple[socket.socket, peers.PeerIdentity]:
+async def _connect(address: str, port: int, own: names.ServerId) -> tuple[socket.socket, peers.PeerIdentity]:
     reached = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
     try:
         reached.setblocking(False)
         reached.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         async with asyncio.timeout(limits.DIAL_TIMEOUT_S):
             await asyncio.get_running_loop().sock_connect(reached, (_loopback(address), port))
-            return reached, await _introduced(reached, own)
+            return reached, await _exchange_ids(reached, own)
     except BaseException:
         reached.close()
         raise
 
 
-async def _introduced(connected: socket.socket, own: names.ServerId) -> peers.PeerIdentity:
+async def _exchange_ids(connected: socket.socket, own: names.ServerId) -> peers.PeerIdentity:
     """Exchange the server ids."""
     loop = asyncio.get_running_loop()
     await loop.sock_sendall(connected, own.encode().ljust(ID_BYTES))
-    heard = b""
-    while len(heard) < ID_BYTES:
-        more = await loop.sock_recv(connected, ID_BYTES - len(heard))
+    received = b""
+    while len(received) < ID_BYTES:
+        more = await loop.sock_recv(connected, ID_BYTES - len(received))
         if not more:
-            raise errors.IdentityError("the peer has gone before it said who it is")
-        heard += more
-    return peers.PeerIdentity(names.ServerId(heard.decode("ascii").strip()), _CLUSTER, False)
+            raise errors.IdentityError("the peer closed the connection before it sent its server id")
+        received += more
+    return peers.PeerIdentity(names.ServerId(received.decode("ascii").strip()), _CLUSTER, False)
 
 
 def _loopback(address: str) -> str:

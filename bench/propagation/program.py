@@ -1,8 +1,8 @@
-"""The main loop of the benchmark's child processes, which read JSON lines from standard input and respond to each
-in order.
+"""The main loop of the benchmark's child processes, which read JSON requests from standard input and respond to
+each in order.
 
-A child exits when its standard input closes, so a killed benchmark leaves no process behind. An exception ends
-the child and is its last output.
+A child exits when its standard input closes, so a killed benchmark leaves no process behind. If an exception
+occurs, the child reports it in a final response and exits.
 """
 
 import asyncio
@@ -60,7 +60,7 @@ def run(work: Callable[[Line], Awaitable[None]]) -> None:
         if profile is not None:
             profile.enable()
         try:
-            runner.run(_worked(work))
+            runner.run(_serve(work))
         finally:
             if profile is not None:
                 profile.disable()
@@ -92,7 +92,7 @@ def settle() -> None:
     gc.freeze()
 
 
-async def _worked(work: Callable[[Line], Awaitable[None]]) -> None:
+async def _serve(work: Callable[[Line], Awaitable[None]]) -> None:
     reader = asyncio.StreamReader(LINE_BYTES)
     await asyncio.get_running_loop().connect_read_pipe(
         lambda: asyncio.StreamReaderProtocol(reader), sys.stdin

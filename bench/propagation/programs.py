@@ -1,7 +1,7 @@
 """Starts the benchmark's child processes, sends them requests, measures their CPU and memory, and stops them.
 
-No child outlives this process: each exits when its standard input closes, and the kernel kills those that do not
-read it.
+No child outlives the benchmark. Most children exit when their standard input closes, and the kernel kills the
+others when their parent dies.
 """
 
 import asyncio
@@ -55,10 +55,10 @@ class Program:
             line = await asyncio.wait_for(self._process.stdout.readline(), timeout_s)
         except TimeoutError:
             raise FailedError(
-                f"{self.name} did not answer within {timeout_s:.0f} s", hint=self.tail()
+                f"{self.name} did not respond within {timeout_s:.0f} s", hint=self.tail()
             ) from None
         if not line:
-            raise FailedError(f"{self.name} ended before it answered", hint=self.tail())
+            raise FailedError(f"{self.name} exited before it responded", hint=self.tail())
         answer: dict[str, Any] = msgspec.json.decode(line)
         if "failed" in answer:
             raise FailedError(f"{self.name}: {answer['failed']}", hint=self.tail())
@@ -71,7 +71,7 @@ class Program:
             self._process.stdin.write(msgspec.json.encode(question) + b"\n")
             await self._process.stdin.drain()
         except (BrokenPipeError, ConnectionResetError):
-            raise FailedError(f"{self.name} has ended", hint=self.tail()) from None
+            raise FailedError(f"{self.name} exited unexpectedly", hint=self.tail()) from None
         return await self.hear(timeout_s)
 
     async def end(self) -> None:
@@ -104,7 +104,7 @@ class Program:
         return Weight(cpu_ns / 1e9, pages * _PAGE_BYTES)
 
     def tail(self) -> str:
-        """Return the last lines of its stderr."""
+        """Return the end of the process's standard error, for an error message."""
         with contextlib.suppress(OSError):
             return self._log.read_text(errors="replace")[-600:].strip()
         return ""

@@ -1,8 +1,8 @@
-"""Lists the participants of a Tiercast run: one coordinator, one relay per site, and the agents.
+"""Lists the participants of a Tiercast benchmark run: one coordinator, one relay per site, and the agents.
 
-The roster, not the document, determines which servers must acknowledge. A 1 KiB document that lists one server
-can therefore be sent to 1,000 agents, as with the other systems. The roster is created once and read by every
-process of the run.
+In the benchmark, this list determines which servers must acknowledge a revision, regardless of the servers in the
+document. A 1 KiB document can therefore be sent to 1,000 agents, as with the other systems. The list is written
+once and read by every process of the run.
 """
 
 import pathlib

@@ -1,8 +1,8 @@
-"""Runs the measurement and yields results as they arrive. In each round, every system runs once and alone, in
-rotating order.
+"""Runs the propagation benchmark and yields results as they arrive.
 
-Every system publishes the same documents in the same order. The first revisions after each start are discarded,
-because caches are cold and there is no base for a delta.
+In each round, the systems run one at a time, and their order rotates between rounds. Every system publishes the
+same documents in the same order. The first revisions after each start are discarded, because caches are cold and
+there is no earlier document to compute a delta from.
 """
 
 import asyncio
@@ -44,7 +44,7 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
         return min(self.rounds_most, self.revisions)
 
     def counted(self, turn: int) -> int:
-        """Return the number of counted revisions in a round."""
+        """Return how many revisions are measured in the round with index `turn`, not counting the warm-up."""
         return self.revisions // self.rounds + (turn < self.revisions % self.rounds)
 
 
@@ -81,7 +81,7 @@ async def run(
             yield results.Missing(system=system.name, missing=system.missing())
     with tempfile.TemporaryDirectory(prefix="tiercast-bench-", dir=wish.directory) as path:
         root = pathlib.Path(path)
-        report("making documents")
+        report("generating documents")
         series = await asyncio.to_thread(_series, wish, root)
         for turn in range(wish.rounds):
             for position in range(len(present)):
@@ -89,7 +89,7 @@ async def run(
                 if system.name in failed:
                     continue
                 try:
-                    async with contextlib.aclosing(_stood(own, system, turn, series, report)) as matches:
+                    async with contextlib.aclosing(_run_system(own, system, turn, series, report)) as matches:
                         async for result in matches:
                             yield result
                 except programs.FailedError as problem:
@@ -100,89 +100,95 @@ async def run(
                     yield results.Missing(system=system.name, missing=" ".join(text.split()))
 
 
-def _series(wish: ChangeRequest, root: pathlib.Path) -> Series:
-    shape = workload.Shape(wish.document_bytes, wish.sites, wish.agents)
-    made: dict[str, list[Sequence[workload.Published]]] = {}
-    for change in wish.changes:
+def _series(parameters: ChangeRequest, root: pathlib.Path) -> Series:
+    shape = workload.Shape(parameters.document_bytes, parameters.sites, parameters.agents)
+    documents: dict[str, list[Sequence[workload.Published]]] = {}
+    for change in parameters.changes:
         endless = workload.bodies(shape, change)
-        made[change] = [
-            workload.write(endless, WARM_UP + wish.counted(turn), root) for turn in range(wish.rounds)
+        documents[change] = [
+            workload.write(endless, WARM_UP + parameters.counted(turn), root)
+            for turn in range(parameters.rounds)
         ]
-    return made
+    return documents
 
 
-async def _stood(
-    wish: ChangeRequest, system: running_system.System, turn: int, series: Series, report: Tell
+async def _run_system(
+    parameters: ChangeRequest, system: running_system.System, turn: int, series: Series, report: Tell
 ) -> AsyncGenerator[results.Result, None]:
     """Start, measure and stop one system."""
-    made = running_system.Stand()
+    testbed = running_system.Stand()
     with tempfile.TemporaryDirectory(
         prefix=f"{system.name}-", dir=next(iter(series.values()))[0][0].path.parent
     ) as path:
         order = running_system.Order(
-            wish.sites, wish.agents, wish.tls, wish.mode, wish.processes, pathlib.Path(path)
+            parameters.sites,
+            parameters.agents,
+            parameters.tls,
+            parameters.mode,
+            parameters.processes,
+            pathlib.Path(path),
         )
         try:
-            report(f"round {turn + 1} of {wish.rounds}: starting {system.name}")
-            await system.start(order, made)
-            await made.settle()
-            for change in wish.changes:
-                async for result in _measured(
-                    wish, system.name, made, (change, turn, series[change][turn]), report
+            report(f"round {turn + 1} of {parameters.rounds}: starting {system.name}")
+            await system.start(order, testbed)
+            await testbed.settle()
+            for change in parameters.changes:
+                async for result in _measure_revisions(
+                    parameters, system.name, testbed, (change, turn, series[change][turn]), report
                 ):
                     yield result
         finally:
-            await asyncio.shield(made.end())
+            await asyncio.shield(testbed.end())
 
 
-async def _measured(
-    wish: ChangeRequest,
+async def _measure_revisions(
+    parameters: ChangeRequest,
     name: str,
-    made: running_system.Stand,
+    testbed: running_system.Stand,
     part: tuple[str, int, Sequence[workload.Published]],
     report: Tell,
 ) -> AsyncGenerator[results.Result, None]:
     change, turn, documents = part
-    watch = cpu_load.Watch().begin(made)
+    watch = cpu_load.Watch().begin(testbed)
     result: list[tuple[int, running_system.Measured]] = []
     for number, published in enumerate(documents):
         report(
-            f"round {turn + 1} of {wish.rounds}: {name}, {change}, revision {number + 1} of {len(documents)}"
+            f"round {turn + 1} of {parameters.rounds}: {name}, {change}, revision {number + 1} of {len(documents)}"
         )
-        measured = await made.measure(published, wish.agents)
+        measured = await testbed.measure(published, parameters.agents)
         if number >= WARM_UP:
             result.append((number - WARM_UP + 1, measured))
         await asyncio.sleep(PAUSE_S)
-    foreign = watch.foreign(made)
+    foreign = watch.foreign(testbed)
     for revision, measured in result:
-        yield _result(wish, name, made, (change, turn + 1, revision, foreign), measured)
+        yield _result(parameters, name, testbed, (change, turn + 1, revision, foreign), measured)
 
 
 def _result(
-    wish: ChangeRequest,
+    parameters: ChangeRequest,
     name: str,
-    made: running_system.Stand,
+    testbed: running_system.Stand,
     path: tuple[str, int, int, float],
     measured: running_system.Measured,
 ) -> results.Result:
     change, turn, revision, foreign = path
     clients = (
         {running_system.AGENTS}
-        if name == tiercast_system.Tiercast.name or "relay" in made.programs
+        if name == tiercast_system.Tiercast.name or "relay" in testbed.programs
         else {running_system.AGENTS, running_system.PUBLISHER}
     )
     return results.Result(
         system=name,
-        mode=wish.mode,
+        mode=parameters.mode,
         change=change,
         revision=revision,
         round=turn,
-        sites=wish.sites,
-        agents=wish.agents,
+        sites=parameters.sites,
+        agents=parameters.agents,
         acks=measured.acks,
-        document_bytes=wish.document_bytes,
-        transport="tls" if wish.tls and name == tiercast_system.Tiercast.name else "plain",
-        loop=made.loop,
+        document_bytes=parameters.document_bytes,
+        transport="tls" if parameters.tls and name == tiercast_system.Tiercast.name else "plain",
+        loop=testbed.loop,
         publish_ms=measured.publish_ms,
         payload_ms=measured.payload_ms,
         convergence_ms=measured.convergence_ms,

@@ -39,8 +39,8 @@ class Order(msgspec.Struct, frozen=True):
     """The `heartbeat` setting of the first sites."""
 
     def behind_lines(self, numbers: Iterable[int]) -> Mapping[str, str]:
-        """Return the environment of a process that connects the relays or agents with these numbers to the
-        publisher's machine.
+        """Return the environment variables that route the given relays or agents over their sites' emulated network
+        links. The result is empty if the run emulates no links.
         """
         return model.environment([number % self.sites for number in numbers]) if self.has_lines else {}
 
@@ -113,7 +113,7 @@ class Measured(msgspec.Struct, frozen=True):
 
 
 class Stand:
-    """The running system."""
+    """The running processes of one system under test, grouped by their role."""
 
     def __init__(self) -> None:
         self.programs: dict[str, list[programs.Program]] = {}
@@ -170,14 +170,16 @@ class Stand:
         )
 
     async def _rested(self) -> int | None:
-        """Return the number of the publisher's commits so far, if it has a store."""
+        """Wait until the publisher has stored the result of the last rollout, and return its total number of
+        commits. Return None for a system that does not report commits.
+        """
         if not self.prepares:
             return None
         return int((await self.publisher.ask({"rested": True}))["commits"])
 
     async def served(self, act: Coroutine[Any, Any, T]) -> T:
-        """Return the result of `act`. Raises `FailedError` immediately if a server exits, for example because its
-        port was taken.
+        """Await `act` and return its result. Raises `FailedError` immediately if one of the system's server
+        processes exits in the meantime, for example because its port is in use.
         """
         work = asyncio.ensure_future(act)
         ends = [asyncio.ensure_future(program.ended()) for program in self.servers]
@@ -185,7 +187,7 @@ class Stand:
             await asyncio.wait([work, *ends], return_when=asyncio.FIRST_COMPLETED)
             for server, end in zip(self.servers, ends, strict=True):
                 if end.done():
-                    raise programs.FailedError(f"{server.name} has ended", hint=server.tail())
+                    raise programs.FailedError(f"{server.name} exited unexpectedly", hint=server.tail())
             return await work
         finally:
             for task in (work, *ends):
@@ -222,8 +224,8 @@ class Stand:
     def _used(self, before: list[tuple[str, programs.Program, programs.Weight]]) -> tuple[Process, ...]:
         now = [program.weight() for _, program, _ in before]
         return tuple(
-            Process(role, program.name, round(after.cpu_s - was.cpu_s, 6), after.rss_bytes)
-            for (role, program, was), after in zip(before, now, strict=True)
+            Process(role, program.name, round(after.cpu_s - previous.cpu_s, 6), after.rss_bytes)
+            for (role, program, previous), after in zip(before, now, strict=True)
         )
 
     async def _traffic(self) -> Mapping[str, Sequence[Mapping[str, int]]]:

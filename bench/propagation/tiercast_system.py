@@ -41,9 +41,9 @@ class Tiercast:
         )
         roster.save(msgspec.structs.replace(participants, heartbeats=order.heartbeats), order.directory)
         mic = made.add(running_system.PUBLISHER, await _start("mic", "mic", order))
-        heard = await mic.hear()
-        made.loop, made.prepares = heard["loop"], True
-        self.mic_port = str(heard["port"])
+        startup = await mic.hear()
+        made.loop, made.prepares = startup["loop"], True
+        self.mic_port = str(startup["port"])
         relays = [made.add(IC, await self._start_relay(n, order, ANY_PORT)) for n in range(order.sites)]
         self.ports = [str((await item.hear())["port"]) for item in relays]
         ports = ",".join(self.ports)
@@ -63,7 +63,7 @@ class Tiercast:
     async def again(
         self, number: int, order: running_system.Order, made: running_system.Stand
     ) -> programs.Program:
-        """Replace a stopped site relay with a new process that has the same cache and port, and measure the delay
+        """Restart a stopped site relay with its previous cache and port. The new process also measures the latency
         of its event loop.
         """
         started = await self._start_relay(number, order, self.ports[number], WATCHED)

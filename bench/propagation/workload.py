@@ -28,14 +28,14 @@ _CENTRAL = (core_params.MIC, core_params.DC, core_params.WS)
 
 
 class Published(msgspec.Struct, frozen=True):
-    """One revision of a series."""
+    """A generated document that is ready to publish: its file and its digest."""
 
     path: pathlib.Path
     digest: str
 
 
 class Shape(msgspec.Struct, frozen=True):
-    """The shape of all documents of a run."""
+    """The size of the documents in a run, the numbers of sites and servers, and the random seed."""
 
     size_bytes: int
     sites: int
@@ -118,8 +118,8 @@ def touched(document: model.Document, seed: int = 7) -> model.Document:
 
 
 def _document(shape: Shape, chance: random.Random) -> model.Document:
-    room = shape.size_bytes - SIZE_BYTES_MIN
-    count = max(1, min(shape.servers, room // SERVER_BYTES))
+    spare_bytes = shape.size_bytes - SIZE_BYTES_MIN
+    count = max(1, min(shape.servers, spare_bytes // SERVER_BYTES))
     structure: dict[names.SiteName, dict[names.ServerName, tuple[names.RoleName, ...]]] = {}
     servers: dict[names.ServerName, model.Server] = {}
     roles: dict[names.RoleName, model.Role] = {}
@@ -128,7 +128,9 @@ def _document(shape: Shape, chance: random.Random) -> model.Document:
         servers[server] = model.Server(
             interfaces={"lan": f"10.{number >> 14}.{number >> 7 & 127}.{number & 127}"}
         )
-        placed = tuple(names.RoleName(f"r{number}-{place}") for place in range(ROLES if room > 0 else 1))
+        placed = tuple(
+            names.RoleName(f"r{number}-{place}") for place in range(ROLES if spare_bytes > 0 else 1)
+        )
         roles |= {name: _role(chance) for name in placed}
         structure.setdefault(site, {})[server] = placed
     return model.Document(

@@ -52,7 +52,13 @@ QUESTIONS = ("puts", "failover", "pause", "memory")
     help="The number of runs; the median is reported.",
 )
 @click.option("--members", type=click.Choice(("1", "3", "both")), default="both", show_default=True)
-@click.option("--kills", type=click.IntRange(1, 1000), default=50, show_default=True, help="Of leaders.")
+@click.option(
+    "--kills",
+    type=click.IntRange(1, 1000),
+    default=50,
+    show_default=True,
+    help="How many times to kill the leader.",
+)
 @click.option("-o", "--output", type=click.Choice(("table", "json")), default="table", show_default=True)
 def store(  # noqa: PLR0913 one for each option
     *,
@@ -90,7 +96,7 @@ def store(  # noqa: PLR0913 one for each option
 
 
 def _run(question: Coroutine[object, object, T]) -> T:
-    """Run on the same event loop as the product's processes."""
+    """Run a coroutine on the same kind of event loop that Tiercast's processes use, and return its result."""
     event_loop.tune()
     with asyncio.Runner(loop_factory=event_loop.factory()) as runner:
         return runner.run(question)
@@ -130,7 +136,7 @@ async def _compare(
         for count in members:
             for name in _systems():
                 with _place(directory) as base:
-                    for row in await _measured(systems[name](base, count), count, seconds):
+                    for row in await _measure_puts(systems[name](base, count), count, seconds):
                         result.setdefault((row.system, row.members, row.clients, row.size_bytes), []).append(
                             row
                         )
@@ -139,7 +145,7 @@ async def _compare(
     ]
 
 
-async def _measured(system: ours.Ours | etcd.Etcd, members: int, seconds: float) -> list[load.Row]:
+async def _measure_puts(system: ours.Ours | etcd.Etcd, members: int, seconds: float) -> list[load.Row]:
     await system.start()
     try:
         return [

@@ -1,4 +1,4 @@
-"""Counts the fsyncs of this process, which shows that writes are durable."""
+"""Counts the fsync calls of this process, so that the benchmark can show that its writes are durable."""
 
 from coordinator.store.backends.raft.disk import files
 
@@ -12,7 +12,7 @@ class Counted(files.DiskAppender):
 
 
 def begin() -> None:
-    """Start counting, for all files opened from here on."""
+    """Start counting the fsyncs of all store files that are opened from now on."""
     files.DiskAppender = Counted  # type: ignore[misc]
 
 

@@ -1,4 +1,4 @@
-"""Debian's etcd with its own durable settings, and a minimal gRPC client over a few connections."""
+"""Runs Debian's etcd with its default durability settings, and provides a minimal gRPC client for it."""
 
 import asyncio
 import itertools
@@ -21,7 +21,7 @@ class RefusedError(Exception):
 
 
 class Client(http2.Connection):
-    """Sends puts, each on its own stream."""
+    """A minimal etcd client that sends each request on its own HTTP/2 stream."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -50,12 +50,12 @@ class Client(http2.Connection):
     def ended(self, stream: int) -> None:
         done = self._waiting.pop(stream, None)
         if done is not None and not done.done():
-            done.set_exception(RefusedError("etcd refused it"))  # usually a change of leader
+            done.set_exception(RefusedError("etcd rejected the request"))  # usually a change of leader
 
     def connection_lost(self, _problem: Exception | None) -> None:
         for done in self._waiting.values():
             if not done.done():
-                done.set_exception(RefusedError("the link to etcd has ended"))
+                done.set_exception(RefusedError("the connection to etcd was closed"))
         self._waiting.clear()
 
 
@@ -68,11 +68,11 @@ def arguments(base: pathlib.Path, ports: Mapping[str, tuple[int, int]]) -> list[
     cluster = ",".join(f"{name}=https://{ours.HOST}:{peer}" for name, (_client, peer) in ports.items())
     result: list[tuple[str, ...]] = []
     for name, (client, peer) in ports.items():
-        here, there = f"http://{ours.HOST}:{client}", f"https://{ours.HOST}:{peer}"
+        client_url, peer_url = f"http://{ours.HOST}:{client}", f"https://{ours.HOST}:{peer}"
         result.append((
             "etcd", "--name", name, "--data-dir", str(base / name), "--log-level", "error",
-            "--listen-client-urls", here, "--advertise-client-urls", here, "--quota-backend-bytes", str(8 << 30),
-            "--listen-peer-urls", there, "--initial-advertise-peer-urls", there, "--initial-cluster", cluster,
+            "--listen-client-urls", client_url, "--advertise-client-urls", client_url, "--quota-backend-bytes", str(8 << 30),
+            "--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url, "--initial-cluster", cluster,
             "--peer-auto-tls",
         ))  # fmt: skip
     return result

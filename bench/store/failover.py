@@ -1,9 +1,9 @@
-"""Measures how long writers wait after the leader is killed: until the next write that started after the kill is
-acknowledged.
+"""Measures how long writes stop when the leader is killed. The time ends when a write that started after the kill
+is acknowledged.
 
-Three members in their own processes, for Tiercast and etcd alike. Four writers put 100 bytes each, one after the
-other, and switch to another member when one does not answer within a second; the first acknowledged write counts. A
-killed member restarts before the next kill.
+Both Tiercast and etcd run as three members in separate processes. Four writers each send 100-byte puts
+sequentially, and switch to another member if a put gets no response within a second. The killed member is restarted
+before the next kill.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ LIMIT_S = 60.0
 
 
 class Row(msgspec.Struct, frozen=True):
-    """All recoveries of one system."""
+    """The recovery times of one system over all leader kills."""
 
     system: str
     kills: int
@@ -43,7 +43,7 @@ class Row(msgspec.Struct, frozen=True):
 
 
 class System(Protocol):
-    """A group whose leader can be killed."""
+    """A store cluster whose leader the benchmark can kill."""
 
     name: str
 
@@ -54,11 +54,11 @@ class System(Protocol):
         ...
 
     async def kill_leader(self) -> float:
-        """Kill the leader, and return the time."""
+        """Kill the leader, and return the monotonic time of the kill."""
         ...
 
     async def mend(self) -> None:
-        """Return once every member runs again."""
+        """Restart any killed members, and wait until every member knows a leader."""
         ...
 
     async def missing(self, keys: Sequence[bytes]) -> int:
@@ -104,11 +104,11 @@ class Ours:
 
     async def missing(self, keys: Sequence[bytes]) -> int:
         link = await self._group.reach(self._group.names[0])
-        held = {item.key for item in await link.scan(b"/f/")}
+        stored_keys = {item.key for item in await link.scan(b"/f/")}
         await link.close()
         for remote in self._links.values():
             await remote.close()
-        return sum(key not in held for key in keys)
+        return sum(key not in stored_keys for key in keys)
 
     def close(self) -> None:
         self._group.end()
@@ -159,10 +159,10 @@ class Etcd:
 
     async def missing(self, keys: Sequence[bytes]) -> int:
         link = await crowd.reached(etcd.Client, self._clients[0])
-        gone = 0
+        missing_count = 0
         for key in keys:
-            gone += not await link.has(key)
-        return gone
+            missing_count += not await link.has(key)
+        return missing_count
 
     def close(self) -> None:
         for process in self._processes.values():

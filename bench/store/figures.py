@@ -11,7 +11,9 @@ from coordinator.cli.output import printing
 
 
 def of(row: msgspec.Struct, foreign: float) -> list[measures.Measure]:
-    """Return all figures of one row."""
+    """Convert one result of the store benchmark to figures in the common format. `foreign` is the CPU share of
+    unrelated programs.
+    """
     case, values = _named(row)
     return [
         measures.Measure(bench="store", case=case, figure=name, value=round(value, 3), foreign=foreign)
@@ -48,4 +50,4 @@ def _named(row: msgspec.Struct) -> tuple[str, Mapping[str, float]]:
                 "full_most_bytes": float(max(row.full_mib) << 20),
             }
         case _:
-            raise AssertionError(f"no figures of {row!r}")
+            raise AssertionError(f"cannot convert a result of unknown type to figures: {row!r}")

@@ -33,7 +33,7 @@ class Member:
 
     @property
     def pid(self) -> int:
-        assert self._process is not None, "asked of a member that runs"
+        assert self._process is not None, "the member must be running"
         return self._process.pid
 
     @property
@@ -61,13 +61,13 @@ class Member:
             self._process = None
 
     def output(self) -> str:
-        """Return the end of its output."""
+        """Return the end of the member's log."""
         log = self.base / f"{self.name}.log"
         return log.read_text(errors="replace")[-2000:] if log.exists() else ""
 
 
 class Group:
-    """All members, created below `base`."""
+    """A cluster of store members that run as separate processes, with their data under `base`."""
 
     def __init__(
         self,
@@ -84,18 +84,18 @@ class Group:
         self.base = base
         self.names = tuple(f"m{number}" for number in range(1, count + 1))
         self._hosts = dict.fromkeys(self.names, ours.HOST) | dict(hosts or {})
-        given = inside or {}
+        prefixes = inside or {}
         self.members = {
             name: Member(
                 base,
                 name,
-                (*given.get(name, ()), sys.executable, "-P", "-m", module, str(base.absolute()), name),
+                (*prefixes.get(name, ()), sys.executable, "-P", "-m", module, str(base.absolute()), name),
             )
             for name in self.names
         }
 
     async def make(self) -> None:
-        """Create directories, certificates and the plan, without starting a process."""
+        """Create the members' directories, certificates and shared configuration file, without starting a process."""
         wall = ours.Clock().wall()
         issuer = authority.create_authority(ours.CLUSTER, wall)
         plan = ours.Plan(
@@ -108,7 +108,7 @@ class Group:
             await raft.create_member(self.base / name, identity, ours.Random())
 
     async def start(self) -> None:
-        """Start all members, and return once there is a leader that all know."""
+        """Start all members, and wait until they agree on a leader."""
         for member in self.members.values():
             member.start()
         await self.agreed(self.names)
@@ -125,7 +125,9 @@ class Group:
                     ended = self.members[name].ended
                     if ended is not None:
                         text = self.members[name].output()
-                        raise errors.DamagedError(f"{name} ended by itself with {ended}: {text}") from None
+                        raise errors.DamagedError(
+                            f"the store member {name} exited unexpectedly with code {ended}: {text}"
+                        ) from None
                     await asyncio.sleep(LOOK_S)
 
     async def look(self, name: str, limit_s: float = 1.0) -> tuple[port.StoreStatus, int] | None:
@@ -155,9 +157,11 @@ class Group:
                     return leader
             for name in request:
                 if self.members[name].ended is not None:
-                    raise errors.DamagedError(f"{name} ended by itself: {self.members[name].output()}")
+                    raise errors.DamagedError(
+                        f"the store member {name} exited unexpectedly: {self.members[name].output()}"
+                    )
             if time.monotonic() > ends:
-                raise TimeoutError(f"there is no leader: {lines}")
+                raise TimeoutError(f"the store members did not agree on a leader in time: {lines}")
             await asyncio.sleep(LOOK_S)
         raise AssertionError("never reached")
 

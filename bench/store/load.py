@@ -1,4 +1,6 @@
-"""The load for every measured store: puts of one size, sequential or from many concurrent clients."""
+"""Generates the write load for the store benchmark: puts of one size, from one client or from many concurrent
+clients.
+"""
 
 import asyncio
 import os
@@ -28,7 +30,7 @@ class Puts(Protocol):
 
 
 class Row(msgspec.Struct, frozen=True):
-    """One measurement."""
+    """The throughput, latency and cost of puts for one system, cluster size, client count and value size."""
 
     system: str
     members: int
@@ -47,7 +49,7 @@ class Row(msgspec.Struct, frozen=True):
 async def measure(store: Puts, label: tuple[str, int], clients: int, size_bytes: int, seconds: float) -> Row:
     """Send puts for the given time, and return the measurement."""
     ends = time.monotonic() + seconds
-    taken: list[float] = []
+    latencies: list[float] = []
     value = bytes(size_bytes)
 
     async def client(number: int) -> None:
@@ -55,24 +57,24 @@ async def measure(store: Puts, label: tuple[str, int], clients: int, size_bytes:
         while (began := time.monotonic()) < ends:
             position += 1
             await store.put(b"/bench/%d/%d" % (number, position % KEYS), value)
-            taken.append(time.monotonic() - began)
+            latencies.append(time.monotonic() - began)
 
     before, spent = await store.syncs(), cpu_s(store)
     began = time.monotonic()
     await asyncio.gather(*(client(number) for number in range(clients)))
     elapsed = time.monotonic() - began
     spent = cpu_s(store) - spent
-    taken.sort()
+    latencies.sort()
     return Row(
         *label,
         clients,
         size_bytes,
-        len(taken),
-        round(len(taken) / elapsed, 1),
-        round(taken[len(taken) // 2] * 1000, 3),
-        round(taken[len(taken) * 99 // 100] * 1000, 3),
-        round((await store.syncs() - before) / len(taken), 3),
-        round(spent / len(taken) * 1000, 3),
+        len(latencies),
+        round(len(latencies) / elapsed, 1),
+        round(latencies[len(latencies) // 2] * 1000, 3),
+        round(latencies[len(latencies) * 99 // 100] * 1000, 3),
+        round((await store.syncs() - before) / len(latencies), 3),
+        round(spent / len(latencies) * 1000, 3),
     )
 
 

@@ -15,7 +15,9 @@ async def main(base: pathlib.Path, name: str, broken: Callable[[str, float], Non
 
 
 def run(words: Sequence[str], broken: Callable[[str, float], None] | None = None) -> None:
-    """Run on the same event loop as the product's processes."""
+    """Run a store member on the same kind of event loop that Tiercast's processes use. `words` holds the base
+    directory and the member's name, and `broken` handles injected faults.
+    """
     event_loop.tune()
     with asyncio.Runner(loop_factory=event_loop.factory()) as runner:
         runner.run(main(pathlib.Path(words[0]), words[1], broken))

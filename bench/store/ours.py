@@ -48,7 +48,9 @@ class Plan(msgspec.Struct, frozen=True):
 
 
 class Ours:
-    """Tiercast's store with one or three members. Puts go to the member in this process, wherever the leader is."""
+    """Tiercast's store with one or three members. Puts go to the member in this process, even if another member is
+    the leader.
+    """
 
     name = "tiercast"
 
@@ -105,7 +107,7 @@ async def alone(directory: pathlib.Path) -> raft.RaftStore:
 
 
 async def opened(base: pathlib.Path, name: str) -> raft.RaftStore:
-    """Open this member according to the plan in `base`."""
+    """Open the store member `name`, using the shared configuration file in `base`."""
     plan = msgspec.msgpack.decode((base / "plan").read_bytes(), type=Plan)
     identity = plan.identities[name]
 

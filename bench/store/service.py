@@ -37,19 +37,19 @@ class Scan(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 
 class Open(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """Open a session for request ids."""
+    """A request to open a session, within which the store detects repeated request ids."""
 
     number: int
 
 
 class Look(msgspec.Struct, frozen=True, array_like=True, tag=5):
-    """Request the status, and the number of syncs."""
+    """A request for the member's status and its number of fsyncs."""
 
     number: int
 
 
 class Break(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """Inject a fault into this process; only members of tests support it."""
+    """A request to inject a fault into the member's process. Only members that tests start support it."""
 
     number: int
     what: str
@@ -85,7 +85,7 @@ def path(base: pathlib.Path, name: str) -> pathlib.Path:
 
 
 class Service:
-    """Serves one store."""
+    """Serves requests for one store member on a Unix socket."""
 
     def __init__(
         self,
@@ -145,10 +145,10 @@ class Service:
                 return Reply(number, session=await self._store.open_session())
             case Look():
                 return Reply(number, status=await self._store.status(), syncs=self._syncs())
-            case Break(_, what, value):
+            case Break(_, fault, value):
                 if self._break is None:
-                    raise errors.NotAllowedError("nothing goes wrong here on request")
-                self._break(what, value)
+                    raise errors.NotAllowedError("this store member does not support fault injection")
+                self._break(fault, value)
                 return Reply(number)
 
 
@@ -200,7 +200,7 @@ class Remote:
 
     async def _request(self, request: Request) -> Reply:
         if self.closed:
-            raise ConnectionResetError("the link has ended")
+            raise ConnectionResetError("the connection to the store member is closed")
         answer: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
         self._waiting[request.number] = answer
         try:
@@ -225,7 +225,9 @@ class Remote:
             self._writer.close()
             for answer in self._waiting.values():
                 if not answer.done():
-                    answer.set_exception(ConnectionResetError("the member's process is gone"))
+                    answer.set_exception(
+                        ConnectionResetError("the store member closed the connection before it responded")
+                    )
 
 
 KINDS = {kind.code: kind for kind in errors.TiercastError.__subclasses__()}

@@ -17,7 +17,7 @@ TICK_S = 0.001
 
 
 class Memory(msgspec.Struct, frozen=True):
-    """The memory of the members in MiB. For the followers, it is the median."""
+    """The resident memory of each member in MiB, with an empty store and with 50 MB stored."""
 
     system: str
     members: int
@@ -26,8 +26,8 @@ class Memory(msgspec.Struct, frozen=True):
 
 
 class Pause(msgspec.Struct, frozen=True):
-    """The longest time for which the event loop was blocked during each of several snapshots, and during an
-    equally long period without one.
+    """The longest event loop stall during each of several snapshots. For comparison, `quiet_ms` is the longest
+    stall during an equally long period without a snapshot.
     """
 
     size_mib: int
@@ -44,36 +44,38 @@ def resident_mib(pid: int) -> int:
 
 
 async def ours_weighs(base: pathlib.Path, members: int) -> Memory:
-    made = group.Group(base, members)
+    cluster = group.Group(base, members)
     try:
-        await made.make()
-        await made.start()
-        pids = [member.pid for member in made.members.values()]
+        await cluster.make()
+        await cluster.start()
+        pids = [member.pid for member in cluster.members.values()]
         empty = tuple(map(resident_mib, pids))
-        link = await made.reach(made.names[0])
+        link = await cluster.reach(cluster.names[0])
         for puts in _filling():
             await link.commit(commands.Txn(success=puts))
         await link.close()
-        await made.agreed(made.names)
+        await cluster.agreed(cluster.names)
         return Memory("tiercast", members, empty, tuple(map(resident_mib, pids)))
     finally:
-        made.end()
+        cluster.end()
 
 
 async def etcd_weighs(base: pathlib.Path, members: int) -> Memory:
-    made = etcd.Etcd(base, members)
-    await made.start()
+    cluster = etcd.Etcd(base, members)
+    await cluster.start()
     try:
-        empty = tuple(map(resident_mib, made.pids))
+        empty = tuple(map(resident_mib, cluster.pids))
         for puts in _filling():
-            await asyncio.gather(*(made.put(put.key, put.value) for put in puts))
-        return Memory("etcd", members, empty, tuple(map(resident_mib, made.pids)))
+            await asyncio.gather(*(cluster.put(put.key, put.value) for put in puts))
+        return Memory("etcd", members, empty, tuple(map(resident_mib, cluster.pids)))
     finally:
-        await made.close()
+        await cluster.close()
 
 
 async def pause(base: pathlib.Path) -> Pause:
-    """Measure how long a store that is embedded in this process, as in the coordinator, blocks the event loop."""
+    """Measure how long taking a snapshot blocks the event loop. The store is embedded in this process, as it is in
+    the coordinator.
+    """
     store = await ours.alone(base / "store")
     async with store:
         for puts in _filling():
@@ -89,7 +91,7 @@ async def pause(base: pathlib.Path) -> Pause:
 
 
 async def _stall(during: "asyncio.Future[None]") -> float:
-    """Return the longest delay, in milliseconds, of a task that wants to run every millisecond."""
+    """Return the longest time, in milliseconds, for which the event loop is blocked until `during` completes."""
     worst = 0.0
     while not during.done():
         before = time.monotonic()

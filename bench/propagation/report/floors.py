@@ -1,5 +1,5 @@
-"""Computes how many times slower a system is than the minimal trees of the same run, which do only the essential
-work.
+"""Compares each system with the minimal relay trees of the same run. Those trees do only the essential work, and so
+show the best achievable time.
 """
 
 from collections.abc import Mapping, Sequence
@@ -13,17 +13,20 @@ TREES: Mapping[str, str] = {"tree-c": "of the C tree", "tree-python": "of the Py
 
 
 def times(row: results.Row, rows: Sequence[results.Row]) -> Sequence[str]:
-    """Return the ratio to each minimal tree with the same documents and agents. A cell is empty if that tree did
-    not run.
+    """Return how many times slower a system is than each minimal relay tree under the same workload, as table
+    cells. A cell is empty if that tree did not run.
     """
-    found = {other.kind.system: other for other in rows if _same_work(row.kind, other.kind)}
+    by_system = {other.kind.system: other for other in rows if _same_work(row.kind, other.kind)}
     return [
-        f"{row.convergence_ms / found[tree].convergence_ms:.1f}" if tree in found else "" for tree in TREES
+        f"{row.convergence_ms / by_system[tree].convergence_ms:.1f}" if tree in by_system else ""
+        for tree in TREES
     ]
 
 
 def sentences(rows: Sequence[results.Row]) -> Sequence[str]:
-    """Describe Tiercast's ratios to the minimal trees in sentences, for tables without such columns."""
+    """Return lines that say how many times slower Tiercast is than each minimal relay tree. They accompany tables
+    that have no columns for these ratios.
+    """
     lines = []
     for row in rows:
         if row.kind.system == "tiercast":

@@ -18,7 +18,7 @@ MIC_HOP, LAST_HOP = "mic-ic", "ic-agent"
 
 
 class Axis(enum.StrEnum):
-    """The parameter that grows."""
+    """The parameter that varies within a growth series."""
 
     SERVERS = "servers"
     SITES = "sites"
@@ -32,7 +32,7 @@ class Curve(msgspec.Struct, frozen=True):
     rows: tuple[results.Row, ...]
 
     def value_of(self, row: results.Row) -> int:
-        """Return the parameter's value at a point."""
+        """Return the value of the varying parameter for one result."""
         return _value(self.axis, row.kind)
 
     def label(self, row: results.Row) -> str:
@@ -67,7 +67,7 @@ class Curve(msgspec.Struct, frozen=True):
 
     @property
     def sentence(self) -> str:
-        """The growth of every figure from the first point to the last."""
+        """A summary of the factor by which each figure grows from the first point of the series to the last."""
         first, last = self.rows[0], self.rows[-1]
         grown = {
             "converged": (first.convergence_ms, last.convergence_ms),
@@ -83,7 +83,9 @@ class Curve(msgspec.Struct, frozen=True):
         return f"{self.axis} x{times:,.4g}: {', '.join(answer)}{loaded}"
 
     def series(self) -> Sequence[tuple[str, Sequence[float | None]]]:
-        """Return the milliseconds per revision at every point, by the name of the figure."""
+        """Return the lines to plot. Each line has a name, and the milliseconds per revision at each point of the
+        series.
+        """
         return (
             ("converged", [row.convergence_ms for row in self.rows]),
             ("CPU of all servers", [_servers_ms(row) for row in self.rows]),
@@ -92,7 +94,9 @@ class Curve(msgspec.Struct, frozen=True):
 
 
 def series_of(rows: Iterable[results.Row]) -> Sequence[Curve]:
-    """Return all series in the results, those by servers first."""
+    """Group Tiercast's results into series in which only one parameter varies. Series that vary the number of
+    servers come first.
+    """
     own = [row for row in rows if row.kind.system == OURS]
     curves = []
     for axis in Axis:
@@ -104,12 +108,14 @@ def series_of(rows: Iterable[results.Row]) -> Sequence[Curve]:
 
 
 def hold(grown: Sequence[Curve], rows: Iterable[results.Row]) -> bool:
-    """Return whether all of these rows are points of series."""
+    """Return whether every one of `rows` already appears in one of the growth series."""
     return all(any(row in curve.rows for curve in grown) for row in rows)
 
 
 def beside(grown: Sequence[Curve], rows: Sequence[results.Row]) -> Sequence[results.Row]:
-    """Return the rows for the bar chart: all with the same parameters, unless the series contain all of them."""
+    """Return the results to show in the bar chart. Results are grouped by workload, and a group is omitted if the
+    growth plots already show all of its results.
+    """
     work: dict[tuple[str, int, int, int], list[results.Row]] = {}
     for row in rows:
         kind = row.kind
@@ -132,7 +138,7 @@ def _value(axis: Axis, kind: results.Kind) -> int:
 
 
 def _without(axis: Axis, kind: results.Kind) -> results.Kind:
-    """Return the parameters that all points of a series share."""
+    """Return a run's parameters with the varying parameter set to 0, as a key for grouping results into series."""
     match axis:
         case Axis.SERVERS:
             return msgspec.structs.replace(kind, agents=0)

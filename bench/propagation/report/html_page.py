@@ -36,7 +36,7 @@ svg polyline.faint { fill: none; stroke: var(--faint); stroke-dasharray: 1 3; st
 
 
 class Told(msgspec.Struct, frozen=True, kw_only=True):
-    """The content of the page."""
+    """The benchmark results and notes that the HTML report shows."""
 
     rows: Sequence[results.Row]
     missing: Sequence[results.Missing] = ()
@@ -49,7 +49,7 @@ class Told(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def page(content: Told) -> str:
-    """Return the whole page."""
+    """Render benchmark results as a complete HTML page."""
     parts = [_head(content.where), *(f"<p class='partial'>{_safe(words)}</p>" for words in content.partial)]
     groups: dict[tuple[str, int, int, int], list[results.Row]] = {}
     grown = growth_series.series_of(content.rows)
@@ -104,8 +104,8 @@ def _latency(rows: Sequence[results.Row]) -> str:
         end = LABEL_PX + PLOT_PX * row.worst_ms / most
         start = LABEL_PX + PLOT_PX * row.convergence_ms / most
         whisker = f'<line x1="{start:.1f}" x2="{end:.1f}" y1="{BAR_PX / 2}" y2="{BAR_PX / 2}"/>'
-        shown = f"{row.convergence_ms:.1f} ms" + (" (loaded)" if row.loaded else "")
-        lines.append(_line(row, bar + whisker, shown))
+        caption = f"{row.convergence_ms:.1f} ms" + (" (loaded)" if row.loaded else "")
+        lines.append(_line(row, bar + whisker, caption))
     return _figure("Converged: median, and the slowest revision", lines)
 
 
@@ -129,9 +129,9 @@ def _bar(x: float, share: float, kind: str) -> str:
     return f'<rect class="{kind}" x="{x:.1f}" y="0" width="{PLOT_PX * share:.1f}" height="{BAR_PX}"/>'
 
 
-def _line(row: results.Row, drawn: str, shown: str) -> str:
+def _line(row: results.Row, drawn: str, caption: str) -> str:
     label = f'<text x="{LABEL_PX - 8}" y="{BAR_PX - 3}" text-anchor="end">{_safe(row.name)} {row.kind.change}</text>'
-    value = f'<text class="faint" x="{LABEL_PX + PLOT_PX + 8}" y="{BAR_PX - 3}">{_safe(shown)}</text>'
+    value = f'<text class="faint" x="{LABEL_PX + PLOT_PX + 8}" y="{BAR_PX - 3}">{_safe(caption)}</text>'
     return label + drawn + value
 
 

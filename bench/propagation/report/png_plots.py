@@ -21,7 +21,9 @@ def check() -> None:
 
 
 def save(rows: Sequence[results.Row], path: pathlib.Path, partial: Sequence[str] = ()) -> None:
-    """Plot convergence and CPU side by side, and below them the growth. Raises `UsageError` without matplotlib."""
+    """Write a PNG image with bar charts of convergence time and CPU time, and the growth plots below them. Raises
+    `UsageError` if matplotlib is not installed.
+    """
     check()
     importlib.import_module("matplotlib").use("Agg")
     drawing = importlib.import_module("matplotlib.pyplot")

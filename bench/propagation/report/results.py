@@ -50,14 +50,14 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Missing(msgspec.Struct, frozen=True, kw_only=True):
-    """A system that did not take part."""
+    """A system that could not be measured, with the reason."""
 
     system: str
     missing: str
 
 
 class Partial(msgspec.Struct, frozen=True, kw_only=True):
-    """The last line of an incomplete run: the results before it are valid."""
+    """The last entry in the result file of an incomplete run. The results before this entry are valid."""
 
     partial: str
     """The reason why the run ended early."""
@@ -74,7 +74,7 @@ class Partial(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Kind(msgspec.Struct, frozen=True):
-    """The parameters that revisions in one row share: modes, transports and sizes are never mixed."""
+    """The parameters of a measurement. Results are combined into one table row only if all these parameters match."""
 
     mode: str
     sites: int
@@ -86,9 +86,9 @@ class Kind(msgspec.Struct, frozen=True):
 
     @property
     def words(self) -> str:
-        """The parameters as part of a sentence."""
-        shown = f"{self.system}, {self.change} change of {size(self.document_bytes)}"
-        return f"{shown}, {self.agents} agents, {self.sites} sites, {self.mode}, {self.transport}"
+        """The parameters as a short description, which identifies the case in saved results."""
+        caption = f"{self.system}, {self.change} change of {size(self.document_bytes)}"
+        return f"{caption}, {self.agents} agents, {self.sites} sites, {self.mode}, {self.transport}"
 
 
 class Row(msgspec.Struct, frozen=True):
@@ -127,7 +127,7 @@ class Row(msgspec.Struct, frozen=True):
 
 
 def rows(results: Iterable[Result]) -> Sequence[Row]:
-    """Return the rows in the order in which systems and changes first appear."""
+    """Group the results by their parameters, and return one row of medians per group, in order of first appearance."""
     groups: dict[Kind, list[Result]] = {}
     for result in results:
         kind = Kind(

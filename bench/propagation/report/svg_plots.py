@@ -16,7 +16,7 @@ KINDS = ("ours", "theirs", "faint")
 
 
 class _Scale:
-    """Maps values to positions."""
+    """Converts data values to pixel coordinates on logarithmic axes."""
 
     def __init__(self, xs: Sequence[float], ys: Sequence[float]) -> None:
         self.x_least, self.x_most = math.log10(min(xs)), math.log10(max(xs))

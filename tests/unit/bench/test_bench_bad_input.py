@@ -123,7 +123,9 @@ def test_a_page_that_cannot_be_written_is_said_before_the_run(tmp_path: pathlib.
 
 def test_growth_of_nothing_and_sites_without_servers_are_refused() -> None:
     nothing = ("growth", "--servers", "none", "--sites", "none", "--document-sizes", "none")
-    assert refused(*nothing).message == "no dimension to vary was selected"
+    assert (
+        refused(*nothing).message == "there is nothing to measure, because all three series are set to `none`"
+    )
     assert "every site needs a server" in refused("growth", "--servers", "5,100", "--sites", "none").message
 
 
@@ -209,7 +211,7 @@ class Gone:
 async def test_a_server_that_has_ended_is_not_waited_for() -> None:
     made = running_system.Stand()
     made.servers.append(cast("programs.Program", Gone()))
-    with pytest.raises(programs.FailedError, match="redis-server has ended") as told:
+    with pytest.raises(programs.FailedError, match="redis-server exited unexpectedly") as told:
         await made.served(anyio.sleep_forever())
     assert told.value.hint == "address already in use"
 
