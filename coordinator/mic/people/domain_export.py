@@ -173,10 +173,15 @@ async def _plan_import(
                 f"the entity {entity.name} is attached to the role {entity.role}, which does not exist in this system",
                 hint="add the role to the document before you import the domain",
             )
-    if len(existing) + len(added) > 2 * limits.PEOPLE_PER_DOMAIN:
-        raise errors.NoSpaceError(
-            f"the import would take domain {domain} over its limit of {limits.PEOPLE_PER_DOMAIN} accounts"
-        )
+    for kind, noun, limit in (
+        (accounts.PersonRecord, "accounts", limits.PEOPLE_PER_DOMAIN),
+        (accounts.EntityRecord, "entities", limits.ENTITIES_PER_DOMAIN),
+    ):
+        total = sum(isinstance(item, kind) for item in (*existing.values(), *added))
+        if total > limit and any(isinstance(item, kind) for item in added):
+            raise errors.NoSpaceError(
+                f"after the import, domain {domain} would have {total} {noun} (limit {limit})"
+            )
     return apitypes_people.Imported(
         domain=domain,
         added=tuple(_display_name(item) for item in added),

@@ -222,6 +222,16 @@ async def test_an_import_lets_nobody_in_elsewhere_and_takes_nobodys_way_in() -> 
     assert (code, "no administrator could log in" in told["detail"]) == ("refused", True)
 
 
+async def test_an_import_cannot_take_a_domain_over_its_limit_of_accounts(monkeypatch):
+    world, served, _ = await begun()
+    await world.add(served, "bea", domain=BRANCH)
+    file = await exported(world, served)
+    await world.ask(served, Verb.PERSON_REMOVE, apitypes_people.RemovePerson("bea", BRANCH))
+    await world.add(served, "ben", domain=BRANCH)
+    monkeypatch.setattr(domain_export.limits, "PEOPLE_PER_DOMAIN", 1)
+    assert (await take(world, served, file))[0] == "no_space"
+
+
 BAD_FILES: dict[str, dict[str, Any]] = {
     "another kind": {"format": "tiercast-domain/9"},
     "a changed file": {"digest": "0" * 64},
