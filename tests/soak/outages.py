@@ -37,7 +37,7 @@ _activate = convergence.Convergence.activate
 def activate(self, rollout, version, digest, request, now):
     _activate(self, rollout, version, digest, request, now)
     for server, facts in self.facts.items():  # those that have said nothing since are not asked for their acks
-        self._judge(server, facts, now)
+        self._evaluate(server, facts, now)
 convergence.Convergence.activate = activate
 """
 """An old success counts for the new revision."""
