@@ -387,6 +387,7 @@ the current module may use the same name for something else.
 """
 
 ATTRIBUTES: dict[str, str] = {
+    "coordinator.cli.rollout_wait:retrying": "coordinator.cli.polling:retrying",
     "coordinator.cli.commands.configuration.apply:Change": "coordinator.cli.commands.configuration.change:Change",
     "coordinator.cli.commands.configuration.apply:Choice": "coordinator.cli.commands.configuration.review:Choice",
     "coordinator.cli.commands.configuration.apply:agrees": "coordinator.cli.commands.configuration.review:agrees",

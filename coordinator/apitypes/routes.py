@@ -564,7 +564,7 @@ OPEN = {
     "/": "The web UI for browsers, or a short guide for other clients.",
     "/livez": "Check whether this process is running.",
     "/readyz": "Check whether this web role is connected to a coordinator.",
-    "/metrics": "Get the Prometheus metrics of this web server. If the request has a token, the metrics of the whole system are included.",
+    "/metrics": "Get Prometheus metrics of this web server and, with a token, of the system.",
     "/api/openapi.json": "The OpenAPI document.",
 }
 """The paths that the web server handles itself. They need no token and reveal nothing about the system."""

@@ -16,7 +16,6 @@ from coordinator.cli.output import rollouts
 
 POLL_S = 2.0  # a terminal shows the elapsed time at least this often
 POLL_LOG_S = 20.0  # a log only shows changes
-PASSING, SLACK_S, retrying = polling.TEMPORARY, polling.SLACK_S, polling.retrying
 _ENDED = frozenset({"converged", "failed", "aborted", "superseded"})
 
 

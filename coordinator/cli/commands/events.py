@@ -12,7 +12,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base, views
-from coordinator.cli import completion, exits, options, rollout_wait, session
+from coordinator.cli import completion, exits, options, polling, session
 from coordinator.cli.commands import past_events, status
 from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
@@ -110,7 +110,7 @@ class _EventPrinter:
                     self._handle_event(number, kind, data)
                 reason = "the event stream has ended"
             except errors.TiercastError as problem:
-                if api_client.code_of(problem) not in rollout_wait.PASSING:
+                if api_client.code_of(problem) not in polling.TEMPORARY:
                     raise
                 reason = problem.message
             if reason != self._last_failure:

@@ -14,7 +14,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import programs
-from coordinator.cli import completion, exits, fleet, options, rollout_wait, session
+from coordinator.cli import completion, exits, fleet, options, polling, session
 from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
 from coordinator.config import selection
@@ -205,7 +205,7 @@ class _Reader:
                 page = self._page(client, 0.0)
             self._retrying = False
         except errors.TiercastError as error:
-            if api_client.code_of(error) not in rollout_wait.PASSING:
+            if api_client.code_of(error) not in polling.TEMPORARY:
                 self.fail(error)
                 return
             if not self._retrying:
@@ -221,7 +221,7 @@ class _Reader:
         if wait_s:
             query["wait"] = f"{wait_s:g}s"
         path = f"{fleet.role_path(self._role)}/logs?{urllib.parse.urlencode(query)}"
-        page = client.call(api_client.Ask(path=path, timeout_s=WAIT_S + rollout_wait.SLACK_S)).as_(
+        page = client.call(api_client.Ask(path=path, timeout_s=WAIT_S + polling.SLACK_S)).as_(
             programs.LogView
         )
         if self._server not in {"", page.server}:

@@ -10,7 +10,7 @@ import click
 
 from coordinator import errors
 from coordinator.apitypes import programs
-from coordinator.cli import completion, exits, fleet, options, rollout_wait, session
+from coordinator.cli import completion, exits, fleet, options, polling, session
 from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
 from coordinator.config import references, selection
@@ -199,7 +199,7 @@ class Rolling:
         try:
             self._deferring_ctrl_c(lambda: responses.append(fleet.describe_role(self._client, target.role)))
         except errors.TiercastError as error:
-            if api_client.code_of(error) not in rollout_wait.PASSING:
+            if api_client.code_of(error) not in polling.TEMPORARY:
                 raise
             problem = error.message
         view = responses[0] if responses else None

@@ -7,7 +7,7 @@ import click
 
 from coordinator import errors
 from coordinator.apitypes import base
-from coordinator.cli import completion, exits, options, rollout_wait, session
+from coordinator.cli import completion, exits, options, polling, rollout_wait, session
 from coordinator.cli.http import api_client
 from coordinator.cli.output import printing, rollouts, status_summary
 from coordinator.host import durations
@@ -154,16 +154,16 @@ def _watch(
             waits = {"index": str(index), "wait": f"{WATCH_WAIT_S:.0f}s"} if index >= 0 else {}
             words = urllib.parse.urlencode({**query, **waits})
             try:
-                patience_s = WATCH_WAIT_S + rollout_wait.SLACK_S
+                patience_s = WATCH_WAIT_S + polling.SLACK_S
                 answer = client.call(
                     api_client.Ask(
                         path=f"{api_client.CFG}/status?{words}", timeout_s=patience_s, patient=False
                     )
                 )
             except errors.TiercastError as error:
-                if api_client.code_of(error) not in rollout_wait.PASSING:
+                if api_client.code_of(error) not in polling.TEMPORARY:
                     raise
-                console.progress(rollout_wait.retrying(client, error))
+                console.progress(polling.retrying(client, error))
             else:
                 view = answer.as_(base.StatusView)
                 if view.index != index or answer.as_of:

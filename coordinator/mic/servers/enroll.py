@@ -80,7 +80,8 @@ def check_name(name: str) -> None:
     """Raise `UsageError` if the name is not a valid server name in a document."""
     if not _NAME.fullmatch(name):
         raise errors.UsageError(
-            f"{name[:80]!r} is not a valid server name", hint="use only letters, digits, '-' and '_'"
+            f"{name[:80]!r} is not a valid server name",
+            hint=f"start with a letter, and use at most {limits.NAME_CHARACTERS} letters, digits, '-' and '_'",
         )
 
 
