@@ -8,7 +8,7 @@ if no server can have it, or if the change rules cannot distinguish it from anot
 import datetime as dt
 import functools
 from collections.abc import Callable
-from typing import TypeVar
+from typing import ParamSpec, TypeVar
 
 import anyio.to_thread
 import msgspec
@@ -27,6 +27,7 @@ from coordinator.propagation.protocol import messages
 from coordinator.store import membership
 
 _Result = TypeVar("_Result")
+_Arguments = ParamSpec("_Arguments")
 
 LARGE_BYTES = 64 * 1024  # planning for 1,000 servers takes most of a second
 
@@ -212,9 +213,13 @@ async def plan(
 
 
 async def beside(
-    prepared_document: document_source.Prepared | state.State, compute: Callable[[], _Result]
+    prepared_document: document_source.Prepared | state.State,
+    compute: Callable[_Arguments, _Result],
+    *args: _Arguments.args,
+    **kwargs: _Arguments.kwargs,
 ) -> _Result:
-    """Call `compute` and return its result. If the document is large, the call runs in a thread so that it does not
+    """Call `compute` with the given arguments. If the document is large, the call runs in a thread so that it does not
     block the event loop.
     """
-    return compute() if len(prepared_document.body) < LARGE_BYTES else await anyio.to_thread.run_sync(compute)
+    call = functools.partial(compute, *args, **kwargs)
+    return call() if len(prepared_document.body) < LARGE_BYTES else await anyio.to_thread.run_sync(call)

@@ -1,6 +1,5 @@
 """Asks servers whether the ports that a migration will use there are free."""
 
-import functools
 from collections.abc import Mapping
 
 import anyio
@@ -27,7 +26,7 @@ async def fact(ctx: context.RequestContext, goal: model.Document) -> Mapping[str
     """Return the ports that are in use, each with the program that uses it. The ports of a server that does not
     respond are omitted.
     """
-    places = await plan.beside(ctx.state, functools.partial(_needed, ctx, goal))
+    places = await plan.beside(ctx.state, _needed, ctx, goal)
     known, result = membership.by_name(ctx.state.content), dict[str, str]()
 
     async def ask(server: names.ServerName, wanted: frozenset[endpoints.Endpoint]) -> None:

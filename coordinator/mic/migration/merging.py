@@ -5,7 +5,6 @@ an abort would restore. The change therefore remains in effect whether the migra
 """
 
 import contextlib
-import functools
 
 import msgspec
 
@@ -39,13 +38,15 @@ async def merged(
     origin, destination = documents.ends(migration)
     result, overlap = await plan.beside(
         requested,
-        functools.partial(merge.merged, ctx.state.document, destination, origin, requested.document),
+        merge.merged,
+        ctx.state.document,
+        destination,
+        origin,
+        requested.document,
     )
     if overlap:
         raise OverlapError(f"the migration also changes {wording.listing(overlap)}")
-    findings = await plan.beside(
-        requested, functools.partial(validation.validate, result.active, ctx.catalogue)
-    )
+    findings = await plan.beside(requested, validation.validate, result.active, ctx.catalogue)
     if error := next((finding for finding in findings if finding.severity == "error"), None):
         raise OverlapError(f"this change would make the migration's current step invalid: {error.message}")
     origin_texts, destination_texts, warning = await _sources(ctx, requested, (origin, destination), result)
@@ -78,9 +79,7 @@ async def _sources(
         return origin, destination, _NO_SOURCE_AT_END if is_lost else ""
     if origin or not kept_source.is_source(old_origin):
         return origin, requested.texts, ""
-    candidate = await plan.beside(
-        requested, functools.partial(_merged_files, old_destination, old_origin, requested.texts)
-    )
+    candidate = await plan.beside(requested, _merged_files, old_destination, old_origin, requested.texts)
     with contextlib.suppress(document_source.InvalidError):
         if candidate:
             ready = await document_source.prepared(ctx, base.Source(files=candidate))
@@ -93,7 +92,7 @@ async def _describes(ready: document_source.Prepared, document: model.Document) 
     """Return whether the source files in `ready` describe the same system as `document`."""
     return document == ready.document or (
         kept_source.is_source(ready.texts)
-        and await plan.beside(ready, functools.partial(equivalence.same_system, document, ready.document))
+        and await plan.beside(ready, equivalence.same_system, document, ready.document)
     )
 
 
@@ -141,7 +140,7 @@ async def adopt_older_changes(ctx: context.RequestContext) -> None:
         return
     origin, destination = documents.ends(migration)
     result, overlap = await plan.beside(
-        ctx.state, functools.partial(merge.merged, previous, destination, origin, ctx.state.document)
+        ctx.state, merge.merged, previous, destination, origin, ctx.state.document
     )
     if overlap:
         reason = f"revision {active}, from a coordinator of an older version, also changes {wording.listing(overlap)}"

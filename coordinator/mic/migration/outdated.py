@@ -2,8 +2,6 @@
 use instead.
 """
 
-import functools
-
 from coordinator.config import model
 from coordinator.config.migration import outdated
 from coordinator.host import durations
@@ -49,7 +47,7 @@ async def _join_address(ctx: context.RequestContext, revision: int, goal: model.
     document = await ctx.document(revision)
     if document is None:
         return ""
-    return await plan.beside(ctx.state, functools.partial(outdated.join_address, document, goal))
+    return await plan.beside(ctx.state, outdated.join_address, document, goal)
 
 
 def _active_at(ctx: context.RequestContext, wall: float) -> int:

@@ -1,7 +1,5 @@
 """Renders the steps of a migration in a plan."""
 
-import functools
-
 import msgspec
 
 from coordinator import limits
@@ -14,36 +12,25 @@ from coordinator.mic.migration import outdated
 from coordinator.mic.request import context
 
 
-async def page(ctx: context.RequestContext, way: steps.Way, *, full: bool) -> rendering.Rendered:
-    """Return the steps as text, followed by the join tokens and contexts that will need a new address."""
-    return await _page(ctx, way, await _outdated(ctx, way), full=full)
-
-
-async def _outdated(ctx: context.RequestContext, migration: steps.Way) -> tuple[str, ...]:
-    return await outdated.told(ctx, ctx.state.document, migration.steps[-1].document)
-
-
-async def _page(
-    ctx: context.RequestContext, migration: steps.Way, stale: tuple[str, ...], *, full: bool
-) -> rendering.Rendered:
-    rendered = await plan.beside(
-        ctx.state, functools.partial(way_rendering.page, migration, full=full, room=limits.PLAN_TEXT_BYTES)
-    )
-    if not stale:
-        return rendered
-    after = f"after step {len(migration.steps)}, these join tokens or CLI contexts need a new address:"
-    return msgspec.structs.replace(
-        rendered, text="\n".join((rendered.text, after, *(f"    {line}" for line in stale)))
-    )
+async def page(
+    ctx: context.RequestContext, way: steps.Way, *, full: bool
+) -> tuple[rendering.Rendered, tuple[str, ...]]:
+    """Return the steps of a migration as text, and the join tokens and CLI contexts that will need a new address.
+    The text also lists those tokens and contexts.
+    """
+    stale = await outdated.told(ctx, ctx.state.document, way.steps[-1].document)
+    rendered = await plan.beside(ctx.state, way_rendering.page, way, full=full, room=limits.PLAN_TEXT_BYTES)
+    heading = f"after step {len(way.steps)}, these join tokens or CLI contexts need a new address:"
+    text = "\n    ".join((f"{rendered.text}\n{heading}", *stale)) if stale else rendered.text
+    return msgspec.structs.replace(rendered, text=text), stale
 
 
 async def with_steps(
     ctx: context.RequestContext, planned: base.Planned, way: steps.Way, *, full: bool
 ) -> base.Planned:
     """Return the plan with the steps of the migration that makes the change."""
-    stale = await _outdated(ctx, way)
-    rendered = await _page(ctx, way, stale, full=full)
-    listed = await plan.beside(ctx.state, functools.partial(listed_steps.listed, way, full=full))
+    rendered, stale = await page(ctx, way, full=full)
+    listed = await plan.beside(ctx.state, listed_steps.listed, way, full=full)
     return msgspec.structs.replace(
         planned, text=rendered.text, left_out=rendered.left_out, steps=listed, outdated=stale
     )

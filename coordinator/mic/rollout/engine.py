@@ -3,8 +3,6 @@
 Both the request that starts a rollout and the controller that continues it use these actions.
 """
 
-import functools
-
 import msgspec
 
 from coordinator import errors, limits, names
@@ -44,10 +42,8 @@ async def begin_migration_step(
     assert migration is not None
     assert step.plan is not None
     document = document_source.of_document(step.document, documents.texts_of(step.document))
-    number, direction = (
-        migration.done + 1,
-        f" back to revision {record.base.revision}" if migration.back else "",
-    )
+    number = migration.done + 1
+    direction = f" back to revision {record.base.revision}" if migration.back else ""
     subject = record.message or "; ".join(step.notes[:2]) or rendering.text(step)
     message = f"step {number} of {max(number, migration.total)}{direction}: {subject} ({record.author})"
     record = strategy.with_steps(txn.ctx, record, document, step.plan.difference)
@@ -215,4 +211,4 @@ async def way_to(
 ) -> steps.Way:
     """Return the steps of a migration from the active document to `goal`."""
     observed = await observe.observe(ctx, goal, frozenset(stranded), None if caller is None else caller.entry)
-    return await plan.beside(ctx.state, functools.partial(steps.way, ctx.state.document, goal, observed))
+    return await plan.beside(ctx.state, steps.way, ctx.state.document, goal, observed)

@@ -11,7 +11,7 @@ import msgspec
 from coordinator import errors
 from coordinator.config import published_keys
 from coordinator.config.changes import removal_guard, transition
-from coordinator.config.migration import rendering, steps
+from coordinator.config.migration import rendering
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import plan
 from coordinator.mic.holds import freezes
@@ -67,10 +67,8 @@ def _applicable(proposal: request.Proposal) -> list[Guard]:
 
 def _expected_base(ctx: context.RequestContext, proposal: request.Proposal) -> None:
     expected, active = proposal.request, ctx.state.version
-    if expected.if_revision not in {0, active.revision} or expected.if_generation not in {
-        0,
-        active.generation,
-    }:
+    is_other_generation = expected.if_generation not in {0, active.generation}
+    if is_other_generation or expected.if_revision not in {0, active.revision}:
         generation = f" of generation {expected.if_generation}" if expected.if_generation else ""
         raise errors.ConflictError(
             f"the active revision is {active}, but the change expects revision {expected.if_revision}{generation}",
@@ -144,15 +142,11 @@ def _no_freeze(ctx: context.RequestContext, proposal: request.Proposal) -> None:
 
 
 def _rules_of_change(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
-    refusals, migration = proposal.plan.refusals, proposal.way
-    if not refusals:
+    refusals, migration = proposal.refusals, proposal.way
+    if not proposal.plan.refusals:
         return
-    if migration is None:
-        raise request.RuledOutError(refusals)
-    if migration.refusals:
-        raise request.RuledOutError(
-            migration.refusals if proposal.request.steps else steps.standing(migration, refusals)
-        )
+    if migration is None or migration.refusals:
+        raise request.RuledOutError(migration.refusals if migration and proposal.request.steps else refusals)
     if not proposal.request.steps:
         listed = (f"{number}. {rendering.text(step)}" for number, step in enumerate(migration.steps, 1))
         raise request.RuledOutError(
@@ -188,10 +182,8 @@ def _published_keys_fit(ctx: context.RequestContext, proposal: request.Proposal)
     """Reject a change to the key prefixes that are published to a site if the site would then exceed its quota of
     keys.
     """
-    active, wanted = (
-        published_keys.by_site(ctx.state.document),
-        published_keys.by_site(proposal.document.document),
-    )
+    active = published_keys.by_site(ctx.state.document)
+    wanted = published_keys.by_site(proposal.document.document)
     changed = {site: prefixes for site, prefixes in wanted.items() if prefixes != active.get(site)}
     if changed and ctx.kv is not None:
         quota = ctx.kv.usage.by_site(changed)

@@ -1,6 +1,5 @@
 """Collects the state of the servers, from which `decide` chooses the next action of a rollout."""
 
-import functools
 import math
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
@@ -146,11 +145,9 @@ class Observer:
         """Ask the migration planner for the next step. The planner runs immediately after a change that may
         satisfy a precondition, and otherwise at a limited rate.
         """
-        migration, documents, view = (
-            record.migration,
-            ctx.state.latest_rollout.documents,
-            ctx.master.convergence,
-        )
+        migration = record.migration
+        documents = ctx.state.latest_rollout.documents
+        view = ctx.master.convergence
         if migration is None or documents is None:
             return steps.Done()
         access, index = ctx.component(admin_access.Access), view.index
@@ -173,9 +170,7 @@ class Observer:
         _, destination = documents.ends(migration)
         observed = await observe.observe(ctx, destination, frozenset(migration.stranded))
         started = ctx.clock.monotonic()
-        outcome = await plan.beside(
-            ctx.state, functools.partial(steps.next_step, ctx.state.document, destination, observed)
-        )
+        outcome = await plan.beside(ctx.state, steps.next_step, ctx.state.document, destination, observed)
         if (
             isinstance(outcome, steps.Refused)
             and returning.concerns(outcome.refusals)
@@ -228,10 +223,8 @@ def _count_replicas(
     replicas on reachable servers, and the replicas that are up on each server.
     """
     up, total, by_server = Counter[decide.ReplicaSet](), Counter[decide.ReplicaSet](), {}
-    view, sets = (
-        ctx.master.convergence,
-        {name for restarted in record.restarts.values() for name in restarted},
-    )
+    view = ctx.master.convergence
+    sets = {name for restarted in record.restarts.values() for name in restarted}
     servers: Iterable[names.ServerId] = (
         view.asked if sets and record.policy.keep and (record.policy.window or not record.activated) else ()
     )

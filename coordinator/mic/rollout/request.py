@@ -16,10 +16,8 @@ from coordinator.mic.request import context
 from coordinator.mic.state import migrations, rollout_record
 from coordinator.support import wording
 
-CONFIRM_MIN_S, CONFIRM_MAX_S = (
-    5.0,
-    86400.0,
-)  # a person needs time to check; a day later the cause is forgotten
+CONFIRM_MIN_S = 5.0  # an operator needs time to check the change
+CONFIRM_MAX_S = 86400.0  # a day later, nobody remembers why the change is reverted
 _DEFAULTS = stage_types.Options()
 
 
@@ -96,6 +94,14 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
     def migration_steps(self) -> tuple[steps.Step, ...]:
         """Return the steps of the migration that makes the change, if a migration is needed and possible."""
         return () if self.way is None or self.way.refusals else self.way.steps
+
+    @property
+    def refusals(self) -> tuple[transition.Refusal, ...]:
+        """The reasons why the change cannot be made in one step. If a migration is impossible too, only the reasons
+        that prevent the migration.
+        """
+        way, refusals = self.way, self.plan.refusals
+        return steps.standing(way, refusals) if way and way.refusals else refusals
 
     @property
     def stranded(self) -> tuple[names.ServerName, ...]:

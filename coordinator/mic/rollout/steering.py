@@ -66,8 +66,7 @@ async def steer(
         if request.now:
             txn = transaction.Transaction(ctx, caller)
             engine.open_window(txn)
-            if txn.state is not ctx.state:
-                await txn.commit()
+            await txn.commit()
         return views.view(ctx, views.selected(ctx, any_kind=request.any_kind), any_kind=request.any_kind)
 
 
@@ -206,12 +205,8 @@ async def withdraw(
             )
         if ctx.state.latest_rollout.in_progress is not None:
             raise guards.conflict(ctx.state.latest_rollout.in_progress)
-        txn, version = (
-            transaction.Transaction(ctx, caller),
-            names.Version(prepared.generation, prepared.revision),
-        )
-        operations, txn.state = idempotency.remembered(txn.state, caller, digest, version, prepared.digest)
-        txn.operations += operations
+        txn = transaction.Transaction(ctx, caller, digest)
+        txn.remember(names.Version(prepared.generation, prepared.revision), prepared.digest)
         txn.detail = f"revision {prepared.revision} withdrawn"
         txn.withdraw()
         await txn.commit()

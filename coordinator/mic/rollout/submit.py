@@ -7,7 +7,7 @@ at all, because read-only users may request a plan and it must not take the writ
 
 import datetime as dt
 import functools
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 
 import msgspec
 
@@ -16,7 +16,6 @@ from coordinator.apitypes import base, stages
 from coordinator.apitypes import prepare as prepare_types
 from coordinator.config import topology
 from coordinator.config.changes import excerpt, rendering, transition
-from coordinator.config.migration import steps
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import document_source, returning, secret_pins, undone
 from coordinator.mic.config import plan as planning
@@ -30,12 +29,6 @@ from coordinator.support import trace_context, wording
 MIGRATION_ID_BYTES = 3
 WARNINGS = 40  # listed in one response; the rest are counted
 SOURCE_ONLY = "unchanged: the new source compiles to the active document"
-
-Resolver = Callable[[context.RequestContext, document_source.Prepared], Awaitable[document_source.Prepared]]
-RESOLVERS: tuple[Resolver, ...] = (pinning.resolve,)
-"""Steps that complete a valid document before it is planned, for example by pinning versions. They run in this order,
-without the write lock, and may raise a `TiercastError`. A rollback skips them, because it restores a resolved document.
-"""
 
 
 async def apply(ctx: context.RequestContext, caller: context.Caller, arguments: base.Apply) -> base.Applied:
@@ -109,10 +102,8 @@ async def _submit(
             ctx, caller, change
         ):  # the first attempt may have finished in the meantime
             return earlier
-        txn, record = (
-            transaction.Transaction(ctx, caller, change.digest),
-            ctx.state.latest_rollout.in_progress,
-        )
+        txn = transaction.Transaction(ctx, caller, change.digest)
+        record = ctx.state.latest_rollout.in_progress
         if change.rotation is not None:
             document = await secret_pins.active_document(ctx)
             txn.operations += change.rotation.operations
@@ -128,7 +119,7 @@ async def _submit(
             return msgspec.structs.replace(
                 response, version=ctx.state.version, rollout="", traceparent="", migration="", staged=False
             )
-        if txn.state is not ctx.state and not change.dry_run:
+        if not change.dry_run:
             await txn.commit()
         return response
 
@@ -146,24 +137,15 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
         proposal = await _propose(ctx, caller, change, document)
     state, change_plan, migration = ctx.state, proposal.plan, proposal.way
     exposures = await planning.beside(
-        document, functools.partial(secret_pins.root_warnings, state.expanded, proposal.document.document)
+        document, secret_pins.root_warnings, state.expanded, proposal.document.document
     )
-    change_plan = msgspec.structs.replace(
-        change_plan,
-        warnings=(*change_plan.warnings, *guards.warnings(ctx, proposal), *exposures),
-        refusals=steps.standing(migration, change_plan.refusals)
-        if migration and migration.refusals
-        else change_plan.refusals,
-    )
-    is_possible = (change_plan.verdict == "direct" and proposal.merged is None) or bool(
-        proposal.migration_steps
-    )
+    warnings = (*change_plan.warnings, *guards.warnings(ctx, proposal), *exposures)
+    change_plan = msgspec.structs.replace(change_plan, warnings=warnings, refusals=proposal.refusals)
+    is_possible = proposal.migration_steps or (change_plan.verdict == "direct" and proposal.merged is None)
     lines = strategy.describe(ctx, _record(ctx, proposal), document.document) if is_possible else ""
     if _opens_window(ctx, proposal):
         lines = windows.describe_opening(ctx)
-    content = await planning.beside(
-        document, functools.partial(excerpt.plan, change_plan, full=arguments.full)
-    )
+    content = await planning.beside(document, excerpt.plan, change_plan, full=arguments.full)
     planned = base.Planned(
         verdict=change_plan.verdict,
         base=state.version,
@@ -225,10 +207,7 @@ def _earlier_response(
 
 
 async def _resolve(ctx: context.RequestContext, source: base.Source) -> document_source.Prepared:
-    document = await document_source.prepared(ctx, source)
-    for resolver in RESOLVERS:
-        document = await resolver(ctx, document)
-    return document
+    return await pinning.resolve(ctx, await document_source.prepared(ctx, source))
 
 
 async def _resolve_rollback(
@@ -320,9 +299,7 @@ def _record(ctx: context.RequestContext, proposal: request.Proposal) -> rollout_
         )
     strategy.check_stages(ctx, policy, proposal.document, proposal.plan.difference)
     if any(step.final or step.action for step in proposal.migration_steps):
-        policy = msgspec.structs.replace(
-            policy, auto_revert=False
-        )  # the document's default; a guard rejects the option
+        policy = msgspec.structs.replace(policy, auto_revert=False)  # only the document's default
     migration = rollout_record.Migration(
         proposal.document.digest,
         state.content.digest,
@@ -358,9 +335,9 @@ async def _start(txn: transaction.Transaction, proposal: request.Proposal) -> ba
             response = _response(proposal.caller, record, txn.state.rollout)
             lines = strategy.describe(ctx, record, document.document)
     if proposal.way is not None:
-        page = await plan_pages.page(ctx, proposal.way, full=False)
+        page, _ = await plan_pages.page(ctx, proposal.way, full=False)
     else:
-        page = await planning.beside(document, functools.partial(rendering.plan_page, proposal.plan))
+        page = await planning.beside(document, rendering.plan_page, proposal.plan)
     return msgspec.structs.replace(
         response,
         plan_text=SOURCE_ONLY if proposal.stores_only_source else _joined(page.text, lines),
@@ -391,11 +368,7 @@ async def _prepare(txn: transaction.Transaction, revision: transaction.Revision)
     version = strategy.next_version(txn.ctx, digest)
     is_prepared = prepared is not None and prepared.record.digest == digest
     if not is_prepared:
-        assert txn.caller is not None
-        operations, txn.state = idempotency.remembered(
-            txn.state, txn.caller, txn.request_digest, version, digest
-        )
-        txn.operations += operations
+        txn.remember(version, digest)
         await txn.prepare(revision)
     return base.Applied(version, digest, "", unchanged=is_prepared)
 

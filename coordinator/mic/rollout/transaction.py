@@ -5,7 +5,6 @@ is never issued twice, and a revision that any server may have run stays in the 
 `write_lock`.
 """
 
-import functools
 from typing import Any
 
 import msgspec
@@ -15,7 +14,7 @@ from coordinator.config import expansion
 from coordinator.config.changes import change_summary, diff
 from coordinator.mic.config import document_source, plan, revision_changes, revision_traces
 from coordinator.mic.members import prepare as store_members
-from coordinator.mic.request import change_events, context
+from coordinator.mic.request import change_events, context, idempotency
 from coordinator.mic.request import rollout as history
 from coordinator.mic.rollout import strategy
 from coordinator.mic.secrets import upkeep
@@ -70,6 +69,17 @@ class Transaction:
         assert self.state.content.target is not None
         return self.state.content.target.content
 
+    def _update(self, **changes: object) -> None:
+        self.state = msgspec.structs.replace(self.state, **changes)
+
+    def remember(self, version: names.Version, digest: names.Digest) -> None:
+        """Record the result of a request that prepares or withdraws a revision, so that a retry is recognised."""
+        assert self.caller is not None
+        puts, self.state = idempotency.remembered(
+            self.state, self.caller, self.request_digest, version, digest
+        )
+        self.operations += puts
+
     def _signed_target(self, record: mirror.SignedRecord | None, **changes: Any) -> mirror.SignedTarget:  # noqa: ANN401 fields of a target
         term = self.ctx.may_change().term
         target = msgspec.structs.replace(self.target, seq=self.target.seq + 1, term=term, **changes)
@@ -80,7 +90,7 @@ class Transaction:
         changed.
         """
         content = self.state.content.take(self._signed_target(self.state.content.record, **changes))
-        self.state = msgspec.structs.replace(self.state, content=content)
+        self._update(content=content)
 
     def change_window(self, **changes: object) -> None:
         """Change fields of the target's maintenance window, if the target has one."""
@@ -91,7 +101,7 @@ class Transaction:
     def withdraw(self) -> None:
         """Withdraw the prepared revision. Servers that run it return to the active revision."""
         self.retarget(prepared=None, early=None, unconfirmed=None)
-        self.state = msgspec.structs.replace(self.state, prepared=None)
+        self._update(prepared=None)
 
     async def prepare(self, revision: Revision) -> change_summary.Summary:
         """Distribute a revision to all servers without running it."""
@@ -99,7 +109,7 @@ class Transaction:
         signed, summary = await self._store(revision)
         record = signed.content
         self.retarget(prepared=objects.Pointer(record.revision, record.digest, len(body)), early=None)
-        self.state = msgspec.structs.replace(self.state, prepared=state.Prepared(record, body))
+        self._update(prepared=state.Prepared(record, body))
         self.detail = f"revision {record.revision} prepared{self._trace}: {record.message}".removesuffix(": ")
         return summary
 
@@ -130,9 +140,7 @@ class Transaction:
         seated = admissions.signed(ctx, membership.seated(before.content, expanded))
         content = before.content.take_all((signed, target, *seated))
         self._supersede_active()
-        self.state = msgspec.structs.replace(
-            self.state, content=content, body=document.body, expanded=expanded, prepared=None
-        )
+        self._update(content=content, body=document.body, expanded=expanded, prepared=None)
         self.add_to_history(self._history_entry(rollout, content.version, record.digest))
         pruned, self.state = state.prune(self.state, frozenset(await plan.held(ctx)))
         member_changes = await store_members.decision(ctx, expanded)
@@ -173,11 +181,9 @@ class Transaction:
             ctx.clock.wall(),
         )
         signed = mirror.SignedRecord(ctx.sign(objects.Kind.RECORD, record), record)
-        self.state = msgspec.structs.replace(
-            self.state, records={**self.state.records, record.revision: record}
-        )
+        self._update(records={**self.state.records, record.revision: record})
         forgotten, self.state = state.forget_unused(self.state, self.state.version.revision, record.revision)
-        summary = await plan.beside(document, functools.partial(change_summary.summary, revision.difference))
+        summary = await plan.beside(document, change_summary.summary, revision.difference)
         self.operations += (
             *forgotten,
             commands.put(keys.record(record.revision), signed.raw),
@@ -210,7 +216,7 @@ class Transaction:
         )
 
     def add_to_history(self, entry: records.Rollout) -> None:
-        self.state = msgspec.structs.replace(self.state, rollouts={**self.state.rollouts, entry.id: entry})
+        self._update(rollouts={**self.state.rollouts, entry.id: entry})
 
     def record_outcome(self, record: rollout_record.Record, outcome: str) -> None:
         """Note in the history that the revision of a rollout was aborted, failed or reverted."""
@@ -241,7 +247,7 @@ class Transaction:
             self.change_window(hold=objects.Hold())
         record = msgspec.structs.replace(record, last_revision=self.state.version.revision)
         latest = self.state.latest_rollout.with_record(record, documents)
-        self.state = msgspec.structs.replace(self.state, latest_rollout=latest)
+        self._update(latest_rollout=latest)
 
     def summarise(self, record: rollout_record.Record) -> None:
         """Update the rollout summaries that coordinators of release 0.2.0 read, without storing the rollout
@@ -251,7 +257,7 @@ class Transaction:
         latest = msgspec.structs.replace(
             latest, summaries=rollout_summaries.updated(latest.summaries, record)
         )
-        self.state = msgspec.structs.replace(self.state, latest_rollout=latest)
+        self._update(latest_rollout=latest)
 
     def announce(self, record: rollout_record.Record, status: str, reason: str, changed: str = "") -> None:
         """Add an event to the event log. `changed` summarises the change when a rollout begins."""
@@ -275,6 +281,8 @@ class Transaction:
         `RequestContext.commit`.
         """
         ctx, before, after = self.ctx, self.ctx.state, self.state
+        if after is before:
+            return
         operations = [*self.operations, *rollout_store.writes(before.latest_rollout, after.latest_rollout)]
         operations += await upkeep.on_activation(ctx, after)
         if after.content.target is not None and after.content.target is not before.content.target:

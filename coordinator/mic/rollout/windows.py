@@ -26,10 +26,8 @@ def instruction(record: Record, hold: objects.Hold | None = None) -> objects.Win
     policy = record.policy
     if not policy.window:
         return None
-    period, keep = (
-        "" if record.ignores_window else policy.window,
-        0 if record.restarts_together else policy.keep,
-    )
+    period = "" if record.ignores_window else policy.window
+    keep = 0 if record.restarts_together else policy.keep
     return objects.Window(
         period, keep, policy.keep_per, hold or objects.Hold(), record.promoted, record.exempt
     )

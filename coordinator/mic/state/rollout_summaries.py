@@ -112,11 +112,9 @@ def imported(summaries: Summaries, active: names.Digest) -> Record | None:
     """Rebuild a rollout record from the summaries that a 0.2.0 coordinator has written. Choose the rollout in
     progress, or the most recent rollout if none is in progress. `active` is the digest of the active document.
     """
-    staged, trial, migration = (
-        from_staged(summaries),
-        from_trial(summaries, active),
-        from_migration(summaries),
-    )
+    staged = from_staged(summaries)
+    trial = from_trial(summaries, active)
+    migration = from_migration(summaries)
     step = next((record for record in (staged, trial) if record is not None and record.in_progress), None)
     if migration is None or not migration.in_progress:
         finished = (record for record in (staged, trial, migration) if record is not None)
