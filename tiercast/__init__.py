@@ -14,6 +14,7 @@ from coordinator.errors import (
     RefusedError,
     TiercastError,
     TimedOutError,
+    TooLargeError,
     UnknownOutcomeError,
     UnreachableError,
     UsageError,
@@ -28,5 +29,6 @@ from tiercast.transport import InvalidDocumentError
 __all__ = [
     "Client", "Local", "Lease", "Lock", "Changes", "Event", "Item", "Compare", "Put", "Delete", "Get", "Outcome",
     "TiercastError", "ConflictError", "InvalidDocumentError", "NoCoordinatorError", "NoSpaceError", "NotAllowedError",
-    "NotFoundError", "RefusedError", "TimedOutError", "UnknownOutcomeError", "UnreachableError", "UsageError",
+    "NotFoundError", "RefusedError", "TimedOutError", "TooLargeError", "UnknownOutcomeError", "UnreachableError",
+    "UsageError",
 ]  # fmt: skip

@@ -178,8 +178,8 @@ class Lock:
         self.release()
         lease = Lease(self._api, self._ttl_s)
         self.key = f"{key_requests.queue_of(self._name)}{lease.id:x}"
-        request = transactions.request((), [transactions.Put(self.key, self._value, lease.id)], ())
         try:
+            request = transactions.request((), [transactions.Put(self.key, self._value, lease.id)], ())
             self.revision = self._api.post(f"{key_requests.KV}/txn", request).as_(kv.Done).revision
         except BaseException:
             lease.revoke()
