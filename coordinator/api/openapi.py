@@ -23,6 +23,18 @@ _ABOUT_QUERY = {
     "type": "Return only roles of this type.",
     "wait": "The maximum time to wait, such as 20s.",
     "site": "Return only results for this site.",
+    "label": "Return only results whose labels meet these comma-separated conditions: `key=value`, `key!=value` or `key`.",
+    "like": "Return only results for roles that are based on these templates, given as comma-separated names or patterns.",
+    "allow_removals": "The maximum number of servers and roles that the change may remove.",
+    "all": "Include the join tokens that can no longer be used.",
+    "on": "Read the log on this server instead of the role's current server.",
+    "tail": "The number of most recent lines to return.",
+    "previous": "Return only the output of the program's previous run.",
+    "follow": "Return only complete lines, and wait for a new line if there is none.",
+    "any_kind": "Return the current rollout of any kind, instead of the most recent staged rollout.",
+    "id": "Act only if the migration in progress has this id.",
+    "offset": "The position of the first byte to return.",
+    "length": "The maximum number of bytes to return.",
     "not_converged": "Return only servers that have not converged.",
     "details": "List the servers by name in addition to the counts.",
     "before": "Return only the entries whose number is lower than this value.",
@@ -166,7 +178,7 @@ def _query_parameters(route: routes.Route) -> list[dict[str, Any]]:
         {
             "name": name,
             "in": "query",
-            "description": _ABOUT_QUERY.get(name, ""),
+            "description": _ABOUT_QUERY[name],
             "schema": _QUERY.get(name, _TEXT),
         }
         for name in route.query
