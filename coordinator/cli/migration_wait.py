@@ -16,7 +16,7 @@ from coordinator.host import contexts
 PATH = f"{api_client.CFG}/migration"
 POLL_S = 10.0
 TRY_S = 3.0  # how long a new address of the API is tried, and how soon again
-CONTINUES = "the migration continues: tiercast migration show --watch"
+CONTINUES = "the migration continues; follow it with `tiercast migration show --watch`"
 
 
 class Waited(msgspec.Struct, frozen=True):

@@ -47,7 +47,7 @@ class Waiter:
         try:
             return self._until(self._console.clock.monotonic() + timeout_s, for_window=for_window)
         except KeyboardInterrupt:
-            self._console.message("detached; the rollout continues: tiercast rollout")
+            self._console.message("detached; the rollout continues; follow it with `tiercast rollout`")
             return exits.Exit.INTERRUPTED, ""
 
     def _until(self, deadline: float, *, for_window: bool) -> tuple[exits.Exit, str]:
@@ -72,7 +72,7 @@ class Waiter:
             last = view
         if last is not None and last.hint:
             self._explain(last)
-        self._console.message("still running; the rollout continues: tiercast rollout")
+        self._console.message("still running; the rollout continues; follow it with `tiercast rollout`")
         return exits.Exit.TIMED_OUT, ""
 
     def _is_current(self, view: stages.StagesView) -> bool:

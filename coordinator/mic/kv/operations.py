@@ -255,7 +255,7 @@ def check(branches: transactions.Branches) -> None:
     size += sum(len(put.value) for put in operations if isinstance(put, commands.Put))
     if size > limits.KV_TXN_BYTES:
         raise errors.TooLargeError(
-            f"the transaction is too large: {size} bytes (limit {limits.KV_TXN_BYTES})"
+            f"the keys and values in the request are too large: {size} bytes (limit {limits.KV_TXN_BYTES})"
         )
     commands.check(commands.Txn(branches.compare, branches.success, branches.failure))
 

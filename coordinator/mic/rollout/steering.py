@@ -177,8 +177,9 @@ def _check_in_time(ctx: context.RequestContext, record: Record) -> None:
     result = f"revision {ctx.state.version.revision} is active"
     if record.awaits_confirmation:
         result = f"the servers are returning to revision {record.base.revision}"
+    cause = "it was not confirmed in time" if record.awaits_confirmation else record.reason
     raise errors.ConflictError(
-        f"too late: revision {revision} was reverted because it was not confirmed in time, and {result}",
+        f"too late: revision {revision} was reverted{cause and f' ({cause})'}, and {result}",
         hint=f"to apply the revision again, run `tiercast apply {revision}`",
     )
 

@@ -258,7 +258,10 @@ def _decode(member: Member, path: str, status: int, data: bytearray, answer: typ
             refusal = _REFUSAL.decode(data)
     except msgspec.MsgspecError:
         code = _UNIMPLEMENTED if status == _NO_SUCH_PATH else _UNKNOWN
-        refusal = messages.Refusal(code, f"the endpoint does not serve etcd's JSON API (HTTP {status})")
+        text = f"the endpoint does not serve etcd's JSON API (HTTP {status})"
+        if status == 400 and b"CommonName" in data:
+            text = "etcd's JSON API does not accept a client certificate that has a Common Name"
+        refusal = messages.Refusal(code, text)
     raise RefusedError(refusal, member.endpoint, path)
 
 

@@ -99,7 +99,7 @@ def test_who_is_away_is_told_apart_from_what_takes_long(driven: terminal.Termina
     driven.system.answers[Verb.MIGRATION] = fake_mic_migration.WAITING
     done = driven.run("migration", "show", "--watch", "--timeout", "3s")
     assert done.exit == 7
-    assert "the migration continues: tiercast migration show --watch" in done.talk
+    assert "the migration continues; follow it with `tiercast migration show --watch`" in done.talk
 
 
 def test_a_log_has_one_line_for_each_state_however_long_it_lasts(driven: terminal.Terminal) -> None:

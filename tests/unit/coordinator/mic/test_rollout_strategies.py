@@ -114,6 +114,13 @@ async def test_a_pilot_whose_line_drops_delays_the_rollout_until_it_returns(chai
     assert (chain.versions(), chain.record.state) == (NEW, "done")
 
 
+async def test_a_confirmation_after_an_abort_names_the_abort(chain):
+    await started(chain, document("v2"), 4, confirm_s=600.0)
+    await chain.steer("abort")
+    code, problem = await chain.ask(Verb.CONFIRM, stages.Confirm())
+    assert (code, "aborted by" in problem["detail"]) == ("conflict", True)
+
+
 async def test_skip_ends_a_wait(chain):
     await started(chain, document("v2"), 20, stages=("1", "rest"), stage_s=3600.0)
     assert (await chain.steer("skip"))[0] == ""
