@@ -92,15 +92,15 @@ def document() -> dict[str, Any]:
     paths: dict[str, dict[str, Any]] = {}
     for route in routes.ROUTES:
         paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, known)
-    good = {"200": {"description": "The request succeeded."}}
+    success = {"200": {"description": "The request succeeded."}}
     for path, summary in routes.OPEN.items():
-        paths[path] = {"get": {"summary": summary, "security": [], "responses": good}}
+        paths[path] = {"get": {"summary": summary, "security": [], "responses": success}}
     for (method, path), page in routes.PAGES.items():
         paths.setdefault(path, {})[method.lower()] = {
             "summary": page.summary,
             "x-tiercast-permission": page.permission.value,
             "parameters": _path_parameters(path),
-            "responses": {str(page.success): good["200"], **_problems(page.problems, known)},
+            "responses": {str(page.success): success["200"], **_problems(page.problems, known)},
         }
     return {
         "openapi": "3.1.0",
@@ -120,8 +120,8 @@ def _public_name(name: str) -> str:
     If two classes share a name, msgspec prefixes each with its module path. This function shortens such a name: for
     example, `coordinator.apitypes.kv.Done` becomes `KvDone`.
     """
-    *modules, own = name.split(".")
-    return "".join(word.title() for word in modules[-1].split("_")) + own if modules else own
+    *modules, class_name = name.split(".")
+    return "".join(word.title() for word in modules[-1].split("_")) + class_name if modules else class_name
 
 
 def _component(name: str, schema: dict[str, Any]) -> dict[str, Any]:
@@ -186,10 +186,10 @@ def _query_parameters(route: routes.Route) -> list[dict[str, Any]]:
 
 
 def _header_parameters(route: routes.Route) -> list[dict[str, Any]]:
-    wanted = ["Idempotency-Key"] if route.mutates else []
-    wanted += ["If-Match"] if "precondition" in route.codes else []
-    wanted += ["Last-Event-ID"] if route.streams else []
-    return [{"name": name, "in": "header", **_HEADERS[name]} for name in wanted]
+    header_names = ["Idempotency-Key"] if route.mutates else []
+    header_names += ["If-Match"] if "precondition" in route.codes else []
+    header_names += ["Last-Event-ID"] if route.streams else []
+    return [{"name": name, "in": "header", **_HEADERS[name]} for name in header_names]
 
 
 def _content(route: routes.Route, takes: dict[str, Any]) -> dict[str, Any]:
@@ -201,20 +201,20 @@ def _content(route: routes.Route, takes: dict[str, Any]) -> dict[str, Any]:
 
 def _responses(route: routes.Route, known: _Known) -> dict[str, Any]:
     kind = "text/event-stream" if route.streams else "application/json"
-    good = {"description": "The request succeeded.", "content": {kind: {"schema": known[route.answer]}}}
+    success = {"description": "The request succeeded.", "content": {kind: {"schema": known[route.answer]}}}
     if route.cached:
-        good["headers"] = {"Tiercast-As-Of": _AS_OF}
-    responses: dict[str, Any] = {str(route.success): good}
+        success["headers"] = {"Tiercast-As-Of": _AS_OF}
+    responses: dict[str, Any] = {str(route.success): success}
     if route.success == 202:
         responses["200"] = {
-            **good,
+            **success,
             "description": "The request was a dry run, or there was nothing to change.",
         }
     return {**responses, **_problems(route.problems, known)}
 
 
 def _problems(problem_codes: Iterable[str], known: _Known) -> dict[str, Any]:
-    """Return the error responses for these problem codes, by HTTP status."""
+    """Return the OpenAPI descriptions of the error responses for the given error codes, grouped by HTTP status."""
     problem = {problems.MEDIA_TYPE: {"schema": known[problems.Document]}}
     codes: dict[int, list[str]] = {}
     for code in problem_codes:

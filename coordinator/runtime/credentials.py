@@ -63,16 +63,16 @@ async def follow(
     """
     seen: object = None
     while True:
-        marks = await anyio.to_thread.run_sync(_file_stamps, layout)
-        if marks != seen:
+        stamps = await anyio.to_thread.run_sync(_file_stamps, layout)
+        if stamps != seen:
             with contextlib.suppress(
                 OSError, errors.TiercastError
             ):  # the files are being written: read again at the next poll
                 current = await anyio.to_thread.run_sync(read, layout)
-                seen = marks
+                seen = stamps
                 if here.own.identity != current.identity:
-                    returned = here.own.expired or here.own.identity.ca_pem != current.identity.ca_pem
-                    current = msgspec.structs.replace(current, returned=returned)
+                    must_reconnect = here.own.expired or here.own.identity.ca_pem != current.identity.ca_pem
+                    current = msgspec.structs.replace(current, returned=must_reconnect)
                     here.own.renew(current.identity)
                 here.own.trust(current.trust.content.roots, current.trust.content.revoked)
                 on_change(current)
@@ -80,15 +80,15 @@ async def follow(
 
 
 def _file_stamps(layout: settings.Layout) -> object:
-    places = (layout.root / authority.CURRENT_FILE, layout.ledger / ledger.HEAD)
+    paths = (layout.root / authority.CURRENT_FILE, layout.ledger / ledger.HEAD)
     result: list[tuple[int, int, int] | None] = []
-    for place in places:
+    for path in paths:
         try:
-            facts = place.stat()
+            stat = path.stat()
         except OSError:
             result.append(None)
         else:
-            result.append((facts.st_ino, facts.st_mtime_ns, facts.st_size))
+            result.append((stat.st_ino, stat.st_mtime_ns, stat.st_size))
     return result
 
 
@@ -109,11 +109,12 @@ def read(layout: settings.Layout) -> Papers:
 
 
 def pass_on(link: mic_client.Upstream, held: Papers) -> None:
-    """Give the server's current trust bundle and membership record (`held`) to a role's connection to the
-    coordinator.
+    """Pass the server's current trust bundle and membership record (`held`) to `link`, a role's client for the
+    coordinator. If the server's previous certificate had expired or came from an older CA, also make the client
+    reconnect.
 
-    Some roles do not receive these objects from their parent, and could not otherwise verify the coordinator after
-    a key rotation.
+    Some roles receive no trust bundle over their own connection. Without this call, such a role could not verify
+    the coordinator after a key rotation.
     """
     link.learn(tuple(raw for raw in (held.trust.raw, held.admission) if raw))
     if held.returned:
@@ -152,8 +153,8 @@ async def newest(
 
 
 async def pin(here: server_state.Home, store: port.Store) -> None:
-    """Keep the expected public key of each store member up to date, until cancelled. The key comes from the
-    membership record of the member's server.
+    """Periodically reload the public key that each store member must present when it connects, until cancelled.
+    Each key comes from the membership record of the server on which the member runs.
     """
     while True:
         with contextlib.suppress(errors.TiercastError):  # no quorum, or no admission yet: tried again
@@ -180,9 +181,9 @@ async def rotated(
         return rotate_keys.progress(ctx)
     seats = [membership.seat(member.member) for member in (await store.status()).members]
     members = [seat.server for seat in seats if seat is not None]
-    live = state_membership.by_name(ctx.state.content)
-    placed = (parent.server for parent in topology.services(ctx.state.expanded, core_params.MIC))
-    members += [live[name].server_id for name in placed if name in live]
+    admissions = state_membership.by_name(ctx.state.content)
+    coordinator_names = (parent.server for parent in topology.services(ctx.state.expanded, core_params.MIC))
+    members += [admissions[name].server_id for name in coordinator_names if name in admissions]
     publics = await rotate_keys.publics(ctx, members, certificates.public_pem(identity.key_pem))
     act = rotate_keys.rotate_ca if what == "rotate-ca" else rotate_keys.rotate_keys
     await act(ctx, publics, caller)

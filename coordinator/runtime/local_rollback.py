@@ -22,7 +22,7 @@ VERB = "server.rollback"
 
 
 class Undone(msgspec.Struct, frozen=True):
-    """The result of the rollback, or of its dry run."""
+    """The result of `tiercast server rollback --local`, or of its dry run."""
 
     applied: base.Applied
     to: int

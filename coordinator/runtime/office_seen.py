@@ -1,4 +1,4 @@
-"""Records the last time at which this machine knew that one of the coordinators was the leader.
+"""Records when this machine last knew the cluster to have an active coordinator (a leader).
 
 A new leader uses the recorded time to calculate how long a server has been offline. The active coordinator and the
 standbys all store the time as the modification time of an empty file, so that the value survives a restart.
@@ -15,8 +15,8 @@ from coordinator import effects, limits
 NAME = "office-seen"
 NOTED_S = 5.0  # how often the file is touched; it is not made durable
 HELD_S = 2 * limits.LEASE_TTL_S
-"""How long this machine must observe that the leader lease is held before it concludes that the leader was alive.
-The lease of a dead leader would have expired within this time.
+"""How long the leader lease must be seen to be held before this machine concludes that the leader was alive. The
+lease of a dead leader would have expired within this time.
 """
 
 
@@ -29,7 +29,9 @@ class OfficeSeen:
         self._held: float | None = None
         self._noted = -NOTED_S
         self.until = 0.0
-        """The recorded wall-clock time, or 0 if none is known."""
+        """The last wall-clock time at which a coordinator was known to be the leader, or 0 if there is no such
+        time.
+        """
         with contextlib.suppress(OSError):
             self.until = path.stat().st_mtime
 

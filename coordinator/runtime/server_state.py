@@ -57,7 +57,7 @@ class Untouched:
 
 
 class Home(msgspec.Struct, frozen=True):
-    """The identity, trust and accepted configuration of a server."""
+    """The local state of a server: its identity, its trust bundle and the configuration that it has accepted."""
 
     root: disk.DirectoryDisk
     identity: authority.Identity
@@ -115,13 +115,13 @@ def _load_accepted(
     admission = root.read(authority.ADMISSION_FILE)
     if admission is not None:
         stored[mirror.ADMISSION_PREFIX + identity.server_id] = admission
-    book = ledger.Ledger(Untouched(disk.DirectoryDisk(layout.ledger)))
+    cache = ledger.Ledger(Untouched(disk.DirectoryDisk(layout.ledger)))
     try:
-        content = mirror.from_ledger({**stored, **book.load().objects}, keyring)
+        content = mirror.from_ledger({**stored, **cache.load().objects}, keyring)
     except errors.SignatureError as problem:
         _LOG.warning("the server's configuration cache failed verification", reason=problem.message)
         content = mirror.from_ledger(stored, keyring)
-    body = None if content.target is None else book.body(content.digest)
+    body = None if content.target is None else cache.body(content.digest)
     if body is None or content.record is None:
         return msgspec.structs.replace(content, target=None, record=None), None
     return content, body
@@ -138,10 +138,10 @@ def coordinators(home: Home, body: bytes) -> tuple[events.Parent, ...]:
         if result:
             return tuple(events.Parent(parent.server, parent.address, parent.port) for parent in result)
     own = home.content.admissions.get(home.identity.server_id)
-    seats = () if own is None else own.content.parents
+    parents = () if own is None else own.content.parents
     return tuple(
         events.Parent(parent_address.server, parent_address.address, parent_address.port)
-        for parent_address in seats
+        for parent_address in parents
     )
 
 
@@ -159,13 +159,14 @@ def shelf_of(digest: names.Digest, body: bytes | None) -> encoding.BodyCache:
 
 
 def farewell(below: publisher.Publisher, reason: str) -> tuple[publisher.Output, ...]:
-    """Return the actions that send a `Bye` message to every downstream peer of the publisher `below` and close the
-    peer's connection. The publisher's other actions, which concern acknowledgements, are left out.
+    """Return the actions that disconnect all clients of the configuration publisher `below`. Each client first
+    receives a `Bye` message with the `reason`. The result omits the publisher's actions that concern
+    acknowledgements.
     """
     return tuple(
-        close
-        for close in below.say_bye(reason, RETRY_AFTER_S)
-        if isinstance(close, events.Send | events.Close)
+        action
+        for action in below.say_bye(reason, RETRY_AFTER_S)
+        if isinstance(action, events.Send | events.Close)
     )
 
 

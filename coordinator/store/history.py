@@ -32,7 +32,9 @@ class _Block:
 
     def __init__(self, revision: int, before: tree.Tree[port.KeyValue]) -> None:
         self.revision = revision
-        """The revision just before the block's first change. `before` has the keys at that revision."""
+        """The store's revision just before the block's first change. The attribute `before` holds the keys as of
+        that revision.
+        """
         self.before = before
         self.changes: list[Events] = []
         self.keys: tuple[bytes, ...] = ()
@@ -69,8 +71,8 @@ class History:
         self._compacted = state.compacted
         self._size_bytes = 0
         self._last = (state.revision, state.keys)
-        """The result of the last read, which is cached because the next read usually asks for the following
-        revision.
+        """The last revision that was rebuilt, and its keys. They are cached because the next read usually asks for
+        the following revision.
         """
 
     @property
@@ -129,15 +131,15 @@ class History:
                     yield result
 
     def _place(self, revision: int) -> int:
-        """Return the index of the block that contains the change after `revision`."""
+        """Return the index of the history block that contains the first change made after `revision`."""
         return max(bisect_right(self._blocks, revision, key=lambda block: block.revision) - 1, 0)
 
     def _over(self, now: float) -> bool:
         first = self._blocks[0]
-        many = self._revision - self._blocks[1].revision >= limits.STORE_HISTORY_REVISIONS
+        has_enough_revisions = self._revision - self._blocks[1].revision >= limits.STORE_HISTORY_REVISIONS
         return (
             self._size_bytes > limits.STORE_HISTORY_BYTES
-            or (many and now - first.newest_s > limits.STORE_HISTORY_S)
+            or (has_enough_revisions and now - first.newest_s > limits.STORE_HISTORY_S)
             or self._blocks[1].revision < self._compacted
         )
 

@@ -32,8 +32,8 @@ class Seat(msgspec.Struct, frozen=True):
 
 
 def seat(member: str) -> Seat | None:
-    """Parse a store member's id. Return None if the id does not include a server, which is the case for the only
-    member of a store that was never handed over.
+    """Split a store member's id into its token, server and address. Return None if the id lacks those parts. A
+    store that has always had a single member uses such a short id.
     """
     parts = member.split("/")
     return Seat(parts[0], names.ServerId(parts[1]), parts[2]) if len(parts) == 3 else None

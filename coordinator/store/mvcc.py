@@ -48,7 +48,9 @@ class Session(msgspec.Struct, frozen=True, array_like=True):
 
 
 class State(msgspec.Struct, frozen=True):
-    """The state after the applied part of the log."""
+    """The immutable content of the store (keys, leases and sessions) that results from the log entries applied so
+    far.
+    """
 
     revision: int = 0
     compacted: int = 0
@@ -207,7 +209,7 @@ def _recorded_result(state: State, request: commands.RequestId | None) -> Result
     if session is None:
         return Rejected(
             "session_unknown",
-            "the outcome of the request is unknown, because the store no longer remembers this session",
+            "the outcome of the request is unknown, because the store has discarded the client's session",
         )
     position = _place(session.outcomes, request.number)
     if position < len(session.outcomes) and session.outcomes[position].number == request.number:
@@ -289,7 +291,7 @@ def _refusal(state: State, operations: Iterable[commands.Operation]) -> Rejected
     for operation in operations:
         if isinstance(operation, commands.Put):
             if operation.key in puts:
-                return Rejected("duplicate_key", "a transaction must not change the same key twice")
+                return Rejected("duplicate_key", "the transaction changes the same key more than once")
             puts.add(operation.key)
             if operation.lease and state.leases.get(id_key(operation.lease)) is None:
                 return Rejected("lease_gone", "the lease does not exist or has expired")
@@ -297,14 +299,14 @@ def _refusal(state: State, operations: Iterable[commands.Operation]) -> Rejected
             deletes.append(operation)
     for delete in deletes:
         if not delete.end and delete.key in puts:
-            return Rejected("duplicate_key", "a transaction must not change the same key twice")
+            return Rejected("duplicate_key", "the transaction changes the same key more than once")
         if delete.end and any(delete.key <= key < delete.end for key in puts):
-            return Rejected("duplicate_key", "a transaction must not change the same key twice")
+            return Rejected("duplicate_key", "the transaction changes the same key more than once")
     return None
 
 
 OVERRULED: Final = Rejected(
-    "overruled", "the lease was not changed, because the conditions of this command no longer hold"
+    "overruled", "the lease was not changed, because a precondition of the request is no longer true"
 )
 
 
@@ -348,7 +350,7 @@ def _end_lease(state: State, command: commands.LeaseExpire | commands.LeaseRevok
     if lease is None:
         return state, Rejected("lease_gone", "the lease does not exist or has expired")
     if isinstance(command, commands.LeaseExpire) and command.keepalives != lease.keepalives:
-        return state, Rejected("lease_alive", "the lease was not expired, because it had just been renewed")
+        return state, Rejected("lease_alive", "cannot expire the lease, because it has just been renewed")
     draft = _Draft(state)
     for _place, name in state.attached.pairs(key, commands.prefix_end(key)):
         item = state.keys.get(name)
@@ -362,7 +364,8 @@ def _compact(state: State, command: commands.Compact) -> tuple[State, Result]:
     if not state.compacted < command.revision <= state.revision:
         return state, Rejected(
             "compacted",
-            f"the revision to compact must be above {state.compacted} and at most {state.revision}",
+            f"cannot compact the store at revision {command.revision}: the revision must be above "
+            f"{state.compacted} and at most {state.revision}",
         )
     return msgspec.structs.replace(state, compacted=command.revision), Applied()
 

@@ -153,7 +153,7 @@ class Lineage(Protocol):
 
     @property
     def revision(self) -> int:
-        """Return a number that increases with the writes known to this member."""
+        """Return a counter that increases as this member learns of new writes to the store."""
         ...
 
     def point(self) -> Point | None:
@@ -164,7 +164,8 @@ class Lineage(Protocol):
 
     async def lost(self, seen: Iterable[Point] = ()) -> tuple[str, ...]:
         """Check whether the store has lost acknowledged writes, and return a message for each proven loss. The
-        check uses the members' logs and the positions `seen`, which servers have recorded.
+        store's history is compared with the other members' logs and with `seen`, the history positions that servers
+        have recorded earlier.
 
         Raises `NoQuorumError` if a suspected loss cannot be confirmed or ruled out.
         """
@@ -173,7 +174,9 @@ class Lineage(Protocol):
 
 @runtime_checkable
 class Replicated(Protocol):
-    """The interface of a store that has a member in this process. None of its methods waits for another member."""
+    """The additional interface of a store that runs one of its Raft members in this process. The methods use only
+    local state, and never wait for another member.
+    """
 
     @property
     def revision(self) -> int:
@@ -186,7 +189,9 @@ class Replicated(Protocol):
         ...
 
     def local(self, key: bytes) -> KeyValue | None:
-        """Read a key from this member's own state. The value is at least as new as the last completed read."""
+        """Read a key from this member's own state, without checking with the leader. The value may be stale, but is
+        never older than the last linearizable read that this member has completed.
+        """
         ...
 
     def has_failed(self, server: names.ServerId) -> bool:
@@ -223,11 +228,9 @@ class StoreStatus(msgspec.Struct, frozen=True):
     open the store.
     """
     next_level: int = 0
-    """The highest level that all members support. If that level is unknown, the field equals `level`."""
+    """The highest feature level that all members support. If that level is unknown, the field equals `level`."""
     hidden: str = ""
-    """The reason why the backend does not report its size, log and leader. It is empty if the backend reports
-    them.
-    """
+    """Why the backend does not report its size, log and leader, or an empty string if the backend reports them."""
 
 
 class Store(Protocol):

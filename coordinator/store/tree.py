@@ -123,8 +123,8 @@ def _first(node: _Node[V]) -> bytes:
 
 
 def _put(node: _Node[V], key: bytes, value: V) -> tuple[int, tuple[_Node[V], ...]]:
-    """Put the key into a copy of the node. Return whether the key is new, and the one or two nodes that replace
-    the node.
+    """Set a key in a copy of the subtree `node`. Return the number of keys added (0 or 1), and the nodes that
+    replace `node`. There are two such nodes if the copy had to be split, and one otherwise.
     """
     if isinstance(node, _Leaf):
         return _put_leaf(node, key, value)

@@ -33,7 +33,9 @@ class Watcher:
         self._events: list[port.Event] = []
         self._size_bytes = 0
         self._behind = 0
-        """The first revision that did not fit into the queue; later ones are read from the history."""
+        """The first revision that did not fit into the queue, or 0. The changes from that revision on are read from
+        the change history.
+        """
         self._reset = False
 
     @property
@@ -121,10 +123,10 @@ class Hub:
 
     def close(self, watcher: Watcher) -> None:
         """Forget the watcher; closing it twice has no effect."""
-        same = self._watchers.get(watcher.prefix, [])
-        if watcher in same:
-            same.remove(watcher)
-        if not same:
+        prefix_watchers = self._watchers.get(watcher.prefix, [])
+        if watcher in prefix_watchers:
+            prefix_watchers.remove(watcher)
+        if not prefix_watchers:
             self._watchers.pop(watcher.prefix, None)
             self._measure()
 
@@ -149,7 +151,7 @@ class Hub:
         current keys of its prefix.
         """
         self.history = history.History(state)
-        watchers = [watcher for same in self._watchers.values() for watcher in same]
+        watchers = [watcher for prefix_watchers in self._watchers.values() for watcher in prefix_watchers]
         for watcher in watchers:
             watcher.overflow()
         return watchers

@@ -62,18 +62,18 @@ async def defragment(call: service.Call) -> Any:
 async def member_list(call: service.Call) -> Any:
     """List every coordinator with the address of its `etcd_port`. Clients use these addresses as their endpoints."""
     ctx = call.ctx
-    known = membership.by_name(ctx.state.content)
+    admissions = membership.by_name(ctx.state.content)
     members = []
-    for placed in topology.instances(ctx.state.expanded, core_params.MIC):
-        assert placed.server is not None, "instances are placed"
-        admission = known.get(placed.server)
-        port = placed.params.get("etcd_port")
+    for instance in topology.instances(ctx.state.expanded, core_params.MIC):
+        assert instance.server is not None, "instances are placed"
+        admission = admissions.get(instance.server)
+        port = instance.params.get("etcd_port")
         members.append(
             rpc_pb2.Member(
-                ID=service.number(placed.server if admission is None else admission.server_id),
-                name=placed.server,
-                peerURLs=[f"https://{endpoints.Endpoint(placed.address, limits.PORT_RAFT)}"],
-                clientURLs=[f"https://{endpoints.Endpoint(placed.address, port)}"] if port else [],
+                ID=service.number(instance.server if admission is None else admission.server_id),
+                name=instance.server,
+                peerURLs=[f"https://{endpoints.Endpoint(instance.address, limits.PORT_RAFT)}"],
+                clientURLs=[f"https://{endpoints.Endpoint(instance.address, port)}"] if port else [],
             )
         )
     header = await service.header(ctx, rpc_pb2.ResponseHeader)
@@ -89,10 +89,10 @@ async def authenticate(call: service.Call) -> Any:
     """
     ctx, request = call.ctx, call.request
     try:
-        person = await accounts.authenticate(ctx.store, request.password, ctx.clock.wall(), ctx.fallback)
+        account = await accounts.authenticate(ctx.store, request.password, ctx.clock.wall(), ctx.fallback)
     except errors.UnauthenticatedError as error:
         raise refusals.refused(grpc.StatusCode.INVALID_ARGUMENT, refusals.LOGIN_FAILED) from error
-    if request.name not in {person.name, person.called(ctx.master_domain)}:
+    if request.name not in {account.name, account.called(ctx.master_domain)}:
         raise refusals.refused(grpc.StatusCode.INVALID_ARGUMENT, refusals.LOGIN_FAILED)
     header = await service.header(ctx, rpc_pb2.ResponseHeader)
     return rpc_pb2.AuthenticateResponse(header=header, token=request.password)

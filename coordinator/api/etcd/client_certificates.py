@@ -32,8 +32,8 @@ class ClientCertificates:
         self._at = ctx
         self._parsed: dict[bytes, peers.PeerIdentity | peers.ProgramIdentity] = {}
         self._accepted: tuple[object, object] = None, None
-        """A cache of the last successful check: the server that was accepted, and the immutable membership
-        records that it was checked against.
+        """The server identity and the (immutable) membership records of the last successful check. A check with the
+        same two objects is skipped.
         """
 
     async def token_id(self, context: Any) -> str:
@@ -79,11 +79,11 @@ class ClientCertificates:
         content, server = self._at.state.content, identity.server_id
         if self._accepted[0] is identity and self._accepted[1] is content:
             return
-        membership = content.admissions.get(server)
-        is_member = membership is not None and membership.content.state is not objects.AdmissionState.EXPELLED
-        if membership is None or not is_member or server in content.trust.content.revoked:
+        admission = content.admissions.get(server)
+        is_member = admission is not None and admission.content.state is not objects.AdmissionState.EXPELLED
+        if admission is None or not is_member or server in content.trust.content.revoked:
             raise errors.NotAllowedError(f"server {server} is not a member of this system")
-        if not membership.content.names_key(identity.key):
+        if not admission.content.names_key(identity.key):
             raise errors.NotAllowedError(
                 f"the client certificate's key does not match the membership record of server {server}"
             )
@@ -121,7 +121,7 @@ def identified(
 
 @functools.lru_cache(maxsize=4)
 def _issuers(roots: tuple[bytes, ...]) -> frozenset[str]:
-    """Return the IDs of the trusted CAs. The set is always complete, because the coordinator issues every
-    certificate itself and therefore knows every CA.
+    """Return the IDs of the trusted CAs, given their certificates (`roots`). No valid CA can be missing, because
+    the coordinator issues every certificate itself.
     """
     return frozenset(certificates.authority_id(root) for root in roots)

@@ -105,8 +105,8 @@ def _changes(operations: Sequence[Any]) -> tuple[set[bytes], list[spans.Span]]:
     return puts, deleted
 
 
-def _reject_duplicates(fresh: set[bytes], puts: set[bytes], deleted: Sequence[spans.Span]) -> None:
-    if fresh & puts or any(span.has(key) for key in fresh for span in deleted):
+def _reject_duplicates(new_puts: set[bytes], puts: set[bytes], deleted: Sequence[spans.Span]) -> None:
+    if new_puts & puts or any(span.has(key) for key in new_puts for span in deleted):
         raise refusals.refused(_INVALID, refusals.DUPLICATE)
 
 

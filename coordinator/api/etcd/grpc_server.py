@@ -44,7 +44,7 @@ _ZLIB_FORMATS: Final = {b"gzip": 16 + zlib.MAX_WBITS, b"deflate": zlib.MAX_WBITS
 
 
 class Method(msgspec.Struct, frozen=True):
-    """One gRPC method."""
+    """The description of one gRPC method: how to decode, authorize and handle its requests."""
 
     parse: Callable[[bytes], Any]
     """Decodes a request message."""

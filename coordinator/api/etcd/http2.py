@@ -71,7 +71,7 @@ class Stream:
         self.number = number
         self.headers = headers
         self.received = bytearray()
-        """The request's data. The reader removes what it has processed."""
+        """The request data that has been received but not processed yet."""
         self.ended = False
         """Whether the client has sent the whole request."""
         self.unsent = bytearray()
@@ -265,9 +265,9 @@ class Connection:
         if number > self._last_stream:
             _require(number % 2 == 1)
             self._last_stream = number
-            opened = self._streams[number] = Stream(number, headers, self._initial_window)
-            opened.ended = bool(flags & END_STREAM)
-            self._events.opened(opened)
+            new_stream = self._streams[number] = Stream(number, headers, self._initial_window)
+            new_stream.ended = bool(flags & END_STREAM)
+            self._events.opened(new_stream)
         elif (stream := self._stream(number)) is not None:
             _require(bool(flags & END_STREAM))
             stream.ended = True

@@ -149,13 +149,13 @@ class _Call:
 
     async def end_with_error(self, refused: _RefusedError) -> web.StreamResponse:
         """Send an error as the last message of a streaming JSON response."""
-        report = {
+        error_body = {
             "grpc_code": refused.code,
             "http_code": refused.http.value,
             "message": refused.message,
             "http_status": refused.http.phrase,
         }
-        line = msgspec.json.encode({"error": report}) + b"\n"
+        line = msgspec.json.encode({"error": error_body}) + b"\n"
         if self.begun is None:
             return web.Response(body=line, status=refused.http, content_type=JSON)
         await self._write_line(line)
@@ -177,18 +177,18 @@ def application(served: service.Service, rows: tuple[service.Row, ...]) -> web.A
         for path, method in PATHS.items():
             respond = functools.partial(gateway.respond, method)
             app.router.add_post(prefix + path, respond, expect_handler=_defer_continue)
-    for path, answer in (
+    for path, handler in (
         ("/version", monitoring.version),
         ("/health", monitoring.health),
         ("/metrics", monitoring.metrics),
     ):
-        app.router.add_get(path, functools.partial(gateway.answer_get, answer))
+        app.router.add_get(path, functools.partial(gateway.answer_get, handler))
     app.on_response_prepare.append(_set_server_header)
     return app
 
 
 class _Gateway:
-    """Translates between HTTP and the handlers of gRPC."""
+    """Serves etcd's JSON API by passing each HTTP request to the corresponding gRPC handler."""
 
     def __init__(self, served: service.Service, rows: dict[str, service.Row]) -> None:
         self._served = served
@@ -205,14 +205,14 @@ class _Gateway:
         try:
             return await handler(request)
         except web.HTTPException as refused:
-            report = f"tiercast: {refused.reason.lower()}: {request.method[:20]} {request.path[:100]}"
+            message = f"tiercast: {refused.reason.lower()}: {request.method[:20]} {request.path[:100]}"
             code = _CODE.UNIMPLEMENTED if refused.status in {404, 405} else _CODE.INVALID_ARGUMENT
-            return _refusal(refused.status, code.value[0], report)
+            return _refusal(refused.status, code.value[0], message)
         except _RefusedError as refused:
             return _refusal(refused.http, refused.code, refused.message)
         except errors.TiercastError as error:
-            answer = _RefusedError(*refusals.status_and_message(error))
-            return _refusal(answer.http, answer.code, answer.message)
+            refusal = _RefusedError(*refusals.status_and_message(error))
+            return _refusal(refusal.http, refusal.code, refusal.message)
         except Exception:  # noqa: BLE001 the handler has written it into the log; never a stack trace to a client
             return _refusal(500, _CODE.UNKNOWN.value[0], "tiercast: an unexpected error occurred")
 
@@ -260,11 +260,11 @@ async def _encode(answer: Any) -> bytes:
 
 async def _requests(row: service.Row, request: web.Request) -> AsyncIterator[Any]:
     """Yield each request of a stream as soon as it has arrived."""
-    split = json_messages.Requests(row.takes)
+    splitter = json_messages.Requests(row.takes)
     async for chunk in request.content.iter_any():
-        for item in split.feed(chunk):
+        for item in splitter.feed(chunk):
             yield item
-    for item in split.feed(b"", end=True):
+    for item in splitter.feed(b"", end=True):
         yield item
 
 

@@ -72,12 +72,12 @@ class Requests:
         self._take(data)
         while self._rest:
             try:
-                result, place = json.JSONDecoder().raw_decode(self._rest)
+                result, position = json.JSONDecoder().raw_decode(self._rest)
             except (ValueError, RecursionError):
                 if end or len(self._rest) > STREAMED_BYTES:
                     raise UnreadableError("the request body is not a sequence of JSON objects") from None
                 return
-            self._rest = self._rest[place:].lstrip(_BLANK)
+            self._rest = self._rest[position:].lstrip(_BLANK)
             yield message(result, self._make)
 
     def _take(self, data: bytes) -> None:

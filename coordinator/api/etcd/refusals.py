@@ -75,14 +75,14 @@ def status_and_message(error: errors.TiercastError) -> tuple[grpc.StatusCode, st
     """
     if isinstance(error, EtcdError):
         return error.status, error.message
-    status, sentence = _BY_CODE.get(error.code, (_CODE.INVALID_ARGUMENT, ""))
-    return status, sentence or f"tiercast: {error.message}"
+    status, etcd_message = _BY_CODE.get(error.code, (_CODE.INVALID_ARGUMENT, ""))
+    return status, etcd_message or f"tiercast: {error.message}"
 
 
 def reason(error: errors.TiercastError) -> str:
     """Format an error as the `cancel_reason` of a watch. Authentication and permission errors use etcd's exact
     format, because clients read the reason to decide whether to log in again.
     """
-    status, sentence = status_and_message(error)
+    status, message = status_and_message(error)
     name = {_CODE.UNAUTHENTICATED: "Unauthenticated", _CODE.PERMISSION_DENIED: "PermissionDenied"}.get(status)
-    return sentence if name is None else f"rpc error: code = {name} desc = {sentence}"
+    return message if name is None else f"rpc error: code = {name} desc = {message}"

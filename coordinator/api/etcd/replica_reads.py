@@ -29,7 +29,9 @@ def _stored(entry: hash_tree.Entry) -> port.KeyValue:
 
 
 class Reads:
-    """Answers read requests from a relay's copy of the published keys, including reads of recent revisions."""
+    """Answers etcd read requests on a site relay, from the relay's copy of the keys that are published to the site.
+    Clients can read the current revision or a recent one.
+    """
 
     def __init__(self, copy: replica.Replica, cluster_id: int, member_id: int) -> None:
         self.copy = copy

@@ -25,8 +25,8 @@ from coordinator.trust import tokens
 TOKEN = "token"  # noqa: S105 the name of the metadata in which etcd's clients show it
 AUTHENTICATE = "Authenticate"
 LEAST = base.Verb.KV_USAGE
-"""The permission that is required of a caller without a client certificate, for the methods that a caller with a
-certificate may use without a token.
+"""The permission that is checked for methods that have no permission of their own. The check applies only if the
+port does not require client certificates, because a valid certificate is otherwise enough for those methods.
 """
 _LOG = logs.Log("etcd_api")
 
@@ -69,7 +69,9 @@ class Service:
         """Create the service. If `certificates` is false, a token alone authenticates the caller."""
         self._mic = served
         self._verified: dict[Hashable, float] = {}
-        """When the credentials of a stream were last verified, so that streams with equal credentials share the check."""
+        """The time at which each set of credentials was last verified. Streams with the same credentials share one
+        check.
+        """
         self.certificates = client_certificates.ClientCertificates(served.ctx, required=certificates)
 
     def grpc_methods(self, rows: tuple[Row, ...]) -> dict[str, grpc_server.Method]:
@@ -223,9 +225,9 @@ def _token(context: Any) -> str:
     return ""
 
 
-def _first(several: BaseExceptionGroup[BaseException]) -> BaseException:
+def _first(group: BaseExceptionGroup[BaseException]) -> BaseException:
     """Return the first error in nested exception groups."""
-    error: BaseException = several
+    error: BaseException = group
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     return error

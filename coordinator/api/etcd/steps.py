@@ -25,7 +25,7 @@ class Answered(msgspec.Struct, frozen=True):
 class Step(msgspec.Struct, frozen=True):
     operations: tuple[commands.Operation, ...]
     reply: Callable[[Answered], Any]
-    """Builds etcd's `ResponseOp`."""
+    """Builds etcd's response to the operation (`ResponseOp`) from the store's results."""
 
 
 async def made(item: Any, view: snapshot.Snapshot | None) -> Step:
@@ -58,10 +58,10 @@ async def _put(request: Any, view: snapshot.Snapshot | None) -> Step:
 
     def reply(answered: Answered) -> Any:
         before = items(answered.responses[0]) if request.prev_kv else ()
-        report = rpc_pb2.PutResponse(
+        response = rpc_pb2.PutResponse(
             header=header(answered), prev_kv=ranges.pair(before[0]) if before else None
         )
-        return rpc_pb2.ResponseOp(response_put=report)
+        return rpc_pb2.ResponseOp(response_put=response)
 
     return Step((commands.read(wanted.start), command) if request.prev_kv else (command,), reply)
 
@@ -74,10 +74,10 @@ def _delete(request: Any) -> Step:
         deletion = answered.responses[-1] if answered.responses else port.Deleted(0)
         assert isinstance(deletion, port.Deleted)
         before = items(answered.responses[0]) if reads and answered.responses else ()
-        report = rpc_pb2.DeleteRangeResponse(
+        response = rpc_pb2.DeleteRangeResponse(
             header=header(answered), deleted=deletion.count, prev_kvs=map(ranges.pair, before)
         )
-        return rpc_pb2.ResponseOp(response_delete_range=report)
+        return rpc_pb2.ResponseOp(response_delete_range=response)
 
     if spans.empty(wanted):
         return Step((), reply)
@@ -99,9 +99,9 @@ async def _range(request: Any, view: snapshot.Snapshot | None) -> Step:
 
 
 def _ranged(items: Sequence[port.KeyValue], request: Any, answered: Answered) -> Any:
-    report = ranges.ranged(items, request)
-    report.header.CopyFrom(header(answered))
-    return rpc_pb2.ResponseOp(response_range=report)
+    response = ranges.ranged(items, request)
+    response.header.CopyFrom(header(answered))
+    return rpc_pb2.ResponseOp(response_range=response)
 
 
 def header(answered: Answered) -> Any:

@@ -56,9 +56,9 @@ async def single(call: service.Call, operation: Any) -> Any:
     """
     answer = await done(call, rpc_pb2.TxnRequest(success=[operation]))
     (response,) = answer.responses
-    report = getattr(response, response.WhichOneof("response"))
-    await service.fill_header(call.ctx, report.header, answer.header.revision)
-    return report
+    operation_response = getattr(response, response.WhichOneof("response"))
+    await service.fill_header(call.ctx, operation_response.header, answer.header.revision)
+    return operation_response
 
 
 async def done(call: service.Call, request: Any) -> Any:
@@ -85,9 +85,9 @@ async def _execute_in_store(access: kv_operations.Access, request: Any) -> Any:
         for succeeded, operations in ((True, request.success), (False, request.failure))
     ]
     success, failure = (_operations(branch) for branch in branches)
-    whole = transactions.Branches(tuple(map(_compare, request.compare)), success, failure)
-    await _check_limits(access, whole)
-    result = await access.space.commit(whole)
+    store_txn = transactions.Branches(tuple(map(_compare, request.compare)), success, failure)
+    await _check_limits(access, store_txn)
+    result = await access.space.commit(store_txn)
     return _answer(branches[0 if result.succeeded else 1], result)
 
 
@@ -121,11 +121,11 @@ async def _execute_on_snapshot(access: kv_operations.Access, request: Any) -> An
             view = await snapshot.Snapshot.take(access)
             branch = await _choose_branch(view, request)
             operations = _operations(branch)
-            if not any(isinstance(delete, commands.Put | commands.Delete) for delete in operations):
+            if not any(isinstance(operation, commands.Put | commands.Delete) for operation in operations):
                 return await _execute_read_only(access, request)
-            whole = transactions.Branches(view.conditions, operations)
-            await _check_limits(access, whole)
-            result = await commit(whole)
+            store_txn = transactions.Branches(view.conditions, operations)
+            await _check_limits(access, store_txn)
+            result = await commit(store_txn)
             if result.succeeded:
                 return _answer(branch, result)
     raise errors.ConflictError(
@@ -147,8 +147,10 @@ async def _choose_branch(view: snapshot.Snapshot, request: Any) -> Taken:
         holds = holds and all(mvcc.holds(item, compare) for item in (result or (None,)))
     parts: list[steps.Step | Taken] = []
     for entry in request.success if holds else request.failure:
-        inner = entry.WhichOneof("request") == "request_txn"
-        parts.append(await (_choose_branch(view, entry.request_txn) if inner else steps.made(entry, view)))
+        is_nested = entry.WhichOneof("request") == "request_txn"
+        parts.append(
+            await (_choose_branch(view, entry.request_txn) if is_nested else steps.made(entry, view))
+        )
     return Taken(holds, tuple(parts))
 
 
@@ -166,17 +168,21 @@ async def _all_leases_exist(access: kv_operations.Access, request: Any) -> bool:
     the branch that runs.
     """
     operations = (*request.success, *request.failure)
-    wanted = {one.request_put.lease for one in operations if one.WhichOneof("request") == "request_put"}
-    return all([await access.space.store.get(keys.kv_lease(lease)) is not None for lease in wanted - {0}])
+    lease_ids = {
+        operation.request_put.lease
+        for operation in operations
+        if operation.WhichOneof("request") == "request_put"
+    }
+    return all([await access.space.store.get(keys.kv_lease(lease)) is not None for lease in lease_ids - {0}])
 
 
-async def _check_limits(access: kv_operations.Access, whole: transactions.Branches) -> None:
+async def _check_limits(access: kv_operations.Access, store_txn: transactions.Branches) -> None:
     """Check the success and failure branches of a transaction against the limits, before anything is written.
     Raises `TiercastError` if a branch has too many operations or its response would be too large.
     """
-    commands.check(commands.Txn(whole.compare, whole.success, whole.failure))
-    await kv_operations.bounded(access, whole)
-    for branch in (whole.success, whole.failure):
+    commands.check(commands.Txn(store_txn.compare, store_txn.success, store_txn.failure))
+    await kv_operations.bounded(access, store_txn)
+    for branch in (store_txn.success, store_txn.failure):
         size = 0
         for entry in branch:
             if isinstance(entry, commands.Range) and entry.end:
@@ -187,8 +193,8 @@ async def _check_limits(access: kv_operations.Access, whole: transactions.Branch
 
 
 def _answer(branch: Taken, result: port.TxnResult) -> Any:
-    """Build etcd's response from the store's result. Raises `UnknownOutcomeError` if the transaction was
-    committed but its results are lost or too large.
+    """Build the response to an etcd transaction from the store's result. Raises `UnknownOutcomeError` if the
+    transaction was committed, but the results of its operations are lost or too large to send.
     """
     if result.repeated:
         raise errors.UnknownOutcomeError("the transaction was committed, but its results were lost")
@@ -201,7 +207,8 @@ def _answer(branch: Taken, result: port.TxnResult) -> Any:
         if not changed:
             raise
         raise errors.UnknownOutcomeError(
-            f"the transaction was committed, but {problem.message}"
+            "the transaction was committed, but its response cannot be sent: "
+            + problem.message.removeprefix("tiercast: ")
         ) from problem  # the keys have grown
     answer.header.revision = result.revision
     return answer

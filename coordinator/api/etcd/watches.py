@@ -237,16 +237,16 @@ class _Watches:
         events = [event for event in batch.events if followed.wanted.has(event.item.key)]
         if events:
             followed.quiet_since = events[-1].item.mod_revision + 1
-        report = [
+        changes = [
             await self._with_previous_value(followed, event)
             for event in events
             if kind(event) not in followed.request.filters
         ]
-        for some in parts(report):
-            last = some[-1].event.item.mod_revision
-            revision = batch.revision if some[-1] is report[-1] else last
+        for part in parts(changes):
+            last = part[-1].event.item.mod_revision
+            revision = batch.revision if part[-1] is changes[-1] else last
             await self._send_locked(
-                revision, watch_id=followed.number, events=[encoded(event) for event in some]
+                revision, watch_id=followed.number, events=[encoded(event) for event in part]
             )
             followed.sent, followed.noticed, self._newest = last, True, max(self._newest, last)
         followed.sent, followed.sending = max(followed.sent, batch.revision), False
@@ -324,8 +324,10 @@ def parts(items: Sequence[Change]) -> Iterator[Sequence[Change]]:
     """
     begin = size = 0
     for count, item in enumerate(items):
-        fresh = count > begin and item.event.item.mod_revision != items[count - 1].event.item.mod_revision
-        if fresh and size + item.size_bytes > PART_BYTES:
+        starts_revision = (
+            count > begin and item.event.item.mod_revision != items[count - 1].event.item.mod_revision
+        )
+        if starts_revision and size + item.size_bytes > PART_BYTES:
             yield items[begin:count]
             begin, size = count, 0
         size += item.size_bytes

@@ -39,7 +39,7 @@ class Own(msgspec.Struct, frozen=True):
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """A cached answer with its age."""
+    """A cached response from the coordinator, with its configuration version and its age in seconds."""
 
     data: bytes
     version: names.Version
@@ -76,8 +76,8 @@ class Kept:
         self._answers: OrderedDict[bytes, _Entry] = OrderedDict()
         self._bytes = 0
         self._callers: OrderedDict[tuple[bytes, str], float] = OrderedDict()
-        """When the coordinator last responded, by caller and operation. Nothing is served for a caller and
-        operation that have no entry here.
+        """The time of the coordinator's last response, by caller and operation. A caller receives cached responses
+        only for the operations that have an entry here.
         """
         self._newest = names.NO_VERSION
 
@@ -110,10 +110,10 @@ class Kept:
             return
         caller = _caller(token)
         unauthenticated = code == errors.UnauthenticatedError.code
-        for known in [
+        for key in [
             item for item in self._callers if item[0] == caller and (unauthenticated or item[1] == verb)
         ]:
-            del self._callers[known]
+            del self._callers[key]
 
     def _drop(self, key: bytes) -> None:
         entry = self._answers.pop(key, None)

@@ -48,8 +48,11 @@ def encoded(kind: str, number: str, data: bytes) -> bytes:
 
 
 class Ring:
-    """A buffer of the most recent events, already encoded for sending. All events belong to the same leadership
-    term of the coordinator. The buffer can also hold a `reset` event with the state before its oldest event.
+    """A buffer of the most recent events, already encoded for sending to clients.
+
+    Events are numbered within one leadership term of the coordinator, so the buffer holds the events of only one
+    term. For clients from another term, the buffer can also hold a `reset` event, which describes the state just
+    before the oldest buffered event.
     """
 
     def __init__(self) -> None:
@@ -58,12 +61,12 @@ class Ring:
         self._first = 0
         """The number of the event that precedes the oldest event in the buffer."""
         self._base = b""
-        """The encoded `reset` event for the state at `_first`, or empty if there is none."""
+        """The encoded `reset` event that describes the state before the oldest buffered event, or empty bytes."""
         self._kept: deque[bytes] = deque()
 
     def begin(self, last: str, base: bytes = b"") -> None:
-        """Empty the buffer, and continue with the events that follow the event ID `last`. `base` is an optional
-        encoded `reset` event with the state at `last`.
+        """Empty the event buffer, and make it continue after the event with the ID `last`. If `base` is given, it
+        is an encoded `reset` event, which describes the whole state as of the event `last`.
         """
         term, number = _parse_event_id(last)
         self.last, self._term, self._first, self._base = last, term, number, base
@@ -152,8 +155,9 @@ class Hub:
     # --- called by clients ----------------------------------------------------------------------------------------
 
     def joined(self, last: str) -> None:
-        """Register a new client whose last received event has the ID `last`. If no other client is using the shared
-        buffer, the buffer restarts at that event.
+        """Prepare the shared event buffer for a client that has just connected. `last` is the ID of the last event
+        that the client has received. If no other client is using the buffer, the buffer is emptied and continues
+        from that event.
         """
         if not self._ring.last or (self._viewers == 1 and not self._asking):
             self._ring.begin(last)

@@ -124,10 +124,10 @@ class Upward:
         end, index = self.clock.monotonic() + wait_s, getattr(request, "index", None)
         while True:
             left_s = max(0.0, end - self.clock.monotonic())
-            part = msgspec.structs.replace(request, wait_s=min(left_s, parameters.WAIT_S))
-            code, data = await self._send(route.verb, asking, part)
-            over = left_s <= parameters.WAIT_S or index is None
-            if code or over or msgspec.json.decode(data, type=_Indexed).index > (index or 0):
+            poll_request = msgspec.structs.replace(request, wait_s=min(left_s, parameters.WAIT_S))
+            code, data = await self._send(route.verb, asking, poll_request)
+            is_last_poll = left_s <= parameters.WAIT_S or index is None
+            if code or is_last_poll or msgspec.json.decode(data, type=_Indexed).index > (index or 0):
                 return Answer(code, data)
 
     async def _forward_with_cache(
@@ -186,8 +186,8 @@ class Upward:
             raise errors.NoCoordinatorError(
                 "the certificate of this web role has expired and is being renewed", hint="try again shortly"
             )
-        over = verb is base.Verb.LOGOUT and not code
-        self._kept.refused(asking.token, verb, errors.UnauthenticatedError.code if over else code)
+        logged_out = verb is base.Verb.LOGOUT and not code
+        self._kept.refused(asking.token, verb, errors.UnauthenticatedError.code if logged_out else code)
         if verb in ENDING and not code:
             self.on_ending()
         return code, data

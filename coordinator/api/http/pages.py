@@ -18,7 +18,9 @@ POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; manifest-src 'self'; "
     "base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
 )
-"""The content security policy: scripts and styles come only from this server, and text can never become markup."""
+"""The content security policy of the web UI. It allows only scripts and styles from this server, and prevents
+strings from being inserted as HTML.
+"""
 _TYPES = {
     ".html": "text/html",
     ".css": "text/css",
@@ -46,7 +48,7 @@ class Pages:
         """Serve one file of the web UI. Raises `HTTPNotFound` if there is no such file."""
         if name not in self._files:
             raise web.HTTPNotFound
-        kind, tag, body, small = self._files[name]
+        kind, tag, body, compressed = self._files[name]
         headers = {
             hdrs.ETAG: tag,
             hdrs.CACHE_CONTROL: "no-cache",
@@ -56,7 +58,7 @@ class Pages:
         if tag in request.headers.get(hdrs.IF_NONE_MATCH, ""):
             return web.Response(status=304, headers=headers)
         if _GZIP.search(request.headers.get(hdrs.ACCEPT_ENCODING, "")):
-            body, headers[hdrs.CONTENT_ENCODING] = small, "gzip"
+            body, headers[hdrs.CONTENT_ENCODING] = compressed, "gzip"
         return web.Response(body=body, content_type=kind, charset="utf-8", headers=headers)
 
 

@@ -38,8 +38,8 @@ LINGER_S = 2.0  # the rest of a refused request is read for so long, so that the
 REQUEST_ID = "X-Request-Id"
 IDEMPOTENCY_KEY = "Idempotency-Key"
 MOVED = "Tiercast-Moved-To"
-"""The response header that tells a client at a former address about the current one, so that it can update its
-context.
+"""The response header that gives the web role's current address to a client that has connected to a former address.
+The client can then update its CLI context.
 """
 LAST_EVENT = "Last-Event-ID"
 LAST_EVENT_CHARACTERS = 64
@@ -188,13 +188,13 @@ class _Front:
         """Call an HTTP handler, add a request ID to the response, convert exceptions to problem documents, and log
         the request.
         """
-        begun = self._upward.clock.monotonic()
+        started = self._upward.clock.monotonic()
         request[_ID] = self._random.token(8)
         self._guests.begun(request.protocol)
         response = await self._call_handler(request, handler)
         if not response.prepared:
             response.headers[REQUEST_ID] = request[_ID]
-        self._observed.answered(request, request[_ID], response, self._upward.clock.monotonic() - begun)
+        self._observed.answered(request, request[_ID], response, self._upward.clock.monotonic() - started)
         return response
 
     async def _call_handler(self, request: web.Request, respond: _Respond) -> web.StreamResponse:
@@ -296,12 +296,12 @@ def _problem(problem: base.Problem, request_id: str) -> web.Response:
 def _aiohttp_error_response(refused: web.HTTPException, request: web.Request) -> web.Response:
     code = statuses.code_of(refused.status)
     hint = "see /api/openapi.json for all paths and their methods" if code in {"not_found", "method"} else ""
-    values = {
+    messages = {
         # Released command lines recognise an unknown path by this wording.
         "not_found": f"there is nothing at {request.path[:100]}",
         "method": f"{request.method[:20]} is not supported at {request.path[:100]}",
     }
-    response = _problem(base.Problem(code, values.get(code, refused.reason.lower()), hint), request[_ID])
+    response = _problem(base.Problem(code, messages.get(code, refused.reason.lower()), hint), request[_ID])
     if hdrs.ALLOW in refused.headers:
         response.headers[hdrs.ALLOW] = refused.headers[hdrs.ALLOW]
     return response

@@ -37,7 +37,7 @@ the command line that created the login link.
 """
 _SAFE = {"GET", "HEAD"}
 _FORGOTTEN = answer_cache.AWAY | {errors.UnauthenticatedError.code}
-"""The errors during logout after which the browser should still discard the token."""
+"""The errors that do not prevent a logout: the browser discards its token despite them."""
 _HERE = {"same-origin", "none"}
 _Answer = TypeVar("_Answer", bound=msgspec.Struct)
 
@@ -142,8 +142,8 @@ class Sessions:
         return response
 
     def _redeem_link(self, code: str) -> str:
-        until, link_token = self._links.pop(code, (0.0, ""))
-        if self._upward.clock.monotonic() >= until:
+        expires_at, link_token = self._links.pop(code, (0.0, ""))
+        if self._upward.clock.monotonic() >= expires_at:
             raise errors.UnauthenticatedError(
                 "this login link has expired or was already used",
                 hint="create a new link with `tiercast web`",
@@ -184,6 +184,8 @@ def _session_response(value: str, left_s: float) -> web.Response:
     closed.
     """
     response = web.Response(status=204)
-    age = int(left_s) if left_s > 0 else None
-    response.set_cookie(COOKIE, value, max_age=age, path="/", secure=True, httponly=True, samesite="Strict")
+    max_age = int(left_s) if left_s > 0 else None
+    response.set_cookie(
+        COOKIE, value, max_age=max_age, path="/", secure=True, httponly=True, samesite="Strict"
+    )
     return response

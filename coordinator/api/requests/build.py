@@ -46,8 +46,8 @@ def _plain(route: routes.Route, given: parameters.Given) -> msgspec.Struct:
     if not route.body.read:
         result |= _in_query(route, given)
     elif (file := _document(route, given)) is not None:
-        plain = "files" in _fields(route.request)
-        result |= {"files": (file,)} if plain else {"source": base.Source(files=(file,))}
+        takes_files = "files" in _fields(route.request)
+        result |= {"files": (file,)} if takes_files else {"source": base.Source(files=(file,))}
         result |= _in_query(route, given)
     else:
         body = parameters.decoded(given, route.body_type or route.request, may_be_empty=_may_be_empty(route))
@@ -134,8 +134,8 @@ _READ: dict[Any, Callable[[parameters.Given, str], Any]] = {
 
 
 def _rollout(route: routes.Route, given: parameters.Given) -> msgspec.Struct:
-    """Build the request for the state of a rollout. The counts for each site are requested unless the query
-    contains `by_site=false`.
+    """Build the coordinator request that asks for the state of a rollout. The request also asks for the server
+    counts of each site, unless the query contains `by_site=false`.
     """
     return _plain(route, msgspec.structs.replace(given, query={"by_site": "true", **given.query}))
 
@@ -199,10 +199,10 @@ def _with_idempotency_key(given: parameters.Given, request: msgspec.Struct) -> m
     """Copy the Idempotency-Key header into the `request` field of a key-value write, so that the coordinator does
     not apply a retried write twice.
     """
-    key, own = given.idempotency_key, getattr(request, "request", None)
-    if own is None or not key:
+    key, body_key = given.idempotency_key, getattr(request, "request", None)
+    if body_key is None or not key:
         return request
-    if own and own != key:
+    if body_key and body_key != key:
         raise errors.UsageError(
             "the Idempotency-Key header and the field `request` in the body have different values",
             hint="send either the header or the field",

@@ -21,8 +21,8 @@ from coordinator.support import decoding, redaction
 JSON = "application/json"
 YAML = frozenset({"application/yaml", "application/x-yaml", "text/yaml", "text/x-yaml"})
 WAIT_S = min(limits.HTTP_WAIT_S, requests.ASK_TIMEOUT_S - 5.0)
-"""The longest that one request to the coordinator may wait, which is shorter than the connection's timeout. The
-web role repeats the request for clients that wait longer.
+"""The maximum duration of one long poll to the coordinator, which is shorter than the connection's timeout. If a
+client wants to wait longer, the web role repeats the poll.
 """
 
 NUMBER = re.compile(r"\d{1,15}", re.ASCII)

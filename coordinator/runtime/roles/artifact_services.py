@@ -37,8 +37,8 @@ def _document(context: role.Context) -> expansion.Expanded | None:
 
 
 def _pinned(context: role.Context, site: names.SiteName | None = None) -> set[str]:
-    """Return the digests of the artifacts that the server's document uses at `site`, or at any site if `site` is
-    None.
+    """Return the digests of the artifacts that roles at `site` use, according to this server's configuration
+    document. If `site` is None, include the roles of all sites.
     """
     document = _document(context)
     used = () if document is None else artifact_references.in_use(document)
@@ -176,11 +176,11 @@ class AtCoordinator:
         self, records: Mapping[str, catalogue.Record], local_artifacts: tuple[store.Held, ...]
     ) -> list[str]:
         needed = {one.digest for one in records.values() if not one.removed}
-        removed, now = {one.digest for one in records.values()}, self._context.clock.wall()
+        listed, now = {one.digest for one in records.values()}, self._context.clock.wall()
         unused = [
             one.digest
             for one in local_artifacts
             if one.digest not in needed
-            and now - one.used_at > (REMOVED_S if one.digest in removed else UNNAMED_S)
+            and now - one.used_at > (REMOVED_S if one.digest in listed else UNNAMED_S)
         ]
         return sorted(set(unused) - _pinned(self._context)) if unused else []

@@ -105,8 +105,8 @@ class DcRole:
         since = self._link.away_since
         if since is None:
             return role.Report(role.Health.HEALTHY)
-        away = self._context.clock.monotonic() - since
-        health = role.Health.HEALTHY if away <= limits.STALE_S else role.Health.DEGRADED
+        offline_s = self._context.clock.monotonic() - since
+        health = role.Health.HEALTHY if offline_s <= limits.STALE_S else role.Health.DEGRADED
         return role.Report(health, "no_coordinator", "no coordinator is responding")
 
 

@@ -54,8 +54,8 @@ async def listen(served: service.Mic, context: role.Context, params: core_params
     issued: list[tuple[object, float, bytes, bytes]] = []
 
     def shown() -> listener.Tls:
-        """Return the TLS settings: the trusted CAs, and a certificate from the newest CA that covers every
-        coordinator's address.
+        """Return the TLS settings of the etcd port: the trusted CAs, and the port's certificate and key. The
+        certificate is issued by the newest CA, and is valid for the addresses of all coordinators.
         """
         authority_keys, wall = served.ctx.deps.authority, context.clock.wall()
         members = etcd_relay.served(served.ctx.state.expanded)

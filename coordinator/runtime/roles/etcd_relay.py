@@ -87,8 +87,8 @@ class Relay:
         self._scope = anyio.CancelScope()
         self._over = anyio.Event()
         self._successor: endpoints.Endpoint | None = None
-        """The address on which the proxy listened. The field is set when the proxy closes, because the coordinator
-        on this server then takes over the address and pending connections are forwarded there.
+        """The proxy's own former address, or None while the proxy is open. After the proxy closes, the coordinator
+        on this server listens on that address, so pending connections are forwarded there.
         """
         self._room = anyio.CapacityLimiter(descriptors.available(2 * limits.KV_ETCD_CONNECTIONS) // 2)
         self._forwarded: dict[anyio.CancelScope, endpoints.Endpoint] = {}
@@ -186,10 +186,12 @@ class Relay:
             self._forwarded[scope] = leader
             try:
                 with anyio.fail_after(CONNECT_S):
-                    active = await anyio.connect_tcp(leader.host, leader.port, local_host=self._local_host)
-                async with active, anyio.create_task_group() as tasks:
-                    tasks.start_soon(client.send_to, active, scope)
-                    await client.receive_from(active, scope)
+                    leader_stream = await anyio.connect_tcp(
+                        leader.host, leader.port, local_host=self._local_host
+                    )
+                async with leader_stream, anyio.create_task_group() as tasks:
+                    tasks.start_soon(client.send_to, leader_stream, scope)
+                    await client.receive_from(leader_stream, scope)
             finally:
                 del self._forwarded[scope]
 
@@ -215,8 +217,9 @@ class _Client:
         """
 
     async def send_to(self, leader: anyio.abc.SocketStream, both: anyio.CancelScope) -> None:
-        """Copy the client's bytes to the leader. Bytes that were sent to a previous leader without a response are
-        sent again first.
+        """Forward the etcd client's data to the active coordinator (`leader`). If the client's first bytes went to
+        a previous leader that never responded, send those bytes again first. When the connection ends, cancel the
+        scope `both`, which stops forwarding in both directions.
         """
         with contextlib.suppress(*_ENDED):
             data = self.greeting or await self._next()

@@ -56,7 +56,7 @@ class IcRole:
         self._drained = anyio.Event()
         self._listening = False
         self._without: role.Report | None = None
-        """While the relay cannot serve, the report that explains which resource has run out."""
+        """The health report that names the exhausted resource, such as disk space, while the relay is suspended."""
         self._former = former_addresses.FormerAddresses(self._listen_at)
         self._trouble = role.Report(
             role.Health.PROGRESSING, "no_configuration", "waiting for the first configuration"
@@ -95,15 +95,15 @@ class IcRole:
         """
         context = self._context
         try:
-            book = ledger.Ledger(disk.DirectoryDisk(context.state_directory, ledger.OFTEN))
-            content, body_cache = _load_mirror(self._home, book)
+            cache = ledger.Ledger(disk.DirectoryDisk(context.state_directory, ledger.OFTEN))
+            content, body_cache = _load_mirror(self._home, cache)
         except errors.TiercastError as problem:
             raise server_state.refused(problem, "") from problem
         me = self._home.me(messages.ChildKind.IC, context)
-        self._relay = relay.Relay(me, content, body_cache, _any_document, floor=book.load().accepted)
+        self._relay = relay.Relay(me, content, body_cache, _any_document, floor=cache.load().accepted)
         self._relay.from_bundle = self._courier.answer
         self._timed = timed_relay.TimedRelay(self._relay)
-        self._driver = driver.Driver(self._timed, self._home.ground(context), self._perform, book)
+        self._driver = driver.Driver(self._timed, self._home.ground(context), self._perform, cache)
         view = context.view()
         self._follow(view.body if self._prefers_server_document(view) else self._body() or view.body)
         self._driver.start()
@@ -260,9 +260,11 @@ class IcRole:
         return role.AppliedHot()
 
     async def configured(self, view: role.View) -> None:
-        """Update the relay's addresses after the local server's document has changed. The server's document takes
-        precedence over the relay's cached document if it is at least as new, or if the server has reverted an
-        unconfirmed revision.
+        """Handle a new configuration document on the relay's server, by updating the addresses on which the relay
+        listens and at which it contacts the coordinator.
+
+        The coordinator's addresses are updated only if the new document is at least as new as the relay's cached
+        document, or if the server has reverted an unconfirmed revision.
         """
         if self._relay is not None and self._prefers_server_document(view):
             self._follow(view.body)
@@ -270,8 +272,9 @@ class IcRole:
             await self._former.follow(runtime_former.of(self._context, view.body))
 
     def _prefers_server_document(self, view: role.View) -> bool:
-        """Return whether the relay should take the coordinator's address from the local server's document instead
-        of from the document in its own cache.
+        """Return whether the relay should look up the coordinator's address in the configuration document that its
+        server has accepted (`view`), rather than in the relay's cached document. The server's document is preferred
+        if it is at least as new, or if the server has reverted an unconfirmed revision.
         """
         assert self._relay is not None
         content = self._relay.content
@@ -325,12 +328,12 @@ def _load_mirror(home: server_state.Home, cache: ledger.Ledger) -> tuple[mirror.
     """
     content, body = _load_cache(home, cache)
     added = _newer_objects(home, content, cache.load())
-    moved = any(isinstance(signed, mirror.SignedTarget) for signed in added)
+    has_new_target = any(isinstance(signed, mirror.SignedTarget) for signed in added)
     content = content.take_all(added)
-    body = home.body if moved else body
+    body = home.body if has_new_target else body
     raws = {mirror.ledger_key(signed): signed.raw for signed in added if signed.raw}
     if raws:
-        known = (content.digest, body) if moved and body is not None else None
+        known = (content.digest, body) if has_new_target and body is not None else None
         cache.store(raws, known, (content.digest, *cache.load().bodies))
     body_cache = server_state.shelf_of(content.digest, body)
     for pointer in () if content.target is None else effective.others(content.target.content):
@@ -342,12 +345,16 @@ def _load_mirror(home: server_state.Home, cache: ledger.Ledger) -> tuple[mirror.
 def _newer_objects(
     home: server_state.Home, content: mirror.Content, stored: ledger.Contents
 ) -> tuple[mirror.AnySigned, ...]:
-    """Return the signed objects of which the local server has a newer version than the relay's cache. The
-    candidates are the trust bundle, this server's membership record and the configuration.
+    """Return the signed objects that the relay should copy from its own server, because the server's version is
+    newer than the cached one. The candidates are the trust bundle, this server's membership record and the
+    configuration.
 
-    A configuration is never used if it is older than the newest version that the relay has accepted
-    (`stored.accepted`), even if the relay has lost the document of that version. An unconfirmed revision is used
-    only if the cache has the previous document, because servers may request the previous document.
+    The server's configuration is left out in two cases:
+
+    - The configuration is older than the newest version that the relay has ever accepted (`stored.accepted`). This
+      rule applies even if the relay has lost the document of that version.
+    - The configuration is an unconfirmed revision, and the cache lacks the document to revert to. The site's
+      servers may request that document from the relay.
     """
     server, me = home.content, home.identity.server_id
     added: list[mirror.AnySigned] = []
@@ -363,17 +370,17 @@ def _newer_objects(
     return tuple(added)
 
 
-def _load_cache(home: server_state.Home, book: ledger.Ledger) -> tuple[mirror.Content, bytes | None]:
+def _load_cache(home: server_state.Home, cache: ledger.Ledger) -> tuple[mirror.Content, bytes | None]:
     """Load the relay's own cache. Anything that cannot be read or verified counts as missing and is fetched
     again.
     """
     keyring = signing.Keyring.trusting(home.first_trust, home.identity.cluster)
     try:
-        content = mirror.from_ledger({mirror.TRUST_KEY: home.first_trust, **book.load().objects}, keyring)
+        content = mirror.from_ledger({mirror.TRUST_KEY: home.first_trust, **cache.load().objects}, keyring)
     except errors.SignatureError as problem:
         _LOG.error("the relay's configuration cache failed verification", reason=problem.message)
         return mirror.Content(home.content.trust), None
-    body = None if content.target is None else book.body(names.Digest(content.digest))
+    body = None if content.target is None else cache.body(names.Digest(content.digest))
     if body is None or content.record is None:
         return msgspec.structs.replace(content, target=None, record=None), None
     return content, body

@@ -50,8 +50,8 @@ _ELSEWHERE = (
     errors.UnknownOutcomeError,
     errors.NoSpaceError,
 )
-"""Temporary errors, such as another leader or a lost quorum, after which the instance stays a standby and
-retries.
+"""The temporary errors after which the coordinator stays a standby and later tries again to become the leader.
+Examples are a lost quorum, and a leader lease that another coordinator holds.
 """
 
 _LOG = logs.Log("mic")
@@ -110,9 +110,9 @@ class MicRole:
         self._context, self._params = context, params
         view = context.view()
         self._mics.configured(view.digest, view.body)
-        noted = pathlib.Path(context.state_directory, office_seen.NAME)
-        self._office = office_seen.OfficeSeen(noted, context.clock)
-        place = f"{context.address}:{params.port}"
+        seen_path = pathlib.Path(context.state_directory, office_seen.NAME)
+        self._office = office_seen.OfficeSeen(seen_path, context.clock)
+        endpoint = f"{context.address}:{params.port}"
         try:
             home = server_state.find(context)
             self._authority = authority.Authority.load(home.root)
@@ -128,7 +128,7 @@ class MicRole:
                 await self._open()
             await self._stand()
         except errors.TiercastError as problem:
-            raise server_state.refused(problem, place) from problem
+            raise server_state.refused(problem, endpoint) from problem
         context.background(self._run_leadership_loop)
         context.background(self._record_leadership)
         context.background(self._run_store_tasks)
@@ -248,11 +248,11 @@ class MicRole:
             self._etcd = self._start_etcd_proxy(store)
 
     async def _looked(self, store: engine.MicStore) -> role.Report | None:
-        """Return a health report that explains why this coordinator cannot become the leader now, or None if it
-        can.
+        """Check whether this coordinator can become the leader now. Return None if it can, and otherwise a health
+        report that gives the reason.
 
-        During a store move, the check has a short timeout. The standby's listener also stays open, so that the new
-        members can copy the store.
+        While the store is moving to other servers, the check has a short timeout. The coordinator also listens as a
+        standby during the check, so that the new members can copy the store.
         """
         if not self._move.waits and self._passing is None:
             return await self._check_current_leader(store)
@@ -294,30 +294,33 @@ class MicRole:
             await anyio.sleep(MOVES_S)
 
     async def _pass_on(self) -> None:
-        """During a store move, keep serving the last configuration document of the old Raft group until the new
-        group has a leader.
+        """Start or stop the service that distributes the configuration while the store is moving to other servers.
+        The service sends the last document of the old Raft group to connecting servers, until the new group has a
+        leader.
         """
-        wanted = await self._move.last_document(self._passing)
-        if wanted is self._passing:
+        distributor = await self._move.last_document(self._passing)
+        if distributor is self._passing:
             return
         await self._stop_listening("the store has moved")
-        if wanted is not None:
-            move_driver = driver.Driver(wanted.machine, self._home.ground(self._context), wanted.perform)
+        if distributor is not None:
+            move_driver = driver.Driver(
+                distributor.machine, self._home.ground(self._context), distributor.perform
+            )
             await self._listen(move_driver, _reject_join)
-            wanted.expected = self._relays
-            wanted.attach(move_driver.act)
+            distributor.expected = self._relays
+            distributor.attach(move_driver.act)
             move_driver.start()
-            self._passing = wanted
+            self._passing = distributor
 
     def _start_etcd_proxy(self, store: engine.MicStore) -> etcd_listener.Closing | None:
         """Start the proxy that forwards etcd clients to the leader, if the role has an `etcd_port`."""
         if self._params.etcd_port is None:
             return None
-        own = self._home.identity
-        active = etcd_relay.Active(store, own.cluster, own.server_id)
+        identity = self._home.identity
+        active = etcd_relay.Active(store, identity.cluster, identity.server_id)
         proxy = etcd_relay.Relay(active.find, self._home.ground(self._context).local_address, active.wait)
-        place = self._context.address, self._params.etcd_port
-        self._context.background(functools.partial(proxy.run, *place))
+        endpoint = self._context.address, self._params.etcd_port
+        self._context.background(functools.partial(proxy.run, *endpoint))
         return proxy
 
     async def _check_current_leader(self, store: engine.MicStore) -> role.Report | None:
@@ -348,8 +351,10 @@ class MicRole:
         )
 
     def _failure_report(self, problem: errors.TiercastError) -> role.Report:
-        """Return the health report after a failed attempt to become the leader. A missing quorum counts as
-        degraded only if the store has had a quorum since it was opened.
+        """Return the role's health report after a failed attempt to become the leader.
+
+        If another coordinator is the leader, the role is a healthy standby. After any other error, the role is
+        degraded, or is still progressing if the store has not had a quorum since it was opened.
         """
         if isinstance(problem, leadership.HeldError):
             return role.Report(role.Health.HEALTHY, "standby", problem.message)
@@ -386,12 +391,14 @@ class MicRole:
         await self._stop_listening("this coordinator is becoming the leader")
         self._move.copies.active = True
         leader_driver = driver.Driver(served.machine, home.ground(context), served.perform)
-        keys = publishing.Publisher(served.ctx, home.own)
+        key_publisher = publishing.Publisher(served.ctx, home.own)
         await self._listen(
-            leader_driver, functools.partial(served.answered, join_messages.JOIN, permissions.DOOR), keys
+            leader_driver,
+            functools.partial(served.answered, join_messages.JOIN, permissions.DOOR),
+            key_publisher,
         )
         self._etcd = await etcd_listener.listen(served, self._context, self._params)
-        self._running = _Running(served, leader_driver, keys)
+        self._running = _Running(served, leader_driver, key_publisher)
         self._move.over()
         served.attach(leader_driver.act)
         leader_driver.start()
@@ -402,11 +409,11 @@ class MicRole:
         self._driver = new_driver  # `stop` closes it from here on
         join_endpoint = enrollment.Door(self._join_credentials, join, self._context.clock)
         assert self._artifacts is not None
-        strangers = self._artifacts.service.beside(self._move.copies.beside(join_endpoint))
-        strangers = strangers if keys is None else keys.service.beside(strangers)
-        await new_driver.listen(self._context.address, self._params.port, strangers)
+        handler = self._artifacts.service.beside(self._move.copies.beside(join_endpoint))
+        handler = handler if keys is None else keys.service.beside(handler)
+        await new_driver.listen(self._context.address, self._params.port, handler)
         self._former = former_addresses.FormerAddresses(
-            lambda address: new_driver.listen(address, self._params.port, strangers)
+            lambda address: new_driver.listen(address, self._params.port, handler)
         )
         await self._former.follow(runtime_former.of(self._context, self._context.view().body))
 
@@ -484,15 +491,15 @@ class MicRole:
         """Switch this coordinator between standby and leader as leadership changes, until cancelled. If the network
         driver fails because of a bug or a disk error, the driver's error is raised.
         """
-        ended: errors.TiercastError | None = None
+        stop_error: errors.TiercastError | None = None
         while True:
             if self._running is None:
                 assert self._store is not None
-                if self._move.waits or isinstance(ended, leadership.DeposedError):
+                if self._move.waits or isinstance(stop_error, leadership.DeposedError):
                     await anyio.sleep(MOVES_S)
                 else:
                     await takeover.until_change(self._store, LOOK_S)
-                ended = None
+                stop_error = None
                 async with self._standing:
                     if not self._over:
                         await self._stand()
@@ -502,7 +509,7 @@ class MicRole:
             try:
                 await _run_until_stopped(running)
             except errors.TiercastError as problem:
-                ended = problem
+                stop_error = problem
                 _LOG.warning("no longer the leader", code=problem.code, reason=problem.message)
                 self._running, self._relays = None, running.mic.relays
                 self._waits = role.Report(role.Health.PROGRESSING, problem.code, problem.message)

@@ -22,7 +22,7 @@ class MicAddresses:
     def __init__(self) -> None:
         self._known: tuple[objects.ParentAddress, ...] = ()
         self._read: int | None = None
-        """The store revision at which the target configuration was last read."""
+        """The store revision of the configuration from which the coordinator addresses were last read."""
 
     def known(self) -> tuple[objects.ParentAddress, ...]:
         return self._known

@@ -53,7 +53,7 @@ class StoreMove:
         self._since = 0.0
         """The time at which a majority of the new members first had a complete copy."""
         self.waits = False
-        """Whether the new group is still waiting for its members."""
+        """Whether the new Raft group cannot start yet, because its members are still copying the store."""
         self._over = False
 
     def _copy_source(self) -> copies.Gives | None:
@@ -66,25 +66,26 @@ class StoreMove:
         return ended if self._created_by_move(store) else store
 
     def _late_join_data(self, server: names.ServerId) -> copies.Late | None:
-        """Return what a server needs to join a new Raft group that has already started without it: the member list
-        and its encrypted authority keys. Return None if no store move is in progress.
+        """Return the message with which `server` can join a new Raft group that has already started without it. The
+        message contains the member list, and the CA and signing keys encrypted to that server. Return None if no
+        store move is in progress.
         """
         store = self._store
         if store is None or not self._created_by_move(store):
             return None
-        box = store.local(keys.sealed(server))
-        return copies.Late(store.group, b"" if box is None else box.value)
+        encrypted_keys = store.local(keys.sealed(server))
+        return copies.Late(store.group, b"" if encrypted_keys is None else encrypted_keys.value)
 
     async def _external(self, store: engine.MicStore, server: names.ServerId) -> copies.External:
         """Return the etcd settings and the encrypted authority keys that a new coordinator server needs. Raises
         `NotFoundError` if either is missing. Store errors are propagated.
         """
-        used, box = engine.load(self._home.root), await store.get(keys.sealed(server))
-        if used is None or box is None:
+        etcd_access, encrypted_keys = engine.load(self._home.root), await store.get(keys.sealed(server))
+        if etcd_access is None or encrypted_keys is None:
             raise errors.NotFoundError(
-                "the store has no encrypted authority keys for the server that is copying it"
+                "the store has no encrypted copy of the CA and signing keys for the new coordinator server"
             )
-        return copies.External(used, box.value)
+        return copies.External(etcd_access, encrypted_keys.value)
 
     @property
     def is_late(self) -> bool:
@@ -129,8 +130,8 @@ class StoreMove:
                 self._ended = None
 
     async def end_group(self) -> bool:
-        """Seal (permanently close) the Raft group if a move of the store has been committed. Return whether the
-        group is sealed for a move. Store errors are propagated.
+        """Permanently close (seal) the current Raft group if a configuration revision has moved the store to other
+        members. Return True if the group is now closed for such a move. Store errors are propagated.
         """
         store = self._store
         if store is None:
@@ -213,11 +214,12 @@ class StoreMove:
         self._over, self.waits = True, False
 
     async def last_document(self, now: passing_on.PassingOn | None) -> passing_on.PassingOn | None:
-        """During a store move, return the service that distributes the old Raft group's last configuration
-        document. Return None if that service should not run.
+        """Return the service that distributes the configuration while the store is moving, or None if no such
+        service should run now. The service sends the last document of the old Raft group to connecting servers.
 
-        The service starts once the new group is able to start. `now` is the service that is already running, if
-        any. Raises `DamagedError` or `SignatureError` if the old group's configuration cannot be verified.
+        The service is not created until the new group is able to start. `now` is the service that is already
+        running, if any. Raises `DamagedError` or `SignatureError` if the old group's configuration cannot be
+        verified.
         """
         if now is not None and not self._over:
             return now
@@ -231,8 +233,8 @@ class StoreMove:
         return passing_on.PassingOn(self._home.identity.cluster, self._me, stored_state, self._clock)
 
     def report(self) -> role.Report:
-        """Return the health report for a coordinator that cannot serve, because a store move has closed its Raft
-        group and it has no member in the new group.
+        """Return the health report for a coordinator that can no longer serve because the store is moving, or has
+        moved, to other servers.
         """
         detail = "the store was handed over to other members, and the old Raft group has been shut down"
         missing = self.waits_for()

@@ -54,7 +54,7 @@ class WsRole:
         self._unusable = ""
         """Why the operator-supplied certificate cannot be used, or an empty string."""
         self._look = anyio.Event()
-        """An event that is set when something that a certificate depends on has changed."""
+        """An event that triggers an immediate check of whether the HTTPS certificate must be replaced."""
         self._waits = role.Report(role.Health.PROGRESSING, "starting")
 
     async def start(self, params: core_params.WsParams, context: role.Context) -> None:
@@ -122,10 +122,10 @@ class WsRole:
         """If a request arrived on one of the role's previous addresses, add a response header that gives the role's
         current address.
         """
-        place = None if request.transport is None else request.transport.get_extra_info("sockname")
-        if self._former is not None and place and place[0] in self._former.addresses:
-            present = endpoints.Endpoint(self._context.address, self._params.port)
-            response.headers[server.MOVED] = f"https://{present}"
+        local_address = None if request.transport is None else request.transport.get_extra_info("sockname")
+        if self._former is not None and local_address and local_address[0] in self._former.addresses:
+            current_endpoint = endpoints.Endpoint(self._context.address, self._params.port)
+            response.headers[server.MOVED] = f"https://{current_endpoint}"
 
     def _own(self) -> answer_cache.Own | None:
         """Return the configuration that this server has accepted, together with its age. The age is the time since
@@ -168,9 +168,9 @@ class WsRole:
             self._context.changed()
 
     def _report_no_certificate(self, problem: errors.TiercastError) -> None:
-        waits = role.Report(role.Health.PROGRESSING, "no_certificate", problem.message)
-        if waits != self._waits:
-            self._waits = waits
+        report = role.Report(role.Health.PROGRESSING, "no_certificate", problem.message)
+        if report != self._waits:
+            self._waits = report
             _LOG.warning("cannot obtain an HTTPS certificate yet", code=problem.code, reason=problem.message)
             self._context.changed()
 
@@ -218,8 +218,8 @@ class WsRole:
 
 
 def _on_master_site(context: role.Context) -> bool:
-    """Return whether this server is on the master site. A server that has no configuration document yet counts as
-    being on the master site, because `tiercast server init` must have created it.
+    """Return whether this server is on the master site. If the server has no configuration document yet, it must be
+    the first server, which `tiercast server init` has just created, so the result is True.
     """
     document = ws_certificate.accepted(context)
     if document is None:

@@ -46,13 +46,13 @@ class Pair(msgspec.Struct, frozen=True):
     @property
     def span(self) -> tuple[float, float]:
         """Return the start and end of the certificate's validity as Unix times."""
-        read = x509.load_pem_x509_certificate(self.certificate)
-        return read.not_valid_before_utc.timestamp(), read.not_valid_after_utc.timestamp()
+        parsed = x509.load_pem_x509_certificate(self.certificate)
+        return parsed.not_valid_before_utc.timestamp(), parsed.not_valid_after_utc.timestamp()
 
     def covers(self, addresses: Sequence[str]) -> bool:
         """Return whether the certificate is valid for all these addresses."""
-        read = x509.load_pem_x509_certificate(self.certificate)
-        alt_names = read.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        parsed = x509.load_pem_x509_certificate(self.certificate)
+        alt_names = parsed.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         return {ipaddress.ip_address(item) for item in addresses} <= set(
             alt_names.get_values_for_type(x509.IPAddress)
         )
@@ -84,8 +84,8 @@ class Certificate:
     @property
     def addresses(self) -> list[str]:
         """Return this server's addresses, according to the document that it has accepted."""
-        read = accepted(self._context)
-        known = () if read is None else ws_certificate.addresses(read, self._context.server)
+        document = accepted(self._context)
+        known = () if document is None else ws_certificate.addresses(document, self._context.server)
         result = dict.fromkeys((self._context.address, *known))
         return [item for item in result if _is_address(item)]
 
@@ -97,12 +97,12 @@ class Certificate:
         pair = Pair(certificate, key)
         try:
             key_matches = certificates.public_pem(key) == _public(certificate)
-            good = (
+            is_valid = (
                 key_matches
                 and self._has_trusted_issuer(certificate)
                 and pair.holds(self._context.clock.wall())
             )
-            return pair if good and pair.covers(self.addresses) else None
+            return pair if is_valid and pair.covers(self.addresses) else None
         except (ValueError, x509.ExtensionNotFound, errors.TiercastError) as error:
             _LOG.warning("cannot use the saved HTTPS certificate", reason=redaction.reason(error))
             return None
@@ -136,7 +136,9 @@ class Certificate:
             ws_certificate.CERTIFICATE, msgspec.json.encode(ws_certificate.Wanted(request))
         )
         if code:
-            raise errors.NoCoordinatorError(f"the coordinator did not issue an HTTPS certificate: {code}")
+            raise errors.NoCoordinatorError(
+                f"the coordinator did not issue an HTTPS certificate (error code {code})"
+            )
         try:
             issued = msgspec.json.decode(data, type=ws_certificate.Issued)
             certificate_pem = issued.certificate_pem.encode()
@@ -165,8 +167,12 @@ class Certificate:
 
     def due(self, pair: Pair) -> bool:
         """Return whether the certificate must be replaced."""
-        newest = certificates.is_of(pair.certificate, self._home.own.identity.ca_pem)
-        return not newest or not pair.fresh(self._context.clock.wall()) or not pair.covers(self.addresses)
+        is_from_current_ca = certificates.is_of(pair.certificate, self._home.own.identity.ca_pem)
+        return (
+            not is_from_current_ca
+            or not pair.fresh(self._context.clock.wall())
+            or not pair.covers(self.addresses)
+        )
 
 
 def accepted(context: role.Context) -> model.Document | None:

@@ -84,8 +84,8 @@ def initialise(
 
 def _first_ledger(root: disk.DirectoryDisk, seed: bootstrap.Seed, cluster: names.ClusterId) -> None:
     content = bootstrap.content(seed, cluster)
-    book = ledger.Ledger(disk.DirectoryDisk(root.root / "ledger"))
-    book.store(mirror.to_ledger(content), (content.digest, seed.body), ())
+    cache = ledger.Ledger(disk.DirectoryDisk(root.root / "ledger"))
+    cache.store(mirror.to_ledger(content), (content.digest, seed.body), ())
 
 
 def basic_document(wanted: First) -> model.Document:

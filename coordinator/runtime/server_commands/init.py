@@ -102,9 +102,11 @@ def init(  # noqa: PLR0913 one parameter per option
     document = bootstrap.checked(bootstrap.basic_document(wanted))
     path = contexts.path(os.environ)
     _check_writable(path)  # before anything is created: the token exists in this file alone
-    used = engine.wanted(store, store_ca, store_user_file, store_cert, store_key)
+    etcd_access = engine.wanted(store, store_ca, store_user_file, store_cert, store_key)
     existed = layout.root.exists()
-    result = bootstrap.initialise(layout, wanted, document, clock.SystemClock(), clock.SystemRandom(), used)
+    result = bootstrap.initialise(
+        layout, wanted, document, clock.SystemClock(), clock.SystemRandom(), etcd_access
+    )
     url = f"https://{f'[{address}]' if ':' in address else address}:{limits.PORT_WS}"
     try:
         contexts.write_context(path, context or name, url, result.ca_pem, result.token.text)
@@ -112,8 +114,8 @@ def init(  # noqa: PLR0913 one parameter per option
         staging.emptied(layout.root, existed=existed)
         raise
     click.echo(f"created cluster {result.cluster} in {layout.root}", err=True)
-    if used is not None:
-        click.echo(f"the coordinator will keep its store in {used.address}", err=True)
+    if etcd_access is not None:
+        click.echo(f"the coordinator will keep its store in {etcd_access.address}", err=True)
     click.echo(f"saved the one-time secret and the CA in {path} (context {context or name})", err=True)
     for line in (
         "next:",

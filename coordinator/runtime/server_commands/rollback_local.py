@@ -226,11 +226,11 @@ def _message(line: str) -> None:
 def _line(view: apitypes_base.RolloutView) -> str:
     """Return the status line: the rollout's state, its server counts, and the servers that are not ready."""
     line = f"{view.state}: revision {view.version.revision} ({wording.servers_ready(view.ready, view.reachable, view.asked)})"
-    for word, some in (("waiting for", view.blocking), ("absent", view.absent)):
-        if some and view.state != "converged":
+    for label, servers in (("waiting for", view.blocking), ("absent", view.absent)):
+        if servers and view.state != "converged":
             lines = [
-                f"{blocking.server} ({blocking.site}): {blocking.sync}{blocking.reason and ', ' + blocking.reason}"
-                for blocking in some
+                f"{entry.server} ({entry.site}): {entry.sync}{entry.reason and ', ' + entry.reason}"
+                for entry in servers
             ]
-            line += f"; {word} {wording.listing(lines)}"
+            line += f"; {label} {wording.listing(lines)}"
     return line

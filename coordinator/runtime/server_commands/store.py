@@ -156,9 +156,9 @@ def members(wanted: str, output: pathlib.Path | None, directory: str | None) -> 
     from coordinator.runtime.store import etcd, handover  # noqa: PLC0415 as above
     from coordinator.store import membership  # noqa: PLC0415
 
-    ground = _store(directory)
-    if isinstance(ground, etcd.EtcdAt):
-        for line in etcd.share(_store_env(directory), ground.used, membership.wanted(wanted), output):
+    local_store = _store(directory)
+    if isinstance(local_store, etcd.EtcdAt):
+        for line in etcd.share(_store_env(directory), local_store.used, membership.wanted(wanted), output):
             click.echo(line)
         click.echo(
             "next: run `tiercast store join FILE` on each of the other servers, then apply a configuration",
@@ -192,16 +192,16 @@ def join(file: pathlib.Path, directory: str | None) -> None:
 
     from coordinator.runtime.store import handover  # noqa: PLC0415
 
-    ground = _store_env(directory)
+    env = _store_env(directory)
     content = handover.decode(file.read_bytes())
-    for line in handover.join(ground, content):
+    for line in handover.join(env, content):
         click.echo(line)
     if content.etcd is not None:
         return
     click.echo(
         "serving   until a revision assigns the mic role to this server (safe to interrupt and run again)"
     )
-    version = anyio.run(handover.serve, ground)
+    version = anyio.run(handover.serve, env)
     click.echo(
         f"assigned  {version} assigns the mic role to this server; the coordinator now takes over the store"
     )
@@ -295,17 +295,17 @@ def recover(  # noqa: PLR0913 one parameter per option
             raise errors.UsageError(f"--ask: {address[:80]!r} is not an IP address or host name", hint=hint)
 
     current_store = _store(directory)
-    used = current_store.used if isinstance(current_store, etcd.EtcdAt) else None
+    etcd_access = current_store.used if isinstance(current_store, etcd.EtcdAt) else None
     if into is not None:
-        used = engine.wanted(into, ca_file, user_file, cert_file, key_file)
-    if used is not None:
-        etcd.check_ours(used, current_store.cluster)
-    ground = _store_env(directory)
+        etcd_access = engine.wanted(into, ca_file, user_file, cert_file, key_file)
+    if etcd_access is not None:
+        etcd.check_ours(etcd_access, current_store.cluster)
+    env = _store_env(directory)
     if yes or sys.stdin.isatty():
         lock.DirectoryLock(
-            ground.layout.root
+            env.layout.root
         ).release()  # refuses at once, and not after the wait for other servers
-    result = recovery.look(ground, file, addresses, used, lambda line: click.echo(line, err=True))
+    result = recovery.look(env, file, addresses, etcd_access, lambda line: click.echo(line, err=True))
     for line in recovery.summary(result):
         click.echo(line)
     if not yes:
@@ -315,9 +315,9 @@ def recover(  # noqa: PLR0913 one parameter per option
                 hint="confirm with --yes",
             )
         click.confirm("adopt this configuration?", abort=True, err=True)
-    report = recovery.adopt(ground, result, used)
-    click.echo(f"adopted   {result.version}" + (f"; {report}" if report else ""))
-    click.echo(f"engine    {used.address if used is not None else 'raft'}")
+    note = recovery.adopt(env, result, etcd_access)
+    click.echo(f"adopted   {result.version}" + (f"; {note}" if note else ""))
+    click.echo(f"engine    {etcd_access.address if etcd_access is not None else 'raft'}")
     click.echo(
         f"next: tiercast server run{settings.given(directory)}; nothing restarts, because the "
         "configuration is unchanged",

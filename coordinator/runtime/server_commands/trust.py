@@ -89,8 +89,8 @@ def _show(progress: "servers_rotate_keys.Progress") -> None:
         (item.name for item in progress.waits_for), len(progress.waits_for), total=progress.waiting
     )
     click.echo(f"waiting for   {server_names}")
-    for waited in progress.waits_for:
-        click.echo(f"  {waited.name}: {_why(waited)}")
+    for blocker in progress.waits_for:
+        click.echo(f"  {blocker.name}: {_why(blocker)}")
     click.echo(
         "the old CA or key stays trusted until every server has updated, and all servers keep working",
         err=True,

@@ -81,7 +81,7 @@ class Answer(msgspec.Struct, frozen=True):
     revision: int = 0
     rotation: rotate_keys.Progress | None = None
     told: str = ""
-    """A sentence that describes the result."""
+    """A sentence for the user that describes the result of the request."""
     undone: local_rollback.Undone | None = None
     rollout: base.RolloutView | None = None
 
@@ -133,13 +133,13 @@ async def _answer(served: Served, line: bytes) -> Answer:
     except errors.TiercastError as problem:
         return Answer(problem.code, problem.message, problem.hint)
     except OSError as problem:
-        place = f"{problem.filename}: " if problem.filename else ""
+        prefix = f"{problem.filename}: " if problem.filename else ""
         hint = (
             "free some space on that disk, or write to another disk"
             if errors.lacking(problem) == "disk_full"
             else ""
         )
-        return Answer("internal", place + redaction.reason(problem), hint)
+        return Answer("internal", prefix + redaction.reason(problem), hint)
     except msgspec.MsgspecError as problem:
         return Answer("internal", redaction.reason(problem))
     except Exception:  # noqa: BLE001 a question must not end MIC
@@ -202,6 +202,6 @@ def ask(path: str, request: Ask, timeout_s: float = ANSWER_S) -> Answer | None:
 
 def _error(answer: Answer) -> errors.TiercastError:
     """Rebuild the error that the coordinator reported."""
-    shared = [kind for kind in vars(errors).values() if isinstance(kind, type)]
-    kinds = {kind.code: kind for kind in shared if issubclass(kind, errors.TiercastError)}
+    error_types = [kind for kind in vars(errors).values() if isinstance(kind, type)]
+    kinds = {kind.code: kind for kind in error_types if issubclass(kind, errors.TiercastError)}
     return kinds.get(answer.code, errors.TiercastError)(answer.detail, hint=answer.hint)

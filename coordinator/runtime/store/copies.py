@@ -158,8 +158,9 @@ class Copies:
             self._knocked = None
 
     def beside(self, door: serve.Strangers) -> serve.Strangers:
-        """Return a connection handler that lets store copies share a port with the join endpoint `door`. The
-        handler routes copy requests to this service, and all other connections to `door`.
+        """Return a connection handler that serves two protocols on one port. The handler passes requests for a copy
+        of the store to this service, and all other connections to `door`, the endpoint through which new servers
+        join.
         """
         return _Router(self, door)
 
@@ -290,14 +291,14 @@ async def refusal(reads: Reads, cluster: names.ClusterId, peer: peers.PeerIdenti
     key from that store.
     """
     item, trust = await reads(keys.MOVE), await reads(keys.TRUST)
-    admitted = await reads(keys.admission(peer.server_id))
-    if item is None or trust is None or admitted is None:
+    admission_item = await reads(keys.admission(peer.server_id))
+    if item is None or trust is None or admission_item is None:
         return "no move of the store is in progress"
     seats = moves.MOVE.decode(item.value).seats
     if peer.server_id not in {seat.server for seat in seats}:
         return "the store is not moving to this server"
     ring = signing.Keyring.trusting(trust.value, cluster)
-    signed = mirror.verify(admitted.value, ring)
+    signed = mirror.verify(admission_item.value, ring)
     if not isinstance(signed, mirror.SignedAdmission) or not signed.content.names_key(peer.key):
         return "this server's key does not match its membership record"
     return "this server is revoked" if peer.server_id in ring.revoked else ""

@@ -28,7 +28,7 @@ REFUSALS: Final = (
     errors.UnauthenticatedError, errors.NotAllowedError, errors.IdentityError, errors.RefusedError,
     errors.NeedsRecoveryError, errors.InUseError, errors.NotFoundError,
 )  # fmt: skip
-"""Errors that an external backend may return at any time, and that persist until its operator fixes the cause."""
+"""The errors that etcd may cause at any time, and that persist until its operator fixes the cause."""
 
 
 class Settings(msgspec.Struct, frozen=True):
@@ -144,13 +144,13 @@ async def open_store(
     """Open the coordinator's store. Raises the same errors as `member_setup.open_store`. Errors from etcd are
     raised only when the store is used.
     """
-    used = load(here.root)
-    if used is None:
+    etcd_access = load(here.root)
+    if etcd_access is None:
         return await member_setup.open_store(layout.store, here, clock, random)
     from coordinator.store.backends.etcd import store as etcd  # noqa: PLC0415 an HTTP client, for those who need one
 
     store = etcd.EtcdStore(
-        used,
+        etcd_access,
         here.identity.cluster,
         clock,
         random,
@@ -166,12 +166,12 @@ async def _lock_directory(directory: pathlib.Path) -> lock.DirectoryLock:
     the directory stays locked.
     """
     await anyio.Path(directory).mkdir(mode=0o700, parents=True, exist_ok=True)
-    left = round(member_setup.WAIT_S / member_setup.LOOK_S)
+    attempts_left = round(member_setup.WAIT_S / member_setup.LOOK_S)
     while True:
-        left -= 1
+        attempts_left -= 1
         try:
             return lock.DirectoryLock(directory)
         except errors.InUseError:
-            if not left:
+            if not attempts_left:
                 raise
             await anyio.sleep(member_setup.LOOK_S)

@@ -85,9 +85,9 @@ def find(layout: settings.Layout) -> inspect.StoreAt:
     backend. Raises `NotFoundError` if the directory is not a server directory, and `DamagedError` if the server's
     files are corrupt.
     """
-    own = inspect.find(layout)
-    used = engine.load(disk.DirectoryDisk(layout.root))
-    return own if used is None else EtcdAt(own.layout, own.identity, used)
+    raft_store = inspect.find(layout)
+    etcd_access = engine.load(disk.DirectoryDisk(layout.root))
+    return raft_store if etcd_access is None else EtcdAt(raft_store.layout, raft_store.identity, etcd_access)
 
 
 def done(used: access.Access, cluster: names.ClusterId, act: Callable[[etcd.EtcdStore], Awaitable[R]]) -> R:

@@ -55,9 +55,9 @@ class Place(msgspec.Struct, frozen=True):
 
 def announced(places: Sequence[Place]) -> str:
     """Return the progress message to show while the servers in `places` are being queried."""
-    some = wording.listing(place.title for place in places)
+    listing = wording.listing(place.title for place in places)
     longest_s = math.ceil(len(places) / AT_ONCE) * ANSWER_S
-    return f"querying {some}; this takes at most {durations.written(longest_s)}"
+    return f"querying {listing}; this takes at most {durations.written(longest_s)}"
 
 
 class _RecordingSubscriber:
@@ -73,7 +73,7 @@ class _RecordingSubscriber:
 
     def handle(self, event: events.Input, now: float) -> tuple[object, ...]:
         outputs = self.machine.handle(event, now)
-        linked = any(isinstance(changed, subscriber.Up) for changed in outputs)
+        linked = any(isinstance(output, subscriber.Up) for output in outputs)
         if linked and isinstance(event, events.Heard) and isinstance(event.frame, messages.Welcome):
             self.shown = event.frame.admission
         return outputs
@@ -108,32 +108,32 @@ async def _query(
 ) -> Told | None:
     content = msgspec.structs.replace(home.content, target=None, record=None)
     body_cache = encoding.BodyCache()
-    taking = intake.Intake(
+    config_intake = intake.Intake(
         content, body_cache, home.identity.cluster, server_state.check, own=home.identity.server_id
     )
     me = subscriber.Me(home.identity.cluster, messages.ChildKind.SHELL, "", home.identity.server_id)
-    machine = _RecordingSubscriber(subscriber.Subscriber(me, taking, boot=0))
-    enough = anyio.Event()
+    machine = _RecordingSubscriber(subscriber.Subscriber(me, config_intake, boot=0))
+    finished = anyio.Event()
 
     def perform(output: object) -> None:
         if isinstance(output, events.Accepted):
-            enough.set()
+            finished.set()
 
-    used = driver.Driver(machine, driver.DriverEnv(clock, random, home.own), perform)
+    query_driver = driver.Driver(machine, driver.DriverEnv(clock, random, home.own), perform)
     parent = events.Parent(place.server, place.address, limits.PORT_SHELL)
     try:
-        used.act(machine.machine.follow((parent,), clock.monotonic()))
-        used.start()
+        query_driver.act(machine.machine.follow((parent,), clock.monotonic()))
+        query_driver.start()
         with anyio.move_on_after(ANSWER_S):
-            await enough.wait()
+            await finished.wait()
     finally:
         with anyio.CancelScope(shield=True):
-            await used.close("query finished")
+            await query_driver.close("query finished")
     if not machine.shown:
         return None
-    own = mirror.verify(machine.shown, taking.keyring)
+    own = mirror.verify(machine.shown, config_intake.keyring)
     assert isinstance(own, mirror.SignedAdmission), (
         "a subscriber only accepts a parent that has a membership record"
     )
-    body = body_cache.get(taking.content.digest) if taking.content.target is not None else None
-    return Told(own.content.name, taking.content, body, own)
+    body = body_cache.get(config_intake.content.digest) if config_intake.content.target is not None else None
+    return Told(own.content.name, config_intake.content, body, own)

@@ -53,7 +53,7 @@ class HandOver(msgspec.Struct, frozen=True, array_like=True):
     etcd: access.Access | None = None
     """The etcd settings, if the store is in etcd. In that case there is no snapshot."""
     authority: bytes = b""
-    """The complete encoded authority, which is needed if keys were rotated since `init`."""
+    """The encoded CA and signing keys. They are needed if the keys have been rotated since `tiercast server init`."""
 
 
 class _File(msgspec.Struct, frozen=True, array_like=True):
@@ -307,8 +307,9 @@ def join(ground: StoreEnv, content: HandOver) -> Iterator[str]:
 
 
 def _make_way(ground: StoreEnv, cluster: names.ClusterId, member: str) -> bool:
-    """Make way for a new store member by moving the files of a sealed (permanently closed) Raft group aside. Return
-    True if the new member must still be created, and False if it already exists.
+    """Clear the store's directory for the new store member `member`, by moving aside the files of a Raft group that
+    was sealed (permanently closed). Return True if the new member must still be created, and False if it already
+    exists. Raises `InUseError` if the directory holds another group that is not sealed.
     """
     member_setup.finish(ground.layout.store)
     if not ground.layout.store.exists():

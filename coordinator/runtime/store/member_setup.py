@@ -57,23 +57,23 @@ async def open_store(
 
 
 def finish(directory: pathlib.Path) -> bool:
-    """Finish a handover of the store that was interrupted before its last rename. Return whether there was such a
-    handover.
+    """Complete a handover of the store to new members that crashed just before its last step, which renames the new
+    store to `directory`. Return whether there was such a handover.
 
-    At the point of interruption, the old store has been moved aside and the new store is complete. Without the
-    rename, the store's directory would be missing, and the first server would create a new, empty store.
+    After such a crash, `directory` is missing, because the old store has already been moved aside. Without this
+    repair, the server on which `init` ran would create a new, empty store there.
     """
-    following = next_to(directory)
-    if directory.exists() or not following.exists():
+    next_directory = next_to(directory)
+    if directory.exists() or not next_directory.exists():
         return False
-    store_files = files.DiskFiles(following)
+    store_files = files.DiskFiles(next_directory)
     try:
-        whole = journal.exists(store_files)
+        is_complete = journal.exists(store_files)
     finally:
         store_files.close()
-    if whole:
-        rename(following, directory)
-    return whole
+    if is_complete:
+        rename(next_directory, directory)
+    return is_complete
 
 
 def next_to(directory: pathlib.Path) -> pathlib.Path:
@@ -97,13 +97,13 @@ async def _identity(directory: pathlib.Path) -> journal.Identity | None:
     """Read the store's identity, waiting briefly for another process to release the directory. Raises
     `InUseError` if the directory stays locked, and `DamagedError` if the journal is corrupt.
     """
-    left = round(WAIT_S / LOOK_S)
+    attempts_left = round(WAIT_S / LOOK_S)
     while True:
-        left -= 1
+        attempts_left -= 1
         try:
             store_files = files.DiskFiles(directory)
         except errors.InUseError:
-            if not left:
+            if not attempts_left:
                 raise
             await anyio.sleep(LOOK_S)
             continue

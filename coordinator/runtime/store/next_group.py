@@ -134,10 +134,10 @@ def make(
     own = seat_of(ended.sealed, server)
     if own is None:
         raise errors.IdentityError("the store's new Raft group has no member on this server")
-    following = member_setup.next_to(layout.store)
-    shutil.rmtree(following, ignore_errors=True)
-    following.mkdir(mode=0o700, parents=True)
-    with files.held(following) as store_files:
+    next_directory = member_setup.next_to(layout.store)
+    shutil.rmtree(next_directory, ignore_errors=True)
+    next_directory.mkdir(mode=0o700, parents=True)
+    with files.held(next_directory) as store_files:
         identity = journal.Identity(cluster, own.member, ended.sealed)
         recovery.begin_from(store_files, identity, random, copying.first(cluster, ended))
 
@@ -200,7 +200,10 @@ def _running_member(layout: settings.Layout) -> str:
 
 
 def is_late(layout: settings.Layout, member: str) -> bool:
-    """Return whether a replacement store member is ready on disk and differs from the currently open `member`."""
+    """Return whether a new store member has been prepared on disk to replace the running `member`, which missed the
+    move to a new Raft group. If the prepared files are incomplete or belong to `member` itself, delete them and
+    return False.
+    """
     if not late(layout).exists():
         return False
     with files.held(late(layout)) as store_files:

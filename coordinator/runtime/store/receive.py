@@ -35,8 +35,8 @@ from coordinator.trust import authority, sealing
 
 ORDER: Final = next_group.ORDER
 SAID: Final = "store.said"
-"""The file that holds a one-line reason why copying the store cannot continue. If the copying process cannot
-connect, the server agent passes this reason to the coordinator.
+"""The file in which the copying process explains, in one line, why it cannot continue to copy the store. If the
+process cannot connect to the coordinator, the server agent reports the explanation instead.
 """
 RETRY_S: Final = 0.1  # nothing can be changed while the end of the log is fetched
 LOOK_S: Final = 1.0
@@ -181,9 +181,9 @@ class Receiving:
                         trouble = problem.message
                 self._trouble = trouble
                 self._looked = True
-            well = self._looked and not self._trouble
+            was_ready = self._looked and not self._trouble
             with anyio.move_on_after(
-                LOOK_S if well else SOON_S
+                LOOK_S if was_ready else SOON_S
             ):  # the next member listens at that port at once
                 await self._taken_all.wait()
         if listening is not None:
@@ -203,12 +203,12 @@ class Receiving:
         """
         state = self._taker.state
         assert state is not None
-        own = self._here.identity
+        identity = self._here.identity
         try:
-            box = state.keys.get(keys.sealed(own.server_id))
-            if box is not None:
-                self._take_authority(box.value)
-            next_group.create(self._layout, own.cluster, own.server_id, state, clock.SystemRandom())
+            encrypted_keys = state.keys.get(keys.sealed(identity.server_id))
+            if encrypted_keys is not None:
+                self._take_authority(encrypted_keys.value)
+            next_group.create(self._layout, identity.cluster, identity.server_id, state, clock.SystemRandom())
         except errors.InUseError as problem:
             _LOG.info(
                 "the coordinator on this server will switch to the new store itself", reason=problem.message
@@ -239,9 +239,9 @@ class Receiving:
         engine.save(self._here.root, message.etcd)
         self._whole = True
 
-    def _take_authority(self, box: bytes) -> None:
+    def _take_authority(self, encrypted_keys: bytes) -> None:
         own = self._here.own.identity
-        opened = authority.Authority.decode(sealing.opened(own.key_pem, box, own.server_id))
+        opened = authority.Authority.decode(sealing.opened(own.key_pem, encrypted_keys, own.server_id))
         handover.keep_authority(self._here, opened)
 
 

@@ -119,9 +119,9 @@ def look(
     places = [fleet_query.Place(names.ServerName(""), address) for address in addresses]
     while places := [place for place in (*places, *_places(_best(sources), home)) if place not in responses]:
         say(fleet_query.announced(places))
-        values = anyio.run(fleet_query.ask, home, ground.clock, ground.random, places)
-        responses.update({place: values.get(place) for place in places})
-        sources += [Source(f"server {item.server}", item.content, item.body) for item in values.values()]
+        replies = anyio.run(fleet_query.ask, home, ground.clock, ground.random, places)
+        responses.update({place: replies.get(place) for place in places})
+        sources += [Source(f"server {item.server}", item.content, item.body) for item in replies.values()]
     best, answers = _best(sources), [item for item in responses.values() if item is not None]
     if best is None:
         raise errors.NotFoundError(
@@ -159,8 +159,9 @@ def _best(sources: Sequence[Source]) -> Source | None:
 
 
 def _with_newest_admission(home: server_state.Home, sources: list[Source]) -> server_state.Home:
-    """Return this server's state with the newest version of its own membership record that `sources` contain. The
-    other servers check that record when this server connects to them.
+    """Return a copy of this server's local state (`home`) with the newest trust bundle and the newest version of
+    its own membership record that the recovery has found. The other servers check that record when this server
+    connects to them.
     """
     me = home.identity.server_id
     result = _newest([admission for source in sources for admission in source.content.admissions.values()])
@@ -184,8 +185,9 @@ def _newest(admissions: Iterable[mirror.SignedAdmission]) -> dict[names.ServerId
 
 
 def _places(best: Source | None, home: server_state.Home) -> list[fleet_query.Place]:
-    """Return the servers to query: all other servers in the newest document found so far. A newer document may list
-    different servers.
+    """Return the servers that the recovery should ask for their configuration. These are the other servers listed
+    in `best`, the newest configuration found so far. If a newer configuration is found later, it may list different
+    servers.
 
     Servers on private sites are skipped, because on this server's network their addresses belong to other machines.
     """
@@ -216,9 +218,9 @@ def _read_stored(
                 f"the snapshot belongs to another cluster: {loaded.header.cluster} (expected {home.identity.cluster})"
             )
         return loaded.state, loaded.header.end, ""
-    used = engine.load(home.root)
-    if used is not None:
-        state, reason = etcd.stored(used, home.identity.cluster)
+    etcd_access = engine.load(home.root)
+    if etcd_access is not None:
+        state, reason = etcd.stored(etcd_access, home.identity.cluster)
         return state, log.NOTHING, reason
     try:
         with files.held(ground.layout.store) as store_files:
@@ -230,7 +232,9 @@ def _read_stored(
 
 
 def _of_state(state: mvcc.State, home: server_state.Home) -> tuple[Source, ...]:
-    """Return the configuration in the store, if all of it passes verification."""
+    """Return the configuration in the store's `state` as a recovery source. Return an empty tuple if any part of
+    the configuration is missing or fails verification.
+    """
     items = {item.key: item for _key, item in state.keys.pairs()}
     trust, target = items.get(keys.TRUST), items.get(keys.TARGET)
     if trust is None or target is None:
@@ -268,12 +272,12 @@ def _of_ledgers(ground: handover.StoreEnv, home: server_state.Home) -> Iterator[
     """
     keyring = signing.Keyring.trusting(home.first_trust, home.identity.cluster)
     for head in sorted(ground.layout.state.glob(f"*/{ledger.HEAD}")):
-        book = ledger.Ledger(disk.DirectoryDisk(head.parent))
+        cache = ledger.Ledger(disk.DirectoryDisk(head.parent))
         try:
-            content = mirror.from_ledger(book.load().objects, keyring)
+            content = mirror.from_ledger(cache.load().objects, keyring)
         except errors.SignatureError:
             continue
-        body = None if content.target is None else book.body(content.digest)
+        body = None if content.target is None else cache.body(content.digest)
         yield Source(f"role {head.parent.name}", content, body)
 
 
@@ -343,8 +347,8 @@ def _write_local_cache(
 
 def _with(state: mvcc.State, operations: tuple[commands.Put, ...]) -> mvcc.State:
     """Return the state after applying `operations` as one transaction, without the usual size limit."""
-    fresh = msgspec.structs.replace(state, sealed=())
-    after, result = mvcc.apply(fresh, commands.Txn((), operations))
+    unsealed = msgspec.structs.replace(state, sealed=())
+    after, result = mvcc.apply(unsealed, commands.Txn((), operations))
     assert isinstance(result, mvcc.Applied), result
     return after
 
@@ -453,8 +457,8 @@ def summary(result: Found) -> Iterator[str]:
     else:
         first, last = max(history_revision(result.state), default=0) + 1, result.best.version.revision - 1
         if first <= last:
-            some = f"revision {first}" if first == last else f"revisions {first} to {last}"
-            yield f"lost      records of {some}, if there were any"
+            revision_range = f"revision {first}" if first == last else f"revisions {first} to {last}"
+            yield f"lost      records of {revision_range}, if there were any"
     if result.missing:
         yield (
             f"lost      the membership records for {', '.join(result.missing)}: running servers "

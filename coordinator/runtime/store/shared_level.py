@@ -30,17 +30,17 @@ async def behind(ctx: context.RequestContext) -> tuple[names.ServerName, ...]:
     """Return the other coordinator servers that block an upgrade of the store, because they are offline or run an
     older version.
     """
-    away = plan.absent(ctx, ctx.state.document) | plan.older(ctx).keys()
-    return tuple(sorted((await plan.members(ctx) - {ctx.deps.server}) & away))
+    offline = plan.absent(ctx, ctx.state.document) | plan.older(ctx).keys()
+    return tuple(sorted((await plan.members(ctx) - {ctx.deps.server}) & offline))
 
 
 async def raise_now(ctx: context.RequestContext, raise_level: Callable[[], Awaitable[int]]) -> int:
     """Raise the store's feature level and return the new level. Raises `RefusedError` if another coordinator server
     is offline or runs an older version. Store errors are propagated.
     """
-    if (await ctx.store.status()).shared and (older := await behind(ctx)):
+    if (await ctx.store.status()).shared and (blockers := await behind(ctx)):
         raise errors.RefusedError(
-            f"cannot upgrade the store now: {', '.join(older)} may be offline or may still run an "
+            f"cannot upgrade the store now: {', '.join(blockers)} may be offline or may still run an "
             "older version",
             hint="make sure that all servers with the mic role are online and upgraded, then try again",
         )

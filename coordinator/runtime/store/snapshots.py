@@ -30,7 +30,7 @@ _LOG = logs.Log("store")
 
 
 class Source(Protocol):
-    """The store methods that this module calls."""
+    """The part of the store's interface that automatic snapshots need."""
 
     async def snapshot(self, target: pathlib.Path) -> int: ...
 

@@ -115,7 +115,7 @@ class MemoryStore:
         return result.answer
 
     def _apply(self, command: commands.Command) -> mvcc.Result:
-        read = commands.decode(commands.encode(command))
-        result = self._replica.apply(read, self._clock.monotonic())
-        self._leases.applied(read, result, self._replica.state, self._clock.monotonic())
+        decoded = commands.decode(commands.encode(command))
+        result = self._replica.apply(decoded, self._clock.monotonic())
+        self._leases.applied(decoded, result, self._replica.state, self._clock.monotonic())
         return result

@@ -86,10 +86,10 @@ def check(access: Access) -> Access:
     """Validate the credentials and return `access`. Raises `UsageError` if a password would be sent unencrypted
     over a network, or if a client certificate is set without TLS.
     """
-    clear = [item for item in access.address.endpoints if not _is_here(item)]
-    if access.user and not access.ca_pem and clear:
+    remote_endpoints = [item for item in access.address.endpoints if not _is_here(item)]
+    if access.user and not access.ca_pem and remote_endpoints:
         raise errors.UsageError(
-            f"the password of {access.user} would be sent unencrypted to {clear[0]}",
+            f"the password of {access.user} would be sent unencrypted to {remote_endpoints[0]}",
             hint="enable TLS in etcd and specify its CA with --store-ca",
         )
     if access.cert_pem and not access.ca_pem:
@@ -106,8 +106,8 @@ def check_version(version: str, endpoint: str) -> None:
     """
     match = _VERSION.match(version)
     parts = tuple(int(part) for part in match.groups()) if match else (0, 0, 0)
-    good = parts >= _OLDEST_34 if parts < (3, 5, 0) else parts > _NEWEST_BROKEN
-    if not good:
+    is_supported = parts >= _OLDEST_34 if parts < (3, 5, 0) else parts > _NEWEST_BROKEN
+    if not is_supported:
         raise errors.RefusedError(
             f"etcd at {endpoint} runs an unsupported version: {version or 'unknown'} (supported: "
             "3.4.22 or later in 3.4, and 3.5.6 or later)",

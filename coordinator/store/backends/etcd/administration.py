@@ -165,8 +165,10 @@ async def put_in_force(
     """
     guard = keys.guard(ours.prefix)
     guard_value = msgspec.json.encode(keys.Guard(keys.format_of(level), cluster, ours.root))
-    same = transactions.compared(guard, commands.Target.MOD, commands.Relation.EQUAL, ours.guard_revision)
-    request = {"compare": [same], "success": [transactions.put(guard, guard_value)]}
+    unchanged = transactions.compared(
+        guard, commands.Target.MOD, commands.Relation.EQUAL, ours.guard_revision
+    )
+    request = {"compare": [unchanged], "success": [transactions.put(guard, guard_value)]}
     answer = await through.call(messages.TXN, request, messages.Txn, gateway.Sending.ONCE)
     if not answer.succeeded:
         raise errors.ConflictError("another process changed the store in etcd at the same time")
@@ -201,10 +203,12 @@ def _batches(items: Iterable[port.KeyValue]) -> Iterator[tuple[commands.Put, ...
 def session_made(ours: transactions.Ours, session: int) -> messages.Message:
     """Return the etcd request that creates a session."""
     guard, name = keys.guard(ours.prefix), ours.keys.session(session)
-    same = transactions.compared(guard, commands.Target.MOD, commands.Relation.EQUAL, ours.guard_revision)
+    unchanged = transactions.compared(
+        guard, commands.Target.MOD, commands.Relation.EQUAL, ours.guard_revision
+    )
     request = [transactions.ranged(guard), transactions.ranged(name), transactions.ranged(name)]
     return {
-        "compare": [same],
+        "compare": [unchanged],
         "success": [transactions.put(name, transactions.settled(0))],
         "failure": request,
     }
@@ -270,14 +274,14 @@ async def _is_referenced(
 
 async def _sweep(through: gateway.Gateway, root: keys.Root, group: bytes, holders: messages.Item) -> None:
     prefix = root.large(group)
-    same = transactions.compared(
+    unchanged = transactions.compared(
         holders.key, commands.Target.MOD, commands.Relation.EQUAL, holders.mod_revision
     )
     deletes = [
         transactions.deleted(prefix, commands.prefix_end(prefix)),
         transactions.deleted(holders.key),
     ]
-    request = {"compare": [same], "success": deletes}
+    request = {"compare": [unchanged], "success": deletes}
     await through.call(messages.TXN, request, messages.Txn, gateway.Sending.REPEATABLE)
 
 

@@ -26,9 +26,7 @@ def told_by_tls(
     """Translate the TLS failure `wrong` into an error that explains how the etcd connection is misconfigured.
     Return None if the failure reveals no such cause. `certified` says whether a client certificate was sent.
     """
-    result = (
-        getattr(sslerror, "reason", None) for sslerror in _causes(wrong) if isinstance(sslerror, ssl.SSLError)
-    )
+    result = (getattr(error, "reason", None) for error in _causes(wrong) if isinstance(error, ssl.SSLError))
     reason = next(filter(None, result), "")
     if any(word in reason for word in _NO_TLS):
         return errors.RefusedError(
@@ -51,8 +49,8 @@ def told_by_tls(
 def _causes(error: BaseException | None) -> Iterator[BaseException]:
     while error is not None:
         yield error
-        below = getattr(error, "os_error", None)  # aiohttp stores the cause there
-        error = below if isinstance(below, BaseException) else error.__cause__ or error.__context__
+        os_error = getattr(error, "os_error", None)  # aiohttp stores the cause there
+        error = os_error if isinstance(os_error, BaseException) else error.__cause__ or error.__context__
 
 
 async def cause(

@@ -51,9 +51,11 @@ class Gateway:
         self._logging_in = asyncio.Lock()
         self._newest = messages.Header()
         self.over: errors.TiercastError | None = None
-        """If set, the cluster must no longer be used, and every call raises this error."""
+        """The error that every call raises once the etcd cluster must no longer be used, or None."""
         self.doubtful = False
-        """Whether the last call found no quorum. If so, a write first checks that there is one."""
+        """Whether the last call to etcd found no quorum. If so, the store tests for a quorum with a read before the
+        next write.
+        """
         self.patience_s = 0.0
         """Extra seconds that are added to the timeout of every call, for callers that do not need to fail fast."""
 
@@ -191,13 +193,13 @@ class Gateway:
         """Return the HTTP headers for an etcd request. One header makes an etcd member fail immediately if it has
         no leader. If a user is configured, another header carries the auth token.
         """
-        sent = {_LEADER: "true"}
+        result = {_LEADER: "true"}
         if self.access.user:
             async with self._logging_in:
                 if not self._token:
                     self._token = await self._login(call, member)
-            sent["Authorization"] = self._token
-        return sent
+            result["Authorization"] = self._token
+        return result
 
     async def stream_headers(self, member: members.Member) -> dict[str, str]:
         """Return the HTTP headers for a watch request to an etcd member. If the member's version and cluster have
@@ -245,8 +247,8 @@ class _Call:
 
     @property
     def _is_unexecuted_write(self) -> bool:
-        """Return whether this call is a write that etcd has certainly not executed so far. Cancelling an attempt of
-        such a write would make its outcome unknown.
+        """Return whether this call is a write and etcd has certainly executed none of its earlier attempts. The
+        outcome of such a write is still known, but would become unknown if an attempt were cancelled in flight.
         """
         return self._sending is not Sending.READ and not self.doubt
 

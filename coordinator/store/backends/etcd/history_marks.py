@@ -37,8 +37,9 @@ class Mark(msgspec.Struct, frozen=True):
 
     number: int = 0
     writers: tuple[log.Position, ...] = ()
-    """For each process that has incremented the counter, the first value that it wrote. The process's random id is
-    stored in the `term` field, because it serves the same purpose as a Raft term.
+    """The first counter value that each writing process wrote, together with the process's random id. The id is
+    stored in the `term` field because, like a Raft term, it distinguishes equal values in histories that have
+    diverged.
     """
 
     def after(self, writer: int) -> "Mark":
@@ -113,12 +114,12 @@ class Marks:
         """
         self.due = False  # what is written from here on needs another mark
         new_mark, key, guard = self._mark.after(self._writer), location.keys.mark, keys.guard(location.prefix)
-        same = [
+        unchanged = [
             transactions.compared(at, commands.Target.MOD, commands.Relation.EQUAL, revision)
             for at, revision in ((guard, location.guard_revision), (key, self._revision))
         ]
         request = {
-            "compare": same,
+            "compare": unchanged,
             "success": [transactions.put(key, msgspec.json.encode(new_mark))],
             "failure": [transactions.ranged(guard)],
         }

@@ -18,8 +18,8 @@ from coordinator import names
 from coordinator.store import commands
 
 FORMAT: Final = 1
-"""The format number in the guard key of a store at feature level `commands.RELEASED` or below. Each higher level
-increments the format number, so that older versions reject the store.
+"""The format number that is stored in the etcd key `<prefix>/guard` for feature levels up to `commands.RELEASED`.
+Each higher level adds one to the stored number, so that older versions reject the store.
 """
 _DATA: Final = b"data"
 

@@ -33,7 +33,9 @@ _REFERENCE_BYTES: Final = len(_REFERENCE) + GROUP_BYTES + 2 + 4 + 4
 
 
 class Reference(msgspec.Struct, frozen=True):
-    """The location of a large value within the stored chunks."""
+    """A pointer to a value that is too large for one etcd request and is stored separately, in a chunk. The pointer
+    identifies the chunk, and gives the value's offset and size within the chunk.
+    """
 
     group: bytes
     piece: int
@@ -88,8 +90,8 @@ def part(txn: commands.Txn, group: bytes) -> Parted:
             hint="split the transaction into several smaller ones",
         )
     packer = _ChunkPacker(group)
-    places = {name: packer.add(put.value) for name, put in large.items()}
-    parted = _map_values(txn, lambda put: places.get(id(put)) or sealed(put.value))
+    references = {put_id: packer.add(put.value) for put_id, put in large.items()}
+    parted = _map_values(txn, lambda put: references.get(id(put)) or sealed(put.value))
     holders = tuple(put.key for put in large.values())
     return Parted(parted, group, tuple(packer.pieces), holders)
 

@@ -19,7 +19,7 @@ TRIES: Final = 8  # for keys that are moved to other leases all the time
 
 
 class Store(Protocol):
-    """The store methods that this module calls."""
+    """The part of the etcd store's interface that conditional lease commands need."""
 
     async def commit(self, txn: commands.Txn) -> port.TxnResult: ...
 
@@ -28,7 +28,7 @@ async def check(store: Store, guard: commands.Guard) -> None:
     """Evaluate the conditions in `guard`, and raise `ConflictError` if one of them is false."""
     if guard and not (await store.commit(commands.Txn(guard, (commands.read(guard[0].key),)))).succeeded:
         raise errors.ConflictError(
-            "the lease was not changed, because the conditions of this command no longer hold"
+            "the lease was not changed, because a precondition of the request is no longer true"
         )
 
 
@@ -43,16 +43,18 @@ async def empty(
         await check(store, guard)
         attached_keys = await _attached_keys(through, root, lease)
         for position in range(0, len(attached_keys), AT_ONCE):
-            some = attached_keys[position : position + AT_ONCE]
-            still = (
-                commands.Compare(key, commands.Target.LEASE, commands.Relation.EQUAL, lease) for key in some
+            batch = attached_keys[position : position + AT_ONCE]
+            still_attached = (
+                commands.Compare(key, commands.Target.LEASE, commands.Relation.EQUAL, lease) for key in batch
             )
-            txn = commands.Txn((*guard, *still), tuple(map(commands.delete, some)))
+            txn = commands.Txn((*guard, *still_attached), tuple(map(commands.delete, batch)))
             if not (await store.commit(txn)).succeeded:
                 break  # the conditions failed, or a key has left the lease: read again
         else:
             return
-    raise errors.ConflictError("cannot revoke the lease, because its keys keep changing", hint="try again")
+    raise errors.ConflictError(
+        "cannot revoke the lease, because the keys that are attached to it keep changing", hint="try again"
+    )
 
 
 async def _attached_keys(through: gateway.Gateway, root: keys.Root, lease: int) -> list[bytes]:

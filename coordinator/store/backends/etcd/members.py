@@ -56,7 +56,9 @@ class BrokenOffError(UnansweredError):
 
 
 class RefusedError(Exception):
-    """etcd refused the request."""
+    """etcd responded to a request with an error. `fate` says whether the request may have been executed, and
+    `error` is the equivalent Tiercast error.
+    """
 
     def __init__(self, refusal: messages.Refusal, endpoint: str, path: str) -> None:
         super().__init__(refusal.text)
@@ -198,10 +200,10 @@ class Members:
         return await self.ask(member, messages.VERSION, b"", messages.Version, headers={}, limit_s=limit_s)
 
     async def _cause(self, member: Member, limit_s: float) -> errors.TiercastError | None:
-        used = None if self._tls is None else _context(self._access)
-        if used is not None:
-            used.set_alpn_protocols(["h2"])
-        return await broken_connections.cause(member.endpoint, used, limit_s, certified=self._certified)
+        context = None if self._tls is None else _context(self._access)
+        if context is not None:
+            context.set_alpn_protocols(["h2"])
+        return await broken_connections.cause(member.endpoint, context, limit_s, certified=self._certified)
 
     @property
     def _certified(self) -> bool:
@@ -265,19 +267,19 @@ def _decode(member: Member, path: str, status: int, data: bytearray, answer: typ
     raise RefusedError(refusal, member.endpoint, path)
 
 
-def _context(used: access.Access) -> ssl.SSLContext:
+def _context(etcd_access: access.Access) -> ssl.SSLContext:
     """Build a TLS context that trusts only the configured CA and verifies the host name or address. Raises
     `UsageError` if the CA or the client certificate is unusable.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     try:
-        context.load_verify_locations(cadata=used.ca_pem)
+        context.load_verify_locations(cadata=etcd_access.ca_pem)
     except (ssl.SSLError, ValueError) as error:
         raise errors.UsageError("the store's CA file contains no PEM certificate") from error
-    if used.cert_pem:
+    if etcd_access.cert_pem:
         try:
-            tls.use_certificate(context, used.cert_pem.encode(), used.key_pem.encode())
+            tls.use_certificate(context, etcd_access.cert_pem.encode(), etcd_access.key_pem.encode())
         except (ssl.SSLError, ValueError) as error:
             raise errors.UsageError(
                 "the store's client certificate does not match its private key"
@@ -290,11 +292,11 @@ def _timeout_error(member: Member, limit_s: float) -> errors.NoQuorumError:
 
 
 def _reason(error: Exception) -> str:
-    below = getattr(error, "os_error", None)
-    if isinstance(below, ssl.SSLError):  # its errno is OpenSSL's
-        return (below.reason or "TLS failed").replace("_", " ").lower()
-    if isinstance(below, OSError) and below.errno is not None and below.errno > 0:
-        return os.strerror(below.errno).lower()  # the exception's own text repeats the address
+    os_error = getattr(error, "os_error", None)
+    if isinstance(os_error, ssl.SSLError):  # its errno is OpenSSL's
+        return (os_error.reason or "TLS failed").replace("_", " ").lower()
+    if isinstance(os_error, OSError) and os_error.errno is not None and os_error.errno > 0:
+        return os.strerror(os_error.errno).lower()  # the exception's own text repeats the address
     if isinstance(error, TimeoutError):
         return "connection timed out"
-    return str(getattr(below, "strerror", None) or error).lower()
+    return str(getattr(os_error, "strerror", None) or error).lower()

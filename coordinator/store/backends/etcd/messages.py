@@ -25,7 +25,9 @@ MEMBERS: Final = "/v3/cluster/member/list"
 LOGIN: Final = "/v3/auth/authenticate"
 
 Message = dict[str, Any]
-"""A request before it is encoded; every value in it is text, a number, bytes, a list or another message."""
+"""An etcd request before it is encoded as JSON. Each value is a string, a number, bytes, a list or a nested
+message.
+"""
 
 
 class Header(msgspec.Struct, frozen=True):
@@ -151,14 +153,14 @@ class Refusal(msgspec.Struct, frozen=True):
     @property
     def number(self) -> int:
         """Return the gRPC status code."""
-        below = self.error
-        return self.code if isinstance(below, str) else below.code or below.grpc_code
+        nested = self.error
+        return self.code if isinstance(nested, str) else nested.code or nested.grpc_code
 
     @property
     def text(self) -> str:
         """Return etcd's error message."""
-        below = self.error
-        return (self.message or (below if isinstance(below, str) else below.message)).strip()
+        nested = self.error
+        return (self.message or (nested if isinstance(nested, str) else nested.message)).strip()
 
 
 class Kept(msgspec.Struct, frozen=True):
@@ -184,7 +186,7 @@ class Watched(msgspec.Struct, frozen=True):
 
 
 class WatchLine(msgspec.Struct, frozen=True):
-    """One line of a watch's stream."""
+    """One line of JSON in etcd's response to a watch request. The line contains either a result or an error."""
 
     result: Watched | None = None
     error: StreamRefusal | None = None

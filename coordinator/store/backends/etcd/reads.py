@@ -124,7 +124,9 @@ class Reader:
         self._cache.move_to_end(name)
         value = piece[reference.offset : reference.offset + reference.size]
         if len(value) != reference.size:
-            raise errors.DamagedError("a large value in etcd is incomplete")
+            raise errors.DamagedError(
+                f"a large value in etcd is truncated: {len(value)} bytes (expected {reference.size})"
+            )
         return value
 
     def _keep(self, name: bytes, piece: bytes) -> None:

@@ -127,7 +127,7 @@ def needs_login(reason: str) -> bool:
 
 def error(refusal: messages.Refusal, endpoint: str, path: str = "") -> errors.TiercastError:
     """Convert etcd's error response to a `TiercastError`. `path` is the API path that was called."""
-    refused = judge(refusal)
+    verdict = judge(refusal)
     text = refusal.text.removeprefix("etcdserver: ").removeprefix("mvcc: ")
-    hint = _HINTS.get(path, refused.hint) if refused.kind is errors.NotAllowedError else refused.hint
-    return refused.kind(f"etcd at {endpoint} rejected the request: {text[:300]}", hint=hint)
+    hint = _HINTS.get(path, verdict.hint) if verdict.kind is errors.NotAllowedError else verdict.hint
+    return verdict.kind(f"etcd at {endpoint} rejected the request: {text[:300]}", hint=hint)

@@ -90,10 +90,10 @@ async def _without_root(
 ) -> messages.Status:
     """Return the part of the status that a user without the root role can get: the term and the alarms."""
     alarms = await _request_if_allowed(through, member, messages.ALARMS, {"action": "GET"}, messages.Alarms)
-    raised = () if alarms is None else alarms.alarms
+    active_alarms = () if alarms is None else alarms.alarms
     return messages.Status(
         raft_term=header.raft_term,
-        errors=tuple(f"memberID:{alarm.memberID} alarm:{alarm.alarm}" for alarm in raised),
+        errors=tuple(f"memberID:{alarm.memberID} alarm:{alarm.alarm}" for alarm in active_alarms),
     )
 
 

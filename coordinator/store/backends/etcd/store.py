@@ -189,8 +189,10 @@ class EtcdStore:
         return port.TxnResult(succeeded, revision, tuple(responses))
 
     async def _open_for_write(self) -> administration.Opened:
-        """Return the open store in preparation for a write. If the previous call to etcd found no quorum, first
-        check for a quorum with a read. A write that is sent without a quorum would have an unknown outcome.
+        """Connect to etcd if necessary, and return the handle through which to write.
+
+        If the previous call to etcd found no quorum, first test for a quorum with a read. A failed read is
+        harmless, whereas a write that is sent without a quorum would have an unknown outcome.
         """
         opened = await self.connected()
         if self.gateway.doubtful:

@@ -58,8 +58,10 @@ class OtherGuardError(errors.RefusedError):
 
 
 class Ours(msgspec.Struct, frozen=True):
-    """Identifies the store's data in etcd by its prefix, its root, and the revision of the guard key that points to
-    the root. Every transaction checks that revision in addition to the caller's compares.
+    """The location of the store's current data in etcd: the cluster's key prefix, and the root under that prefix.
+
+    `guard_revision` is the etcd revision of the guard key, which points to the root. Every transaction checks that
+    this revision is unchanged, so that nothing is written to a store that has been replaced.
     """
 
     prefix: str
@@ -79,12 +81,12 @@ def encoded(parted: large_values.Parted, ours: Ours) -> messages.Message:
     txn, root = parted.txn, ours.keys
     if len(txn.compare) > COMPARES:
         raise errors.TooLargeError(
-            f"the transaction has too many compares for etcd: {len(txn.compare)} (limit {COMPARES})",
+            f"the transaction has too many conditions for etcd: {len(txn.compare)} (limit {COMPARES})",
             hint="split the transaction into several smaller ones",
         )
     guard = keys.guard(ours.prefix)
     internal_compares = [compared(guard, commands.Target.MOD, commands.Relation.EQUAL, ours.guard_revision)]
-    arguments = [ranged(guard)]
+    check_reads = [ranged(guard)]
     before: list[messages.Message] = []
     records: list[list[messages.Message]] = [[], []]
     request = txn.request
@@ -94,7 +96,7 @@ def encoded(parted: large_values.Parted, ours: Ours) -> messages.Message:
         internal_compares.append(
             compared(session, commands.Target.VALUE, commands.Relation.LESS, settled(request.number + 1))
         )
-        arguments += [ranged(session), ranged(record)]
+        check_reads += [ranged(session), ranged(record)]
         before = [_delete_settled(root, request)]
         records = [[put(record, DONE)], [put(record, NOT_DONE)]]
     compare = [*internal_compares, *(_compare(root, item) for item in txn.compare)]
@@ -104,7 +106,7 @@ def encoded(parted: large_values.Parted, ours: Ours) -> messages.Message:
     return {
         "compare": compare,
         "success": success,
-        "failure": [*arguments, {"request_txn": {"compare": internal_compares, "success": failure}}],
+        "failure": [*check_reads, {"request_txn": {"compare": internal_compares, "success": failure}}],
     }
 
 
@@ -120,11 +122,11 @@ def outermost(operations: list[messages.Message], room: int) -> list[messages.Me
 
 
 def nested(operations: list[messages.Message], room: int) -> list[messages.Message]:
-    """Arrange operations so that they stay within etcd's limit of `room` operations, using nested transactions if
-    necessary. The order of the operations is kept.
+    """Fit a list of operations into an etcd transaction that may have at most `room` operations. If there are more,
+    group them into nested transactions, in their original order.
 
-    The operations at one nesting level count against the limit for the levels below. Raises `TooLargeError` if the
-    operations do not fit.
+    etcd reduces the limit of a nested transaction by the number of operations in the enclosing transactions. Raises
+    `TooLargeError` if the operations do not fit.
     """
     if len(operations) <= room:
         return operations
@@ -212,8 +214,8 @@ def _compare(root: keys.Root, compare: commands.Compare) -> messages.Message:
 
 
 def _delete_settled(root: keys.Root, request: commands.RequestId) -> messages.Message:
-    """Return the etcd operation that deletes the recorded results of a session's earlier requests, as far as the
-    client has confirmed that it received them.
+    """Return the etcd operation that cleans up the results that are kept for retries. The operation deletes the
+    results of those requests in the session whose responses the client has already received.
     """
     session = root.session(request.session)
     lower = compared(session, commands.Target.VALUE, commands.Relation.LESS, settled(request.settled))
@@ -250,11 +252,11 @@ def outcome(
 
 
 def known(answer: messages.Txn, ours: Ours) -> port.TxnResult:
-    """Handle a transaction that etcd skipped because one of the store's internal checks failed. If an earlier
-    attempt was executed, return the recorded result of that attempt.
+    """Return the recorded result of a transaction that etcd did not execute again, because an earlier attempt had
+    already been executed.
 
-    Otherwise raise `RefusedError` if the store has been replaced, or `UnknownOutcomeError` if the store no longer
-    remembers the request.
+    The transaction may also have been skipped for two other reasons. Raises `RefusedError` if the store has been
+    replaced, and `UnknownOutcomeError` if the store no longer remembers the request.
     """
     result = [done.response_range.kvs for done in answer.responses if done.response_range is not None]
     check_guard(result[0], ours)
@@ -263,7 +265,7 @@ def known(answer: messages.Txn, ours: Ours) -> port.TxnResult:
         return port.TxnResult(record[0].value == DONE, record[0].mod_revision, repeated=True)
     if not session:
         raise errors.UnknownOutcomeError(
-            "the outcome of the request is unknown, because the store no longer remembers this session"
+            "the outcome of the request is unknown, because the store has discarded the client's session"
         )
     raise errors.UnknownOutcomeError("the store no longer remembers the outcome of this request")
 

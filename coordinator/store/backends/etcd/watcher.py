@@ -40,11 +40,11 @@ _LOST = (
     aiohttp.ClientError, TimeoutError, members.NotSentError, members.UnansweredError, members.RefusedError,
     errors.NoQuorumError, errors.IdentityError, errors.RefusedError, errors.UnauthenticatedError,
 )  # fmt: skip
-"""The errors that mean that the stream is lost, after which the watch opens a new one."""
+"""The errors that indicate a broken watch stream. After such an error, the watch opens a new stream."""
 
 
 class Owner(Protocol):
-    """The store methods that a watch calls."""
+    """The part of the etcd store's interface that a watch needs."""
 
     gateway: gateway.Gateway
 
@@ -67,11 +67,15 @@ class EtcdWatch:
         has been returned.
         """
         self._oldest = 0
-        """After a compaction, the oldest revision that etcd still has. It is reported with the next reset."""
+        """After a compaction, the oldest revision that etcd still has. The watch reports this revision in its next
+        reset, the batch that contains all current keys.
+        """
         self._stream: _Stream | None = None
         self._waiting: asyncio.Task[port.Batch] | None = None
         self._kept: port.Batch | None = None
-        """A batch that arrived just as its reader was cancelled. The next call returns it."""
+        """A batch of changes that arrived just as the waiting task was cancelled. The next call of `next` returns
+        it.
+        """
         self._closed = False
 
     @property
@@ -255,12 +259,12 @@ class _Stream:
             self.idle_at = watch_line.result.header.revision
         self._held += watch_line.result.events
         if not watch_line.result.fragment:
-            whole, self._held = self._held, []
-            return whole
+            complete, self._held = self._held, []
+            return complete
         last = self._held[-1].kv.mod_revision if self._held else 0
-        whole = [change for change in self._held if change.kv.mod_revision < last]
-        self._held = self._held[len(whole) :]
-        return whole
+        complete = [change for change in self._held if change.kv.mod_revision < last]
+        self._held = self._held[len(complete) :]
+        return complete
 
     def _ended(self, text: str) -> errors.NoQuorumError:
         if refusals.needs_login(text):

@@ -147,7 +147,9 @@ class GroupCalls:
 
 
 class _Session:
-    """Issues the request ids of one session, and tracks which requests are still pending."""
+    """Numbers a member's transactions, so that the store can recognise a retry, and tracks which transactions are
+    still pending.
+    """
 
     def __init__(self, number: int) -> None:
         self._session = number
@@ -169,15 +171,15 @@ def _reconcile_retry(command: commands.Command, result: mvcc.Result) -> mvcc.Res
     """
     if result == mvcc.OVERRULED:
         raise errors.UnknownOutcomeError(
-            "the conditions of this lease command no longer hold, but an earlier attempt of the "
-            "command may have been applied"
+            "it is unknown whether the lease was changed: a retry was rejected because a precondition is "
+            "no longer true, but an earlier attempt may have succeeded"
         )
-    done = {
+    success_codes = {
         commands.LeaseRevoke: "lease_gone",
         commands.Compact: "compacted",
         commands.Seal: "sealed",
         commands.RaiseLevel: "level",
     }
-    if isinstance(result, mvcc.Rejected) and done.get(type(command)) == result.code:
+    if isinstance(result, mvcc.Rejected) and success_codes.get(type(command)) == result.code:
         return mvcc.Applied()
     return result

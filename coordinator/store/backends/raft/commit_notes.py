@@ -26,7 +26,7 @@ class Notes:
         self._revision = 0
         self._alone = alone
         self.at = NEVER
-        """When a separate commit note is due."""
+        """The time at which the commit index must be written to the journal, unless new entries are written first."""
 
     def plan(self, committed: int, revision: int, now: float) -> None:
         """Schedule a write of the commit index to the journal. The write is scheduled only if entries have been

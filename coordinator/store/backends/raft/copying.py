@@ -42,7 +42,7 @@ class Begin(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
     members: tuple[str, ...]
     end: log.Position
-    """The last entry that the state covers."""
+    """The position of the last log entry that is included in the transferred state."""
 
 
 class Part(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -86,7 +86,7 @@ class Giver:
 
     @property
     def end(self) -> log.Position:
-        """Return the position of the last entry that was sent."""
+        """Return the position of the last log entry that was sent to the server that is copying the store."""
         return self._have.end
 
     def next(self, source: Source) -> Frame | None:
@@ -120,7 +120,7 @@ class Taker:
         self.state: mvcc.State | None = None
         self.have = Have()
         self.behind = 0
-        """The number of entries that the sender had applied and this copy still lacks."""
+        """The number of log entries by which this copy of the store lags behind the sender."""
         self._begun: Begin | None = None
         self._parts: list[bytes] = []
 
@@ -149,14 +149,14 @@ class Taker:
                 self.behind = max(last - self.have.end.index, 0)
             case _:
                 raise errors.ProtocolError(
-                    "received data for a copy of the store before the frame that starts the copy"
+                    "the sender violated the protocol for copying the store: data arrived before the start message"
                 )
 
     def _apply(self, state: mvcc.State, entries: tuple[log.Entry, ...]) -> None:
         for entry in entries:
             if entry.index != self.have.end.index + 1:
                 raise errors.ProtocolError(
-                    f"the store copy has a gap: entry {entry.index} followed entry {self.have.end.index}"
+                    f"the copy of the store has a gap: log entry {entry.index} arrived directly after entry {self.have.end.index}"
                 )
             if entry.kind == log.COMMAND:
                 state, _result = mvcc.apply(state, commands.committed(entry.index, entry.data))

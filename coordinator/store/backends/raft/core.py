@@ -173,8 +173,8 @@ class Core:
         self.standing, self.leader = Standing.LEADER, self.member
         self.lead = leadership.Leading(self._others, self.log, self.term, now)
         self.lead.greeted = self.greeted
-        for member, place in self.apart.items():
-            self.lead.parted(member, place.index)
+        for member, conflict in self.apart.items():
+            self.lead.parted(member, conflict.index)
         self.deadline = now + HEARTBEAT_S if self._others else float("inf")
         # Only an entry of the own term can be committed by counting, and reads wait for it.
         opening = log.Entry(self.log.last.index + 1, self.term, log.NOOP, b"")
@@ -211,10 +211,10 @@ class Core:
     def _voted(self, sender: str, answer: messages.Voted, now: float) -> list[messages.Output]:
         if not answer.granted and answer.term > self.term:
             return self._follow(answer.term, None, now)
-        wanted = (self.standing is Standing.ASKING and answer.pre and answer.term == self.term + 1) or (
+        is_expected = (self.standing is Standing.ASKING and answer.pre and answer.term == self.term + 1) or (
             self.standing is Standing.CANDIDATE and not answer.pre and answer.term == self.term
         )
-        if not (wanted and answer.granted):
+        if not (is_expected and answer.granted):
             return []
         self._granted[sender] = True
         if len(self._granted) < self._majority:
@@ -304,17 +304,19 @@ class Core:
 
     @property
     def outvoted(self) -> bool:
-        """Return whether this member is cut off from the group because it has committed entries that other members
-        have lost. The result is False if the current leader has those entries.
+        """Return whether this member is isolated because other members have lost entries that this member has
+        committed. Such a member ignores the conflicting members. It is not isolated if the current leader still has
+        the entries.
         """
         return bool(self.apart) and (self.leader is None or self.leader in self.apart)
 
     def lacks(self, committed: log.Position) -> bool:
-        """Return whether the entry at the position `committed` is missing from this member's committed log.
+        """Return whether this member lacks the log entry at the position `committed`, which is known from elsewhere
+        to have been committed. If the entry is so old that the log no longer remembers its term, the result is
+        False.
 
-        A missing entry may only mean that this member is behind. To prove that the group has lost the entry, the
-        caller must complete a read barrier that it requested after it saw the entry. If the entry is older than the
-        terms that the log remembers, the result is False.
+        True may only mean that this member is behind. To prove that the Raft group has lost the entry, the caller
+        must first learn of the entry, then complete a new read barrier, and only then call this method.
         """
         local_term = self.log.past_term(committed.index)
         return committed.index > self.commit or (local_term is not None and local_term != committed.term)
@@ -342,14 +344,14 @@ class Core:
         return []
 
     def _take(self, entries: Sequence[log.Entry]) -> list[messages.Output]:
-        """Append the leader's entries that this member does not have yet. The log is truncated only if an entry
-        really conflicts, because an old message may be delivered again.
+        """Append the leader's entries that this member does not have yet. An old message may be delivered again, so
+        the log is truncated only if a received entry has a different term than the local entry at the same index.
         """
-        fresh = next(
+        first_new = next(
             (position for position, e in enumerate(entries) if self.log.term_at(e.index) != e.term),
             len(entries),
         )
-        added = tuple(entries[fresh:])
+        added = tuple(entries[first_new:])
         if not added:
             return []
         cut = None
@@ -374,9 +376,9 @@ class Core:
         """Return whether installing a leader's snapshot would discard an entry that this member knows to be
         committed. If so, the snapshot is not installed and that leader is ignored.
         """
-        place = min(self._floor, end.index)
-        term = log.term_in(terms, place)
-        return term is not None and self._contradicts(sender, log.Position(place, term), ())
+        index = min(self._floor, end.index)
+        term = log.term_in(terms, index)
+        return term is not None and self._contradicts(sender, log.Position(index, term), ())
 
     def _replaced(self, event: messages.Replaced, _now: float) -> list[messages.Output]:
         assert event.end.index > self.commit, "an installed snapshot must be ahead of the commit index"

@@ -29,8 +29,8 @@ class Levels:
         self._last: dict[str, int] = {}
         """The level that each member reported most recently, even if it has disconnected since."""
         self._since = {commands.LEVEL: now} if not self._others else {}
-        """Maps the highest feature level that all members support to the time since which they have all supported
-        it.
+        """The time since which all members have supported a feature level. The key is the highest level that all of
+        them support.
         """
 
     def understands(self, member: str, level: int | None, now: float) -> None:
@@ -60,8 +60,8 @@ class Levels:
         return self._since[common] + RISE_AFTER_S if common > max(present, commands.RELEASED) else None
 
     def due(self, present: int, now: float) -> commands.RaiseLevel | None:
-        """Return the command that raises the Raft group's feature level if the leader should propose it now, and
-        None otherwise. `present` is the group's current level.
+        """If an upgrade of the Raft group's feature level is due, return the command that the leader should
+        propose. Otherwise return None. `present` is the group's current level.
         """
         common, upgrade_at = self.common, self.rises_at(present)
         if upgrade_at is not None and now < upgrade_at:

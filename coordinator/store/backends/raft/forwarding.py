@@ -30,8 +30,8 @@ SERVED: Final = (
 TICKET_BYTES: Final = 6  # random, and small enough that counting on never exceeds 64 bits
 LEAD_COMMANDS: Final = 200
 LEAD_S: Final = 2.0
-"""How long one member must be the only source of commands before it is made the Raft leader. Such a member hosts
-the active coordinator, so making it the leader saves a round trip per command.
+"""How long one member must be the only source of commands before Raft leadership is handed to it. Such a member
+runs next to the active coordinator, so making that member the Raft leader saves a round trip per command.
 """
 _NO_SPACE: Final = "no_space"
 _ROOM: Final = "free some disk space; the store will resume automatically"
@@ -113,7 +113,7 @@ class Forwarding:
 
     @property
     def silence(self) -> errors.NoQuorumError:
-        """Return the error to raise when a read barrier times out."""
+        """Return the error to raise when a read times out while it waits for confirmation from the Raft leader."""
         return self._member.room.silence
 
     # From the links.
@@ -161,11 +161,12 @@ class Forwarding:
         await self._member.catching_up(over=True)
 
     def led_anew(self) -> None:
-        """Handle a change of the Raft leader: fail the pending requests, and reset the count of commands from each
-        member.
+        """Handle a change of the Raft leader: fail the pending requests, and forget which member has sent the
+        recent commands.
 
-        The leader hands leadership to a member that has sent all recent commands. Without the reset, a member that
-        keeps losing leadership would regain it with its next command, and all lease timers would restart each time.
+        A leader hands leadership to any member that has sent all recent commands. If that history survived a leader
+        change, a member that keeps losing leadership would regain it with its next command. Each of those changes
+        would restart all lease timers.
         """
         self._origin = _Origin()
         self.doubt()
@@ -263,7 +264,9 @@ class _Origin:
 def _resolve(
     waiting: dict[int, tuple[str, "asyncio.Future[T]"]], sender: str, ticket: int, answer: T
 ) -> None:
-    """Complete a pending request, provided that the response comes from the member to which it was sent."""
+    """Pass a response (`answer`) to the caller that is waiting for the request with the number `ticket`. The
+    response is ignored unless `sender` is the member to which the request was sent.
+    """
     recipient, future = waiting.get(ticket, ("", None))
     if future is not None and recipient == sender and not future.done():
         future.set_result(answer)

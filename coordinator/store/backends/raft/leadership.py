@@ -51,10 +51,8 @@ class Progress(msgspec.Struct):
     acknowledged. Otherwise 0.
     """
     denied: int = 0
-    """The heartbeat round in which the leader checks again whether the member has lost acknowledged entries, or 0
-    if no loss is suspected.
-
-    Only responses to this round or a later one confirm the loss.
+    """If the follower seems to have lost acknowledged entries, the heartbeat round that was started to confirm the
+    loss. Otherwise 0. Responses to earlier rounds may be stale, and do not count as confirmation.
     """
     parted: int = 0
     """The index at which the follower's log conflicts with an entry that the leader has committed, or 0 if there is
@@ -67,7 +65,9 @@ class Progress(msgspec.Struct):
 
     @property
     def note(self) -> str:
-        """Return the problems with the member's disk, for the store's status."""
+        """Describe any problems with the follower's disk, for `tiercast store status`. Return an empty string if
+        there are none.
+        """
         notes = [FULL] if self.full else []
         if self.relapsed:
             notes.append("reconnected with an outdated disk")
@@ -93,7 +93,9 @@ class Leading:
         self._barriers: list[_Barrier] = []
         self.others = {member: Progress(held.last.index + 1, now) for member in others}
         self.greeted: Collection[str] = ()
-        """The members that understand the `Outdated` message."""
+        """The members whose version understands the `Outdated` message, which tells a member that it has lost
+        entries.
+        """
 
     @property
     def _majority(self) -> int:
@@ -121,27 +123,31 @@ class Leading:
         Otherwise the choice is among the followers that are replicating normally. The longest log wins, and free
         disk space breaks a tie.
         """
-        close = {m: p for m, p in self.others.items() if p.mode is Mode.STREAM}
+        streaming = {m: p for m, p in self.others.items() if p.mode is Mode.STREAM}
         if wanted is not None:
-            candidate = close.get(wanted)
+            candidate = streaming.get(wanted)
             return (
                 wanted
                 if candidate and candidate.match == self._log.last.index and not candidate.full
                 else None
             )
-        return max(close, key=lambda m: (close[m].match, not close[m].full, m)) if close else None
+        return (
+            max(streaming, key=lambda m: (streaming[m].match, not streaming[m].full, m))
+            if streaming
+            else None
+        )
 
     def roomier(self, since: float) -> str | None:
-        """Choose the follower that should take over leadership because the leader's disk is full. The follower must
-        have a complete log.
+        """Choose a follower to take over from a leader whose disk is full, or return None if a handover would not
+        help.
 
-        Return None unless the followers that have free space, and have responded since the time `since`, form a
-        majority of the group.
+        A handover helps only if a majority of the group consists of followers that have free space and have
+        responded since the time `since`. The chosen follower is one of them, and has a complete log.
         """
-        able = {m: p for m, p in self.others.items() if p.heard >= since and not p.full}
-        if len(able) < self._majority:
+        with_space = {m: p for m, p in self.others.items() if p.heard >= since and not p.full}
+        if len(with_space) < self._majority:
             return None
-        return max((m for m in able if self.heir(m)), default=None)
+        return max((m for m in with_space if self.heir(m)), default=None)
 
     def without_room(self, since: float, *, own: bool) -> bool:
         """Return whether so many members have a full disk that no majority can store new entries. `own` says
@@ -150,13 +156,13 @@ class Leading:
         full = own + sum(p.full for p in self.others.values())
         if not full or not self.others:
             return False
-        able = (not own) + sum(p.heard >= since and not p.full for p in self.others.values())
-        return able < self._majority
+        with_space = (not own) + sum(p.heard >= since and not p.full for p in self.others.values())
+        return with_space < self._majority
 
     def wanted(self, since: float, index: int) -> int:
-        """Return the highest index, at most `index`, up to which the leader may compact its log. The result is
-        lower than `index` if a follower is receiving an older snapshot and still needs the entries after that
-        snapshot.
+        """Return how far the leader may compact its log, given that it wants to compact up to `index`. A follower
+        that is receiving an older snapshot will need the entries after that snapshot, so those entries are kept.
+        Followers that have not responded since the time `since` are ignored.
         """
         ends = (
             p.piece_end.index for p in self.others.values() if p.piece_end is not None and p.heard >= since
@@ -194,8 +200,8 @@ class Leading:
         return outputs
 
     def announce(self, commit: int) -> list[messages.Output]:
-        """Return messages that send the current commit index to the followers that do not know it yet. Callers on
-        those followers may be waiting for their commands to be committed.
+        """Return the messages that send the current commit index to the followers that do not know it yet. Clients
+        of those followers may be waiting for a commit, and would otherwise have to wait for the next heartbeat.
         """
         return [
             self._beat(member, progress, commit)
@@ -236,8 +242,11 @@ class Leading:
         return [self._outdated(member, progress), *self.lost(member, commit)]
 
     def parted(self, member: str, place: int) -> None:
-        """Make the leader probe a follower at the index `place`, where the two logs are known to conflict. The
-        normal search for the conflict cannot be used, because the leader ignores that follower's responses.
+        """Record that a follower's log conflicts with an entry that the leader has committed at the index `place`,
+        and restart replication from that index.
+
+        A leader normally finds a conflict from the follower's responses, but the responses of such a follower are
+        ignored.
         """
         progress = self.others[member]
         progress.match, progress.parted, progress.mode, progress.beats = 0, place, Mode.PROBE, 0
@@ -322,8 +331,9 @@ class Leading:
     def _confirm_loss(
         self, member: str, progress: Progress, heartbeat_round: int, commit: int
     ) -> list[messages.Output]:
-        """Handle a member that seems to lack entries that it acknowledged. The response may be stale, so the
-        member is asked once more.
+        """Handle a response that suggests that a follower has lost entries that it had acknowledged. The response
+        may be stale, so the leader first sends a new heartbeat. The loss counts as confirmed only if the response
+        to that heartbeat, or to a later one, shows the loss too.
         """
         if not progress.denied:
             self._round += 1
@@ -350,11 +360,11 @@ class Leading:
         return [self._beat(member, progress, commit)]
 
     def _beat(self, member: str, progress: Progress, commit: int) -> messages.Output:
-        place = progress.match if progress.mode is Mode.STREAM else progress.next - 1
+        prev_index = progress.match if progress.mode is Mode.STREAM else progress.next - 1
         if progress.mode is Mode.SNAPSHOT:
-            place = self._log.prev.index
-        term = self._log.past_term(place) if progress.parted else self._log.term_at(place)
-        prev = self._log.prev if term is None else log.Position(place, term)
+            prev_index = self._log.prev.index
+        term = self._log.past_term(prev_index) if progress.parted else self._log.term_at(prev_index)
+        prev = self._log.prev if term is None else log.Position(prev_index, term)
         progress.commit_sent = min(commit, prev.index)
         return messages.Send(member, messages.Append(self._term, prev, (), commit, self._round), early=True)
 

@@ -1,8 +1,9 @@
-"""Raises the feature level of a running Raft group, and saves a snapshot that older versions can read. The
+"""Raises the feature level of a running Raft group. Older versions of Tiercast may be unable to read the store
+afterwards, so this module also saves a snapshot of the earlier state, which allows a downgrade. The
 `feature_levels` module decides when the level may be raised.
 
-Invariant: before a member proposes a level that some released version does not support, a copy of the state is
-durable on that member's disk. Every other member saves a copy when it applies the command that raises the level.
+Invariant: if some released version does not support the new level, the member that proposes the level has made its
+snapshot durable first. Every other member saves its snapshot when it applies the command that raises the level.
 """
 
 import asyncio
@@ -16,7 +17,9 @@ from coordinator.store.backends.raft.disk import compaction, snapshot
 
 
 class Raising:
-    """Raises the feature level on behalf of one member."""
+    """Carries out one Raft member's part in upgrading the store's feature level: saving a snapshot for downgrades
+    and, on the leader, proposing the upgrade.
+    """
 
     def __init__(
         self,
@@ -50,12 +53,12 @@ class Raising:
             self._begin(self._keep(*before))
         if not leads or max(self._machine.replica.state.level, self._proposed) >= commands.LEVEL:
             return
-        raising = self._machine.rise()
-        if raising is None or raising.level <= self._proposed:
+        command = self._machine.rise()
+        if command is None or command.level <= self._proposed:
             return
-        self._proposed = raising.level
-        if raising.level <= commands.RELEASED:
-            self._propose(commands.encode(raising))
+        self._proposed = command.level
+        if command.level <= commands.RELEASED:
+            self._propose(commands.encode(command))
         else:
             self._begin(self._rise_quietly())
 
@@ -64,17 +67,17 @@ class Raising:
         level. Raises `RefusedError` if the level cannot be raised now, and `OSError` if the snapshot cannot be
         written.
         """
-        common, present = self._machine.levels.common, self._machine.replica.state
-        if present.level >= commands.LEVEL:
-            raise commands.risen(present.level)
-        if common <= present.level:
+        common, state = self._machine.levels.common, self._machine.replica.state
+        if state.level >= commands.LEVEL:
+            raise commands.risen(state.level)
+        if common <= state.level:
             raise errors.RefusedError(
-                f"cannot upgrade the store now: it is at feature level {present.level} and this version "
+                f"cannot upgrade the store now: it is at feature level {state.level} and this version "
                 f"supports {commands.LEVEL}, but the level that all members support is "
                 f"{common or 'unknown'}",
                 hint="make sure that all members are online and run the new version, then try again",
             )
-        await self._keeper.keep_before(common, self._header_at(self._machine.applied), present)
+        await self._keeper.keep_before(common, self._header_at(self._machine.applied), state)
         return commands.RaiseLevel(common)
 
     async def close(self) -> None:

@@ -31,7 +31,7 @@ class Liveness:
 
     def __init__(self, others: Iterable[str]) -> None:
         self._pauses: dict[str, deque[tuple[float, float]]] = {member: deque() for member in others}
-        """The end and the length of each member's recent pauses."""
+        """The recent periods in which each member sent no frames, as pairs of end time and duration."""
         self._heard: dict[str, float] = {}
         """The time of the last frame from each member that is expected to send frames."""
         self._disconnected: set[str] = set()
@@ -64,7 +64,7 @@ class Liveness:
             self._pauses[member].clear()
 
     def heard(self, member: str, now: float) -> None:
-        """Record a frame from the member."""
+        """Record that a frame from `member` arrived at the time `now`, which shows that the member is alive."""
         if now - self._last_frame > PAUSE_S:
             self._awake_since = now
         self._last_frame = now

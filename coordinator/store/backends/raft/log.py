@@ -61,7 +61,7 @@ class Log:
         """
         self._entries = list(entries)
         self._removed: tuple[Position, ...] = (prev,)
-        """The first entry of each term up to `prev`, as far back as is known."""
+        """The positions at which the terms of the compacted entries began, as far back as is known."""
 
     @property
     def entries(self) -> tuple[Entry, ...]:
@@ -125,8 +125,9 @@ class Log:
         return tuple(chosen)
 
     def before(self, index: int, count: int, size_bytes: int) -> int:
-        """Return the index up to which the log should be compacted after a snapshot at `index`. The entries that
-        remain between the result and `index` are limited to `count` entries and about `size_bytes` bytes.
+        """Return the index up to which the log should be compacted after a snapshot at `index`. The last `count`
+        entries before the snapshot are kept, or `copied` entries if that is more, as far as they fit into
+        `size_bytes` bytes.
         """
         first, count = index, max(count, self.copied)
         while first > max(self.prev.index, index - count):

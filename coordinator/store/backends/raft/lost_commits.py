@@ -34,10 +34,11 @@ def refusal() -> errors.NeedsRecoveryError:
 def missing(
     held: core.Core, claims: Mapping[str, messages.Claim], seen: Iterable[port.Point]
 ) -> tuple[str, ...]:
-    """Return messages that describe committed entries that are missing from this member's log.
+    """Return messages for the operator about entries that were committed but are missing from this member's log.
 
-    The result has one message for each other member that has reported such an entry in `claims`. It has one more
-    message if a position in `seen`, which Tiercast servers have recorded, is missing from the log.
+    There are two sources of evidence. `claims` holds the log summaries of the other members, and yields one message
+    for each member that has such an entry. `seen` holds the log positions that Tiercast servers have recorded, and
+    yields at most one message.
     """
     losses = [
         f"store member {other} has acknowledged changes that the other members have lost"

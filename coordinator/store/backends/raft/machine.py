@@ -28,10 +28,9 @@ class Machine:
         others = (item for item in identity.members if item != identity.member)
         self.levels = feature_levels.Levels(others, clock.monotonic())
         self.before_rise: tuple[int, int, mvcc.State] | None = None
-        """The state that must be saved so that the store can be downgraded: the new feature level, and the log
-        index and state from just before the upgrade.
-
-        It is set after an upgrade beyond `commands.RELEASED`, until that state has been saved.
+        """The data for the snapshot that allows a downgrade: the new feature level, and the log index and state
+        from just before the upgrade. The field is set by an upgrade beyond `commands.RELEASED`, and is cleared when
+        saving starts.
         """
         self._clock = clock
         self._leases: leases.LeaseClock | None = None
@@ -86,7 +85,7 @@ class Machine:
         """Return the commands that remove the expired leases."""
         if self._leases is None:
             return ()
-        return tuple(commands.encode(expire) for expire in self._leases.due(self._clock.monotonic()))
+        return tuple(commands.encode(command) for command in self._leases.due(self._clock.monotonic()))
 
     def rise(self) -> commands.RaiseLevel | None:
         """Return the command that raises the group's feature level, if that is due."""

@@ -274,21 +274,19 @@ class Member:
             self._set_timer()
             await self._wake.wait()
             return None
-        following = None
+        next_batch = None
         if batch.durable is not None:
             await self._wait_until_durable(batch.durable)
             if batch.last is not None:
                 batch.late += self.core.handle(messages.Persisted(batch.last), self._clock.monotonic())
-            if not self._closing and not any(
-                isinstance(accepted, messages.KeepPiece) for accepted in batch.late
-            ):
-                following = await self._begin()
+            if not self._closing and not any(isinstance(output, messages.KeepPiece) for output in batch.late):
+                next_batch = await self._begin()
         self._perform(batch.late)
         await self._move_pieces()
         self.machine.tell_moved()
         self._consider_snapshot()
         self._consider_level()
-        return following
+        return next_batch
 
     async def _begin(self) -> "_Batch | None":
         """Pass the queued inputs to the Raft state machine, and start writing the resulting changes to disk. Return
@@ -302,14 +300,14 @@ class Member:
         outputs = [output for one in inputs for output in self.core.handle(one, now)]
         outputs += await self._propose_batch()
         late = self._send_early(outputs)
-        written = [output for output in late if isinstance(output, messages.Persist)]
-        if not written:
+        persists = [output for output in late if isinstance(output, messages.Persist)]
+        if not persists:
             return _Batch(late)
         self._logged_bytes += sum(
-            len(e.data) + proposal_queue.ENTRY_BYTES for p in written for e in p.entries
+            len(e.data) + proposal_queue.ENTRY_BYTES for p in persists for e in p.entries
         )
-        last = next((p.entries[-1].position for p in reversed(written) if p.entries), None)
-        return _Batch(late, last, self._write(written))
+        last = next((p.entries[-1].position for p in reversed(persists) if p.entries), None)
+        return _Batch(late, last, self._write(persists))
 
     async def _wait_until_durable(self, durable: "asyncio.Future[None]") -> None:
         """Wait until the batch is durable. A leader keeps sending heartbeats during the wait."""
@@ -374,7 +372,7 @@ class Member:
             await self._disk.run(lambda: self.room.ask(size_bytes, now))
         return [] if self.room.full == self.core.full else [messages.Space(self.room.full)]
 
-    def _write(self, written: list[messages.Persist]) -> "asyncio.Future[None]":
+    def _write(self, persists: list[messages.Persist]) -> "asyncio.Future[None]":
         """Start writing the `Persist` outputs and the commit index to the journal. Return a future that completes
         when the data is durable.
         """
@@ -382,7 +380,7 @@ class Member:
 
         def act() -> None:
             writer = self.opened.writer
-            for persist in written:
+            for persist in persists:
                 writer.append(persist.term, persist.vote, persist.cut, persist.entries)
             if committed:
                 writer.note(committed)
@@ -437,8 +435,8 @@ class Member:
 
     def _consider_snapshot(self) -> None:
         # As large as the present state: a growing state is thus written twice at most, once as log and once as snapshot.
-        enough = max(SNAPSHOT_BYTES, self.state.size_bytes)
-        if self._logged_bytes < enough and self.applied - self._snapshot_at < SNAPSHOT_ENTRIES:
+        threshold_bytes = max(SNAPSHOT_BYTES, self.state.size_bytes)
+        if self._logged_bytes < threshold_bytes and self.applied - self._snapshot_at < SNAPSHOT_ENTRIES:
             return
         if not self.keeper.busy:
             self._snapshot = asyncio.get_running_loop().create_task(self._snapshot_quietly())

@@ -103,7 +103,7 @@ class Outdated(msgspec.Struct, frozen=True, array_like=True, tag=12):
     term: int
     index: int
     held: int = 0
-    """The term of the entry at `index`, or 0 if the leader does not provide it."""
+    """The term of the last entry that the member had acknowledged, or 0 if the leader does not provide the term."""
 
 
 Message = Vote | Voted | Append | Appended | Install | Installed | Succeed | Outdated

@@ -97,8 +97,10 @@ class Pending:
             barrier.set_result(output.index)
 
     def applied(self, entry: log.Entry, result: mvcc.Result) -> None:
-        """Pass an entry's result to its waiting caller. Recent results are kept, because a follower may apply its
-        own command before the leader has reported the command's position.
+        """Pass the result of an applied log entry to the caller that is waiting for it.
+
+        Recent results are also cached. A follower may apply a forwarded command before the leader has reported the
+        command's log position, in which case the caller asks for the result only afterwards.
         """
         self._recent[entry.index] = (entry.term, result)
         self._recent.pop(entry.index - RECENT, None)

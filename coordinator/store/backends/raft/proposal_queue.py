@@ -55,7 +55,9 @@ class Intake:
 
 
 def entries_bytes(given: messages.Input) -> int:
-    """Return the journal space that the entries in this input need."""
+    """Return the number of journal bytes needed for the log entries in a Raft input. The result is 0 unless the
+    input is an `Append` message from the leader.
+    """
     if isinstance(given, messages.Received) and isinstance(given.message, messages.Append):
         return sum(map(entry_bytes, given.message.entries))
     return 0

@@ -25,8 +25,8 @@ AHEAD_BYTES: Final = 256 * 1024  # what a leader may have sent before it hears t
 LOOK_S: Final = 1.0  # how often a full disk is asked again
 VITAL_BYTES: Final = 1024  # of the margin: more than one batch of votes, opening entries and notes needs
 _IN_TERM: Final = (messages.Append, messages.Appended, messages.Install, messages.Installed)
-"""The message types that never make a member write its term or vote to disk, provided that the member is already
-in the message's term.
+"""The message types that a member can handle without writing its term or vote to disk, provided that the message
+does not have a newer term.
 """
 
 
@@ -50,7 +50,9 @@ class Room:
 
     @property
     def silence(self) -> errors.NoQuorumError:
-        """Return the error to raise when a read barrier times out."""
+        """Return the error to raise when a read times out while it waits for confirmation from the Raft leader. The
+        message blames the local disk if it is full, and a missing quorum otherwise.
+        """
         if self.full:
             return errors.NoQuorumError(
                 f"this store member cannot replicate from the other members: {self._cause.message}"
@@ -58,7 +60,9 @@ class Room:
         return errors.NoQuorumError("a majority of the store's members is not responding")
 
     def asks(self, size_bytes: int, now: float) -> bool:
-        """Return whether more disk space must be reserved (with `ask`) before `size_bytes` bytes are written."""
+        """Return whether the caller should call `ask` to reserve more disk space before it writes `size_bytes`
+        bytes to the journal.
+        """
         if size_bytes and not self._writer.room(size_bytes):
             return True
         return now >= self.at if self.full else not self._writer.room(size_bytes + self._ahead)
@@ -111,16 +115,16 @@ class Room:
         """Return the commands in `batch` for which there is enough disk space. Each of the other commands fails
         with an error that gives the reason.
         """
-        size, passed = 0, []
-        for one in batch:
-            size += len(one.data) + proposal_queue.ENTRY_BYTES
-            refusal = self.refusal(one.data, size, held, now)
+        size, accepted = 0, []
+        for proposal in batch:
+            size += len(proposal.data) + proposal_queue.ENTRY_BYTES
+            refusal = self.refusal(proposal.data, size, held, now)
             if refusal is None:
-                passed.append(one)
+                accepted.append(proposal)
             else:
-                size -= len(one.data) + proposal_queue.ENTRY_BYTES
-                pending.refuse(one.accepted, refusal)
-        return passed
+                size -= len(proposal.data) + proposal_queue.ENTRY_BYTES
+                pending.refuse(proposal.accepted, refusal)
+        return accepted
 
     def refusal(
         self, data: bytes, size_bytes: int, held: core.Core, now: float
@@ -150,8 +154,8 @@ def _keeps(data: bytes) -> bool:
 
 
 def _writes_office(event: messages.Input, term: int) -> bool:
-    """Return whether a Raft input could force a member whose current term is `term` to write a new term or vote to
-    disk.
+    """Return whether handling the Raft input `event` may require writing a new term or vote to disk. `term` is this
+    member's current term.
     """
     if not isinstance(event, messages.Received):
         return False

@@ -131,9 +131,9 @@ class RaftStore:
         await self._execute(commands.LeaseRevoke(lease, self._supported_guard(guard)))
 
     def _supported_guard(self, guard: commands.Guard) -> commands.Guard:
-        """Return the conditions to send with a lease command: `guard` if the store's feature level supports
-        conditional lease commands, and no conditions otherwise. At a lower level, conditions would make renewals
-        fail, so leases would expire.
+        """Return the conditions `guard` for a lease command, or no conditions if the store's feature level is too
+        low to support them. Sending unsupported conditions would make lease renewals fail, so the leases would
+        expire.
         """
         return guard if self._state.level >= commands.GUARDED else ()
 
@@ -145,9 +145,9 @@ class RaftStore:
         """Raise the feature level to the one that all members support, and return it. Raises `RefusedError` if
         there is no higher level.
         """
-        raising = await self._member.levels.now()
-        await self._execute(raising)
-        return raising.level
+        command = await self._member.levels.now()
+        await self._execute(command)
+        return command.level
 
     async def compact(self, revision: int) -> None:
         await self._execute(commands.Compact(revision))

@@ -50,15 +50,17 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Group(msgspec.Struct, frozen=True):
-    """The members' addresses, and the functions that authenticate them."""
+    """The network settings of a Raft group: the members' addresses, and the functions that set up TLS and identify
+    peers.
+    """
 
     addresses: Mapping[str, tuple[str, int]]
     """The address of every member. This member listens on its own address."""
     server_context: Callable[[], ssl.SSLContext]
     """Returns the TLS context for the next incoming handshake. The context must require a client certificate."""
     client_context: Callable[[], ssl.SSLContext]
-    """Returns the TLS context for the next outgoing handshake. It must verify the peer with `check_hostname` off,
-    because `identify` checks the name.
+    """Returns the TLS context for the next outgoing handshake. The context must verify the peer's certificate, but
+    with `check_hostname` off, because `identify` checks the peer's name.
     """
     identify: Callable[[bytes], str]
     """Returns the member that a certificate (DER) currently belongs to, or raises `IdentityError`. It is called
@@ -67,7 +69,9 @@ class Group(msgspec.Struct, frozen=True):
 
 
 class Events(Protocol):
-    """The callbacks through which the transport reports to its member. They must not block."""
+    """The callbacks through which the network transport reports frames and connection changes to the local Raft
+    member. A callback must not block.
+    """
 
     def received(self, sender: str, frame: messages.Frame) -> None: ...
 
@@ -117,15 +121,17 @@ class Transport:
         self._tasks: set[asyncio.Task[None]] = set()
         self._accepted: set[peer_connection.Incoming] = set()
         self._greetings: Counter[str] = Counter()
-        """The number of connections from each member: a new one may open before the end of the last one is noticed."""
+        """The number of open connections from each member. There can be several, because a member may reconnect
+        before the end of its previous connection is noticed.
+        """
         self._last: tuple[messages.Frame, bytes] | None = None
         """The large frame that was sent last, and its encoding."""
 
     async def start(self) -> None:
         """Start listening and dialling. Raises `OSError` if the address is not available."""
-        place = self._group.addresses[self._hello.member]
+        address = self._group.addresses[self._hello.member]
         self._accepting = listener.Accepting(
-            place, self._group.server_context, lambda: peer_connection.Incoming(self)
+            address, self._group.server_context, lambda: peer_connection.Incoming(self)
         )
         self._spawn(self._keep_verifying_peers())
         for other, outgoing in self._outgoing.items():

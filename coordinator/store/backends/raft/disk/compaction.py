@@ -44,8 +44,8 @@ class Keeper:
             await self._disk.run(lambda: self._remove_covered_files(header.end.index))
 
     async def keep_before(self, level: int, header: snapshot.Header, state: mvcc.State) -> None:
-        """Save a snapshot that older versions of Tiercast can read, because the Raft group is being raised to
-        feature level `level`. Raises `OSError` on failure.
+        """Save a snapshot of the state from before the upgrade to feature level `level`. Older versions of Tiercast
+        can read this snapshot, so it allows a downgrade. Raises `OSError` on failure.
         """
         async with self._moving:
             await asyncio.to_thread(snapshot.keep, self._opened.directory, level, header, state)
@@ -68,7 +68,10 @@ class Keeper:
         return await self._disk.run(lambda: self._incoming.keep(term, piece))
 
     async def install(self, end: log.Position, last: log.Position) -> None:
-        """Replace the log up to `end` by the received snapshot."""
+        """Install the snapshot that was received from the leader, and remove the files that the snapshot replaces.
+        `end` is the position of the snapshot's last entry, and `last` is the position at which the log ends
+        afterwards.
+        """
 
         def act() -> None:
             transfer.install(self._opened.directory, self._opened.writer, end, last)

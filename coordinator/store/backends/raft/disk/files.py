@@ -20,8 +20,8 @@ from coordinator import errors
 
 FULL: Final = frozenset(number for number, lacks in errors.LACKS.items() if lacks == "disk_full")
 SCARCE: Final = frozenset(errors.LACKS) - {errno.EROFS}
-"""The errors for a temporary lack of resources, which endanger no acknowledged data. `EROFS` is excluded, because
-a file on a disk that became read-only may have lost its end.
+"""The error numbers that indicate a temporary lack of resources and do not endanger acknowledged data. `EROFS` is
+not among them, because a disk that became read-only may have lost the end of a file.
 """
 REFUSED: Final = SCARCE | {errno.EIO, errno.EROFS}
 """The errors that can occur while reserving disk space and that do not necessarily mean that existing data is

@@ -129,8 +129,8 @@ class Journal:
         return self._appender.offset + size_bytes + MARGIN_BYTES <= self._appender.reserved
 
     def spare(self, size_bytes: int) -> bool:
-        """Return whether another `size_bytes` bytes fit into the journal's reserved disk space, including the
-        safety margin that is kept for terms and votes.
+        """Return whether another `size_bytes` bytes fit into the journal's reserved disk space. Unlike `room`, this
+        method counts the safety margin for terms and votes as available.
         """
         return self._appender.offset + size_bytes <= self._appender.reserved
 
@@ -155,7 +155,9 @@ class Journal:
         )
 
     def _refused(self, size_bytes: int) -> OSError | None:
-        """Try to reserve space up to `size_bytes`, and return the error if the disk refuses."""
+        """Try to reserve disk space for a journal file of `size_bytes` bytes. Return None on success, or the error
+        if space is unavailable. Errors that may indicate damaged data are raised.
+        """
         try:
             self._appender.reserve(size_bytes)
         except OSError as error:
@@ -216,7 +218,9 @@ class Journal:
         self._begin(header)
 
     def replace(self, prev: log.Position, last: log.Position) -> None:
-        """Replace the log up to `prev` with a snapshot that ends at `prev`. Afterwards, the log ends at `last`."""
+        """Durably record that a snapshot has replaced the log entries up to the position `prev`. `last` is the
+        position at which the log ends afterwards.
+        """
         self._appender.write([self._encode(records.REPLACED, prev.index, prev.term, _ENCODER.encode(last))])
         self._last = last
         self.sync()
@@ -245,7 +249,7 @@ class Journal:
     def _begin(self, header: Header) -> None:
         name = _name(header.seq)
         try:
-            fresh = self._create_file(name + UNFINISHED, header)
+            appender = self._create_file(name + UNFINISHED, header)
             self._files.rename(name + UNFINISHED, name)
         except OSError as error:
             if error.errno in files.SCARCE and self._file is not None:
@@ -262,21 +266,23 @@ class Journal:
                 f"cannot sync the directory after creating a journal file: {redaction.reason(error)}",
             ) from error
         self.close()
-        self._file, self._header, self._base = fresh, header, fresh.offset
+        self._file, self._header, self._base = appender, header, appender.offset
         self._starts.append((name, header.prev))
 
     def _create_file(self, name: str, header: Header) -> files.Appender:
-        fresh = self._files.open(name, 0)
+        appender = self._files.open(name, 0)
         try:
-            if fresh.reserved:
-                fresh.cut(0)
-            fresh.reserve(RESERVE_BYTES + MARGIN_BYTES)
-            fresh.write([records.encode(records.Record(records.HEADER, 0, 0, _ENCODER.encode(header)), 0, 0)])
-            fresh.sync()
+            if appender.reserved:
+                appender.cut(0)
+            appender.reserve(RESERVE_BYTES + MARGIN_BYTES)
+            appender.write(
+                [records.encode(records.Record(records.HEADER, 0, 0, _ENCODER.encode(header)), 0, 0)]
+            )
+            appender.sync()
         except OSError:
-            fresh.close()
+            appender.close()
             raise
-        return fresh
+        return appender
 
     def _resume(
         self, starts: list[tuple[str, log.Position]], term: int, vote: str | None, end: int, *, torn: bool
@@ -305,8 +311,8 @@ class Journal:
 def create(
     directory: files.Files, identity: Identity, random: effects.Random, prev: log.Position = log.NOTHING
 ) -> Journal:
-    """Atomically create a journal that follows a snapshot ending at `prev`. The directory must not have a journal
-    yet.
+    """Atomically create an empty journal in a directory that has none yet. If the member starts from a snapshot,
+    `prev` is the position of the snapshot's last entry.
     """
     header = Header(FORMAT, identity, 1, int(random.token(4), 16), prev.term, None, prev)
     journal = Journal(directory, random, header, prev)
@@ -342,8 +348,8 @@ class _Reader:
         self.starts: list[tuple[str, log.Position]] = []
         self.held = log.Log(log.NOTHING)
         self.floor = 0
-        """The index up to which a snapshot covered the log when the records were written. The log cannot have been
-        truncated below this index.
+        """The highest log index that a snapshot had replaced when the journal's records were written. No valid
+        record truncates the log below this index.
         """
         self.term = 0
         self.vote: str | None = None
@@ -419,8 +425,9 @@ class _Reader:
                 )
 
     def _replace(self, prev: log.Position, last: log.Position) -> None:
-        """Replay a journal record that says that a snapshot ending at `prev` was installed. `last` is the end of
-        the log after the installation, and shows whether the entries after `prev` were all kept or all removed.
+        """Replay the installation of a snapshot, by dropping the log entries up to the snapshot's last position
+        `prev`. `last` is where the log ended after the installation. If `last` is not beyond `prev`, all later
+        entries are dropped too.
         """
         self.floor = max(self.floor, prev.index)
         if last.index > prev.index:

@@ -59,8 +59,8 @@ def encode(record: Record, salt: int, base: int) -> bytes:
 
 
 def framed(record: Record, salt: int, base: int, more: bytes) -> tuple[bytes, bytes]:
-    """Encode a record whose payload is followed by the extra bytes `more`. Return the start of the record and
-    `more` separately, so that a large `more` is not copied.
+    """Encode a record without copying its large payload. The payload consists of `record.payload` followed by
+    `more`. Return two buffers to be written in order: the start of the encoded record, and `more` itself.
     """
     size = len(record.payload) + len(more)
     checked = _CHECKED.pack(size, record.kind, record.number, record.term, base) + record.payload
