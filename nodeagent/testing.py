@@ -64,9 +64,9 @@ def findings_of(kind: role.RoleType, params: Mapping[str, Any]) -> tuple[str, ..
     assert not role.fault(kind), role.fault(kind)
     results = validation.validate(document(kind, params), {**role_types.load(), kind.name: kind})
     return tuple(
-        f"{findings.dotted(one.path[2:])}: {one.message}"
-        for one in results
-        if one.path[:2] == ("roles", ROLE)
+        f"{findings.dotted(finding.path[2:])}: {finding.message}"
+        for finding in results
+        if finding.path[:2] == ("roles", ROLE)
     )
 
 
@@ -157,8 +157,9 @@ class Node:
         return self.report()
 
     def change(self, params: Mapping[str, Any]) -> Changed:
-        """Change the parameters, and return how the change was applied. Raises the same errors as `start`, in
-        which case the role keeps running with its previous parameters.
+        """Change the role's parameters, and return `hot`, `restart` or `unchanged` to show how the change was
+        applied. If the change fails, the role returns to its previous parameters, and the method raises the same
+        errors as `start`.
         """
         assert self._running is not None, "the role is not running; call `start` first"
         before, starts = self._running, self._starts

@@ -155,10 +155,10 @@ class Local:
         `tiercast.Local.watch`.
         """
         transactions.check_key(key)
-        place, has_responded = self.blocking.path, False
+        socket_path, has_responded = self.blocking.path, False
         while True:
             try:
-                reader, writer = await asyncio.open_unix_connection(place, limit=_LINE_BYTES)
+                reader, writer = await asyncio.open_unix_connection(socket_path, limit=_LINE_BYTES)
                 with contextlib.closing(writer):
                     writer.write(msgspec.json.encode({"watch": "keys", "key": key, "prefix": prefix}) + b"\n")
                     while True:
@@ -167,7 +167,7 @@ class Local:
                         yield msgspec.json.decode(line, type=kv.LocalChanges)
             except OSError as error:
                 if not has_responded:
-                    raise local_socket.unreachable(place, error) from error
+                    raise local_socket.unreachable(socket_path, error) from error
             except errors.UnreachableError:
                 if not has_responded:
                     raise

@@ -229,7 +229,7 @@ def _check_migration(planned: base.Planned) -> None:
             else f"cannot be undone: {final}"
         )
         raise errors.RefusedError(
-            f"the change was not started, because it needs a migration of {len(planned.steps)} steps that {risk}",
+            f"the change was not started, because its {len(planned.steps)}-step migration {risk}",
             hint=f"to start the migration anyway, pass steps={len(planned.steps)}",
         )
 

@@ -1,7 +1,7 @@
 """Leases that renew themselves, and the locks and elections that are built on these leases.
 
-`Lease.alive` always becomes false before, or at the moment when, the lease can expire at the coordinator. To
-guarantee this, the client counts the time to live from the moment at which it sent the last successful renewal.
+`Lease.alive` is never true after the lease could have expired at the coordinator. To guarantee this, the client
+counts the time to live from the moment at which it sent the last successful renewal.
 """
 
 import contextlib
@@ -116,7 +116,7 @@ class Lock:
         self._is_first = False
         self.key = ""
         self.revision = 0
-        """A fencing token, which is greater for every later holder."""
+        """A fencing token. Each holder of the lock gets a greater value than all earlier holders."""
 
     @property
     def held(self) -> bool:
@@ -145,7 +145,9 @@ class Lock:
         try:
             while not self._advance(deadline):
                 if _now() >= deadline or (cancelled is not None and cancelled.is_set()):
-                    raise errors.TimedOutError(f"gave up waiting, because {self._name} is still locked")  # noqa: TRY301 leaves the queue
+                    raise errors.TimedOutError(  # noqa: TRY301 leaves the queue
+                        f"gave up waiting for the lock {self._name}, because another client holds it"
+                    )
         except BaseException:
             self.release()
             raise

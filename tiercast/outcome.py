@@ -13,9 +13,9 @@ class Outcome(msgspec.Struct, frozen=True):
     `running`, `paused`, `stopped`, `failed`, `aborted` and `superseded`.
     """
     reason: str = ""
-    """Why the steps or stages of the change are not complete."""
+    """The reason why the change's migration or staged rollout is not complete."""
     rollout: base.RolloutView | None = None
-    """The progress of the servers, once the final revision is active."""
+    """The servers' progress with the change. It is available once the change's final revision is active."""
 
     @property
     def succeeded(self) -> bool:

@@ -75,20 +75,21 @@ class Transport:
         """Send a request, and retry temporary failures. Raises `TiercastError` if the request is rejected or the
         retries run out.
 
-        If the request fails and any attempt had an unknown outcome, the error is always `UnknownOutcomeError`.
+        If an earlier attempt may have taken effect, the method raises `UnknownOutcomeError` instead of the last
+        attempt's error.
         """
         ask = msgspec.structs.replace(ask, patient=False, timeout_s=self._response_s)
         deadline = time.monotonic() + self._retry_s
-        doubt: errors.TiercastError | None = None
+        unknown_outcome: errors.TiercastError | None = None
         while True:
             try:
                 return _reject_cached(self._client.call(ask))
             except errors.TiercastError as cause:
                 error = _typed(cause)
             if isinstance(error, errors.UnknownOutcomeError):
-                doubt = error
+                unknown_outcome = error
             if not is_temporary(error) or time.monotonic() + PAUSE_S > deadline:
-                raise doubt or error
+                raise unknown_outcome or error
             time.sleep(PAUSE_S)
 
     def follow(self, ask: api_client.Ask) -> Iterator[bytes]:

@@ -1,5 +1,5 @@
-"""Provides the system clock and the system's source of randomness. Other modules receive both as arguments instead
-of using the system's directly.
+"""Provides the real clock and the real source of randomness. Other modules receive both as arguments instead of
+calling the operating system directly.
 """
 
 import random

@@ -30,12 +30,12 @@ def exit_when_closed(stream: TextIO) -> Iterator[None]:
     if not (stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode)):
         yield
         return
-    finished, finish = os.pipe()
-    threading.Thread(target=_watch, args=(descriptor, finished), daemon=True).start()
+    read_end, write_end = os.pipe()
+    threading.Thread(target=_watch, args=(descriptor, read_end), daemon=True).start()
     try:
         yield
     finally:
-        os.close(finish)
+        os.close(write_end)
 
 
 def _watch(descriptor: int, finished: int) -> None:

@@ -1,9 +1,10 @@
-"""Implements the compatibility mode, which selects the behaviour of release 0.1.0 wherever 0.2.0 contradicts it.
+"""Implements the compatibility mode, in which Tiercast keeps the behaviour of release 0.1.0 in the cases that
+release 0.2.0 changed. docs/compatibility.md lists those cases.
 
-The mode is a system-wide setting. The coordinator publishes it in the signed target, and each server agent
-records it as a file in the server's directory. Worker processes read that file, and the web role passes the mode
-to commands in a response header. `TIERCAST_COMPAT=0.1` turns the mode on for one command or one server.
-docs/compatibility.md lists the differences.
+The mode is a system-wide setting. The coordinator publishes it in the signed object that names the active revision
+(the target). Each server agent records the mode in a file in the server's directory, where the worker processes
+read it. The web role passes the mode to commands in a response header. `TIERCAST_COMPAT=0.1` turns the mode on for
+one command or one server.
 """
 
 import pathlib
@@ -24,8 +25,8 @@ on.
 VARIABLE: Final = "TIERCAST_COMPAT"
 HEADER: Final = "Tiercast-Compat"
 MARKER: Final = "compatibility"
-"""The file in a server's directory that records the mode, as `MODE` or `off`. The file is missing if the server
-has never run 0.1.0 and has never been in the mode.
+"""The file in a server's directory that records whether the compatibility mode is on. It contains `MODE` or `off`,
+and is missing if the server has never run release 0.1.0 and has never been in the mode.
 """
 _PLACEHOLDERS = ("files", "server", "address", "role", "site")
 _BRACED = rf"\{{(?:{'|'.join(_PLACEHOLDERS)})\}}"
@@ -67,19 +68,22 @@ def update_server(layout: settings.Layout, *, explicit: bool, published: bool | 
     """Decide whether a server runs in the compatibility mode, record the decision and return it. Raises `OSError`
     on failure.
 
-    If `explicit` is set, the mode is on. Otherwise the server follows `published`, the mode that the coordinator
-    has published. `published` is None while the server's configuration is one that release 0.1.0 issued, and the
-    server then keeps its recorded mode. If no mode is recorded either, the mode is on unless the server has already
-    run release 0.2.0.
+    The first of these rules that applies decides:
+
+    - If `explicit` is set, the mode is on.
+    - If the coordinator has published a mode (`published`), the server follows it. A configuration that release
+      0.1.0 issued contains no mode.
+    - If the server has recorded a mode before, it keeps that mode.
+    - Otherwise, the mode is on unless the server has already run release 0.2.0.
     """
     marker, before = layout.root / MARKER, recorded(layout.root)
     fallback_mode = not _ran_later_release(layout) if published is None and before is None else before
     enabled = bool(explicit or (fallback_mode if published is None else published))
     never_concerned = before is None and published is False and not enabled
     if enabled != before and not never_concerned:
-        fresh = marker.with_suffix(".new")
-        fresh.write_text(MODE if enabled else "off", encoding="utf-8")
-        fresh.replace(marker)
+        temporary = marker.with_suffix(".new")
+        temporary.write_text(MODE if enabled else "off", encoding="utf-8")
+        temporary.replace(marker)
     return enabled
 
 
@@ -92,8 +96,8 @@ def _ran_later_release(layout: settings.Layout) -> bool:
 
 
 def fill(text: str, values: Mapping[str, str]) -> str:
-    """Replace placeholders as 0.1.0 did. That release knew five names, and replaced them even inside other braces
-    or after `$` and `%`.
+    """Replace the placeholders in `text` by the rules of release 0.1.0. That release had only five placeholders,
+    and replaced them even inside other braces or after `$` and `%`.
     """
     for name in _PLACEHOLDERS:
         text = text.replace(f"{{{name}}}", values[name])

@@ -57,8 +57,12 @@ class Contexts(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 def path(environment: Mapping[str, str]) -> pathlib.Path:
     """Return the path of the contexts file. Raises `UsageError` if the environment does not determine a path.
 
-    `TIERCAST_CONTEXT_FILE` takes precedence. Otherwise the file is in `XDG_CONFIG_HOME`, unless that variable is
-    not an absolute path or a file already exists in `~/.config`.
+    The path is chosen in this order:
+
+    - `TIERCAST_CONTEXT_FILE`, if it is set.
+    - The file in `~/.config`, if it already exists.
+    - The file in `XDG_CONFIG_HOME`, if that variable is an absolute path.
+    - The file in `~/.config`.
     """
     if override := settings.variable(environment, VARIABLE):
         return pathlib.Path(override)
@@ -78,14 +82,14 @@ def parsed(data: bytes) -> object:
     """Parse the content of the contexts file as JSON or YAML. An empty file has no contexts. Raises `UsageError` if
     the content is malformed.
     """
-    written = decoding.document(data)
+    text = decoding.document(data)
     try:
-        return msgspec.json.decode(written)
+        return msgspec.json.decode(text)
     except msgspec.DecodeError:
         import yaml  # noqa: PLC0415 30 ms, and only for a file that a person has written
 
         try:
-            content = yaml.safe_load(written)
+            content = yaml.safe_load(text)
         except yaml.YAMLError as error:
             raise errors.UsageError(
                 redaction.reason(error)
@@ -145,14 +149,14 @@ def change(place: pathlib.Path, edit: Callable[[Contexts], Contexts]) -> None:
     real = pathlib.Path(os.path.realpath(place))
     folder = disk.DirectoryDisk(real.parent)
     with _file_lock(real):
-        known = read(real)
-        wanted = edit(known)
-        folder.write(real.name, _render(real, known, wanted))
+        stored = read(real)
+        wanted = edit(stored)
+        folder.write(real.name, _render(real, stored, wanted))
 
 
 def _render(real: pathlib.Path, known: Contexts, wanted: Contexts) -> bytes:
-    """Return the new content of the contexts file. If a user wrote the file in YAML, the result is that text with
-    the new values. Otherwise the result is JSON.
+    """Return the new content of the contexts file. The content is JSON, unless a user wrote the file in YAML. In
+    that case only the changed values are replaced in the user's text.
     """
     data = real.read_bytes()
     if data.strip():

@@ -32,9 +32,9 @@ class DirectoryDisk:
     def __init__(self, root: str | pathlib.Path, often: Collection[str] = ()) -> None:
         """Open the directory `root`.
 
-        `often` lists files that are replaced frequently and contain no secrets. The previous version of such a file
-        stays on disk and is overwritten by the next write. Another process must therefore read such a file
-        repeatedly until two reads return the same content.
+        `often` lists files that are replaced frequently and contain no secrets. For speed, each write of such a
+        file reuses the file that held the previous version. Another process may therefore read a partly overwritten
+        file, and must repeat the read until it gets the same content twice.
         """
         self._often = frozenset(often)
         self._pairs: dict[str, file_pair.FilePair] = {}
@@ -143,9 +143,9 @@ class DirectoryDisk:
         current = os.open(self.root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             for folder in folders:
-                below = _opened(current, folder, create=create)
+                child = _opened(current, folder, create=create)
                 os.close(current)
-                current = below
+                current = child
             yield current
         finally:
             os.close(current)

@@ -73,9 +73,9 @@ class FilePair:
             status = os.lstat(self._former_path)
         except (FileNotFoundError, NotADirectoryError):
             return None
-        same = _identity(status) == self._files[self._former]
-        own = (status.st_mode, status.st_nlink, status.st_uid) == (_MODE, 1, os.geteuid())
-        return status.st_size if same and own and os.access(self._former_path, os.W_OK) else None
+        is_same = _identity(status) == self._files[self._former]
+        is_private = (status.st_mode, status.st_nlink, status.st_uid) == (_MODE, 1, os.geteuid())
+        return status.st_size if is_same and is_private and os.access(self._former_path, os.W_OK) else None
 
 
 def _identity(status: os.stat_result) -> tuple[int, int]:
@@ -89,15 +89,15 @@ def _close(descriptors: list[int]) -> None:
 
 def write_all(descriptor: int, data: bytes) -> None:
     """Write all of the data at the beginning of an open file."""
-    at, left = 0, memoryview(data)
-    while left:
-        written = os.pwrite(descriptor, left, at)
-        at, left = at + written, left[written:]
+    offset, remaining = 0, memoryview(data)
+    while remaining:
+        written = os.pwrite(descriptor, remaining, offset)
+        offset, remaining = offset + written, remaining[written:]
 
 
 def exchange(directory: int, one: str, other: str) -> bool:
     """Swap the names of two files atomically. Return False if either file is missing or the file system does not
     support the swap.
     """
-    places = (directory, os.fsencode(one), directory, os.fsencode(other))
-    return _RENAMEAT2 is not None and _RENAMEAT2(*places, _RENAME_EXCHANGE) == 0
+    arguments = (directory, os.fsencode(one), directory, os.fsencode(other))
+    return _RENAMEAT2 is not None and _RENAMEAT2(*arguments, _RENAME_EXCHANGE) == 0

@@ -63,9 +63,9 @@ def holder(directory: str | pathlib.Path) -> int | None:
     takes the lock, because that could make a starting server fail.
     """
     try:
-        noted = (pathlib.Path(directory) / FILE).read_text(encoding="ascii").strip()
+        recorded_pid = (pathlib.Path(directory) / FILE).read_text(encoding="ascii").strip()
         lock_lines = pathlib.Path("/proc/locks").read_text(encoding="ascii").splitlines()
     except (OSError, ValueError):
         return None
     holders = (line.split()[4] for line in lock_lines if " FLOCK " in line and "->" not in line)
-    return int(noted) if noted in holders else None
+    return int(recorded_pid) if recorded_pid in holders else None

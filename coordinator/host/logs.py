@@ -72,8 +72,8 @@ class Log:
 
 
 class Flood(logging.Filter):
-    """A log filter that limits how often each message is written per time window. The number of dropped lines is
-    added to the message's first line in the next window.
+    """A log filter that limits how often each message is written per time window. When the message is next written
+    in a later window, the line reports how many repetitions were dropped.
     """
 
     def __init__(self) -> None:
@@ -89,10 +89,10 @@ class Flood(logging.Filter):
         key = (record.name, record.getMessage())
         began, count = self._windows.get(key, (record.created, 0))
         if not 0 <= record.created - began < FLOOD_WINDOW_S:
-            unsaid = max(0, count - FLOOD_LINES)
+            dropped = max(0, count - FLOOD_LINES)
             began, count = record.created, 0
-            if unsaid:
-                setattr(record, _FACTS, {**_facts(record), "unsaid": unsaid})
+            if dropped:
+                setattr(record, _FACTS, {**_facts(record), "unsaid": dropped})
         self._windows[key] = (began, count + 1)
         return count < FLOOD_LINES
 
@@ -141,14 +141,14 @@ def configure(
     """
     stream = sys.stderr if stream is None else stream
     text = form == "text" or (form == "auto" and stream.isatty())
-    outlet = logging.StreamHandler(stream)
-    outlet.addFilter(Flood())
-    outlet.setFormatter(TextFormatter() if text else JsonFormatter(dict(facts or {})))
+    handler = logging.StreamHandler(stream)
+    handler.addFilter(Flood())
+    handler.setFormatter(TextFormatter() if text else JsonFormatter(dict(facts or {})))
     sys.excepthook = _log_uncaught
     root = logging.getLogger()
     for old in list(root.handlers):
         root.removeHandler(old)
-    root.addHandler(outlet)
+    root.addHandler(handler)
     root.setLevel(logging.WARNING)  # for libraries
     logging.getLogger(ROOT).setLevel(level.upper())
 

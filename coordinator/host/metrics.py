@@ -1,7 +1,7 @@
-"""Collects the Prometheus metrics of one process in a registry of its own.
+"""Collects the Prometheus metrics of one process in a private registry.
 
-Metrics are aggregates, so each has few labels and a limited number of label values. Pass a metric's name without
-the `tiercast_` prefix, and with its unit as the last word.
+Each metric has few labels and a limited number of label values. Pass a metric's name without the `tiercast_`
+prefix, and with its unit as the last word.
 """
 
 from collections.abc import Iterable, Iterator, Sequence

@@ -85,18 +85,18 @@ def end_now(processes: Iterable[effects.ProcessId], within_s: float) -> None:
     `within_s`.
     """
     with contextlib.ExitStack() as stack:
-        dying = select.poll()
+        poller = select.poll()
         waiting = 0
         for process in processes:
             descriptor = stack.enter_context(pidfd(process))
             if descriptor is not None:
                 with contextlib.suppress(ProcessLookupError):
                     syscalls.pidfd_send_signal(descriptor, signals.SIGKILL)
-                dying.register(descriptor, select.POLLIN)
+                poller.register(descriptor, select.POLLIN)
                 waiting += 1
-        while waiting and (exited := dying.poll(within_s * 1000)):
+        while waiting and (exited := poller.poll(within_s * 1000)):
             for descriptor, _ in exited:
-                dying.unregister(descriptor)
+                poller.unregister(descriptor)
                 waiting -= 1
 
 

@@ -1,9 +1,9 @@
 """Reads passwords and passphrases from the first line of a file or of standard input, never from a command-line
 argument.
 
-A secret decodes to the same text however it was saved or typed. Version 0.1.0, however, decoded some bytes
-differently, and data that it encrypted or stored matches only its own decoding. For an existing secret, the
-functions therefore return every possible decoding (called a *reading*).
+A secret decodes to the same text regardless of the encoding in which it was saved or typed. Release 0.1.0, however,
+decoded some bytes differently, and data from that release can only be unlocked with the old decoding. For an
+existing secret, the functions therefore return every possible decoding (called a *reading*).
 """
 
 import io
@@ -64,10 +64,13 @@ def readings(data: bytes, source: str, *, new: bool) -> tuple[str, ...]:
         return (former,)
     if not new:
         return tuple(dict.fromkeys((text, former)))
-    control = next((place for place, item in enumerate(text, 1) if unicodedata.category(item) == "Cc"), 0)
-    if control:
+    control_column = next(
+        (column for column, character in enumerate(text, 1) if unicodedata.category(character) == "Cc"), 0
+    )
+    if control_column:
         raise errors.UsageError(
-            f"{source} contains a control character (column {control})", hint="remove the control character"
+            f"{source} contains a control character (column {control_column})",
+            hint="remove the control character",
         )
     return (text,)
 

@@ -90,7 +90,7 @@ class Layout:
         self.logs = self.root / "logs"
         self.published = self.root / "published"
         self.keys_socket = self.root / "keys.sock"
-        """The socket for programs that run as another user, who cannot enter `run`."""
+        """The socket for programs that run as another user and therefore cannot access the `run` directory."""
 
     def check(self) -> None:
         """Raise `UsageError` if the directory's path is too long for its Unix sockets."""
@@ -106,9 +106,9 @@ class Layout:
         for path in paths:
             if len(path.encode()) <= limits.UNIX_PATH_BYTES:
                 return path
-        result = f"{len(paths[-1].encode())} bytes (limit {limits.UNIX_PATH_BYTES})"
+        size = f"{len(paths[-1].encode())} bytes (limit {limits.UNIX_PATH_BYTES})"
         raise errors.UsageError(
-            f"the path {self.root} is too long: the path of a Unix socket in this directory would be {result}",
+            f"the path {self.root} is too long: a Unix socket in this directory would have a path of {size}",
             hint="pass a shorter path with --dir",
         )
 

@@ -17,7 +17,9 @@ from coordinator.host import disk
 from coordinator.support import wording
 
 FOUND = frozenset({"lost+found"})
-"""The entries that an empty file system has in its root directory."""
+"""The entries that a newly created file system has in its root directory. A directory with only these entries
+counts as empty.
+"""
 ENTRIES = ("ledger", "store.json", "identity")
 """The possible entries of a new server's directory, in the order in which they are moved there."""
 _STAGE = ".unfinished"
@@ -29,8 +31,8 @@ def check_unused(root: pathlib.Path) -> None:
     if root.exists() and not root.is_dir():
         raise errors.InUseError(f"{root} is not a directory", hint=hint)
     entries = {path.name for path in root.iterdir()} if root.exists() else set()
-    if result := sorted(entries - FOUND - _leftovers(root)):
-        raise errors.InUseError(f"{root} is not empty: it contains {wording.listing(result)}", hint=hint)
+    if unexpected := sorted(entries - FOUND - _leftovers(root)):
+        raise errors.InUseError(f"{root} is not empty: it contains {wording.listing(unexpected)}", hint=hint)
 
 
 @contextlib.contextmanager
@@ -90,12 +92,12 @@ def _move_up(root: pathlib.Path) -> None:
 def _clear(root: pathlib.Path) -> None:
     """Delete the files of an unfinished attempt to create a server.
 
-    The staging directory is deleted last. Its `identity` entry is what shows a later attempt that the other files
-    in `root` are leftovers.
+    The staging directory is deleted last. If the deletion is interrupted, the `identity` entry in that directory
+    tells the next attempt that the remaining files in `root` are leftovers.
     """
     for name in (*reversed(ENTRIES), _STAGE):
-        place = root / name
-        if place.is_dir():
-            shutil.rmtree(place, ignore_errors=True)
+        path = root / name
+        if path.is_dir():
+            shutil.rmtree(path, ignore_errors=True)
         else:
-            place.unlink(missing_ok=True)
+            path.unlink(missing_ok=True)

@@ -71,14 +71,14 @@ def _replace_value(text: str, key: yaml.Node, value: yaml.Node, new: object) -> 
 def _append_keys(text: str, node: yaml.MappingNode, new: Mapping[str, Any]) -> _Edit:
     """Return the edit that appends the keys of `new` to a YAML mapping, after its existing keys."""
     if node.flow_style:
-        place = node.value[-1][1].end_mark.index if node.value else node.start_mark.index + 1
+        offset = node.value[-1][1].end_mark.index if node.value else node.start_mark.index + 1
         items = ", ".join(f"{_json(name)}: {_json(value)}" for name, value in new.items())
-        return place, place, f", {items}" if node.value else items
-    place = _end(node)
-    if text[place - 1] != "\n":
-        place = text.find("\n", place) + 1 or len(text)
-    before = "" if text[place - 1] == "\n" else "\n"
-    return place, place, before + _block(new, node.start_mark.column)
+        return offset, offset, f", {items}" if node.value else items
+    offset = _end(node)
+    if text[offset - 1] != "\n":
+        offset = text.find("\n", offset) + 1 or len(text)
+    before = "" if text[offset - 1] == "\n" else "\n"
+    return offset, offset, before + _block(new, node.start_mark.column)
 
 
 def _end(node: yaml.Node) -> int:
@@ -103,7 +103,9 @@ def _block(new: Mapping[str, Any], column: int) -> str:
 
 
 def _json(value: object) -> str:
-    """Format a value as JSON, but omit the quotes around a word that YAML can only read as a string."""
+    """Format a value as JSON for insertion into YAML text. A simple word is written without quotes, unless YAML
+    would then read it as another type, such as a boolean.
+    """
     if isinstance(value, str) and value.isascii() and value.isidentifier() and yaml.safe_load(value) == value:
         return value
     return msgspec.json.encode(value).decode()

@@ -59,8 +59,8 @@ class Configured(msgspec.Struct, frozen=True):
     roles: tuple[WantedRole, ...]
     given_up: GivenUp | None = None
     awaiting: dict[names.RoleName, str] = msgspec.field(default_factory=dict)
-    """The roles whose artifacts or secrets are not on this server yet. Each role has a code that says whether it
-    lacks artifacts or secrets.
+    """Maps each role that cannot start yet to a code that says whether the server lacks its artifacts or its
+    secrets.
     """
 
 

@@ -52,7 +52,7 @@ class NodeIdentity(msgspec.Struct, frozen=True):
     boot: int
     """A counter that increases with every start of this worker process."""
     trust: bytes
-    """The server's signed `trust` object."""
+    """The signed list of keys that the server trusts."""
     socket: str
 
 
@@ -80,9 +80,9 @@ class Follower:
         self.subscriber = subscriber.Subscriber(me, self.intake, identity.boot)
         self.asks = requests.Asks()
         self.active: active_references.Active = {}
-        """The active instances to which roles may refer."""
+        """The active instance of each program with standbys, used to resolve references to those programs."""
         self.refers = False
-        """Whether a role of this worker process refers to an active instance."""
+        """Whether any role of this worker process refers to a program with standbys."""
         self._view: role.View | None = None
         self._seq = 0
 
@@ -102,9 +102,7 @@ class Follower:
         match event:
             case hop.Heard(link, messages.Ask() as ask) if link == self.subscriber.link:
                 return tuple(
-                    out
-                    for answered in self.asks.received(link, ask)
-                    for out in self._handle_request(answered)
+                    out for output in self.asks.received(link, ask) for out in self._handle_request(output)
                 )
             case hop.Gone(link):
                 self.asks.gone(link)
@@ -137,8 +135,8 @@ class Follower:
 
     def _translate(self, inner: Iterable[subscriber.Output], now: float) -> tuple[Output, ...]:
         outputs: list[Output] = []
-        for authenticated in inner:
-            match authenticated:
+        for output in inner:
+            match output:
                 case hop.Store(ticket):
                     outputs += self._translate(self.subscriber.handle(hop.Stored(ticket), now), now)
                 case hop.Accepted(version, digest, body):
@@ -146,22 +144,24 @@ class Follower:
                 case subscriber.TellAgain():
                     outputs += self._resend_ack(now)
                 case hop.Dial() | hop.Send() | hop.Authenticated() | hop.Close() | hop.Note():
-                    outputs.append(authenticated)
+                    outputs.append(output)
                 case _:
                     pass
         return tuple(outputs)
 
-    def _handle_request(self, send: requests.Output) -> tuple[Output, ...]:
+    def _handle_request(self, output: requests.Output) -> tuple[Output, ...]:
         """Accept a retry or restart request from the server agent, and deny every other request."""
-        match send:
+        match output:
             case requests.Asked(verb=requests.RETRY):
-                return (*self.answer(send.link, send.id, ""), Retry())
+                return (*self.answer(output.link, output.id, ""), Retry())
             case requests.Asked(verb=requests.RESTART):
-                return (Restart(names.RoleName(send.data.decode(errors="replace")), send.link, send.id),)
+                return (
+                    Restart(names.RoleName(output.data.decode(errors="replace")), output.link, output.id),
+                )
             case requests.Asked():
-                return self.answer(send.link, send.id, "not_allowed")
+                return self.answer(output.link, output.id, "not_allowed")
             case hop.Send():
-                return (send,)
+                return (output,)
             case requests.Answered():
                 return ()
 
@@ -177,8 +177,8 @@ class Follower:
         if ack is None:
             return ()
         self._seq += 1
-        again = msgspec.structs.replace(ack, epoch=names.Epoch(self.identity.boot, self._seq))
-        return self._translate(self.subscriber.send_ack(again), now)
+        new_ack = msgspec.structs.replace(ack, epoch=names.Epoch(self.identity.boot, self._seq))
+        return self._translate(self.subscriber.send_ack(new_ack), now)
 
     def _configure(self, version: names.Version, digest: names.Digest, body: bytes) -> Configure:
         self._view = role.View(version, digest, body)

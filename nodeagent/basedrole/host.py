@@ -83,11 +83,11 @@ class Host:
         self._put(events.Restart(name, on_acknowledged))
 
     def dependents(self) -> tuple[dict[str, tuple[str, ...]], tuple[str, ...]]:
-        """Return the start dependencies of the running roles, so that other worker processes can order their
-        restarts.
+        """Return the information that other worker processes need in order to restart roles in the order of
+        `start_after`.
 
-        The first value maps each running role that has a `start_after` list to that list. The second value names
-        those of the roles that are currently being changed.
+        The result is a pair. The first item holds the `start_after` list of each running role that has one. The
+        second item names the roles in the first item that are currently being changed.
         """
         slots = self._machine.slots.values()
         start_after: dict[str, tuple[str, ...]] = {
@@ -159,20 +159,20 @@ class Host:
         self._inbox.append(events.Tick())
 
     def _take(self, event: events.Input, tasks: anyio.abc.TaskGroup) -> None:
-        for act in self._machine.handle(event, self._clock.monotonic()):
-            match act:
+        for output in self._machine.handle(event, self._clock.monotonic()):
+            match output:
                 case events.Acked(ack=ack):
                     self._on_ack(ack)
                 case events.AllStopped():
                     self._stopped.set()
                 case _:
-                    self._lane(act.name, tasks).put(act)
+                    self._lane(output.name, tasks).put(output)
         if isinstance(event, events.Restart):
             event.on_acknowledged()
 
     def _lane(self, name: names.RoleName, tasks: anyio.abc.TaskGroup) -> role_runner.Lane:
         if name not in self._lanes:
-            around = role_runner.Surroundings(
+            surroundings = role_runner.Surroundings(
                 catalogue=self._catalogue,
                 contexts=self._contexts,
                 view=lambda: self._view,
@@ -181,7 +181,7 @@ class Host:
                 answer=self._put,
                 changed=self._changed,
             )
-            self._lanes[name] = role_runner.Lane(name, around)
+            self._lanes[name] = role_runner.Lane(name, surroundings)
             tasks.start_soon(self._lanes[name].run)
         return self._lanes[name]
 

@@ -54,27 +54,29 @@ class Machine:
                 return ()
             case events.Awaiting(roles=waiting):
                 return [
-                    act
+                    output
                     for item in self.slots.values()
-                    for act in item.supplied(waiting.get(item.name, ""), now)
+                    for output in item.supplied(waiting.get(item.name, ""), now)
                 ]
             case events.Retry():
-                return [act for item in self.slots.values() for act in item.retry(now)]
+                return [output for item in self.slots.values() for output in item.retry(now)]
             case events.Restart(name=name):
                 slot = self.slots.get(name)
                 return () if slot is None else slot.restart(now)
             case events.StopAll():
                 self._ending = True
-                return [act for item in self.slots.values() for act in item.want(None, None, now)]
+                return [output for item in self.slots.values() for output in item.want(None, None, now)]
             case events.Tick():
-                return [act for item in self.slots.values() for act in item.tick(now)]
+                return [output for item in self.slots.values() for output in item.tick(now)]
             case _:
                 slot = self.slots.get(event.name)
                 return () if slot is None else slot.handle(event, now)
 
     def _order_stops(self, outputs: Iterable[events.Output]) -> tuple[events.Output, ...]:
-        """Return the outputs without the stops that must wait. A role is stopped only after the other stopping
-        roles that list it in `start_after` have stopped.
+        """Hold back the `Stop` outputs of roles that other stopping roles still depend on, and return the remaining
+        outputs.
+
+        A role depends on the roles in its `start_after`. A `Stop` that was held back is returned by a later call.
         """
         candidates = (*self._delayed_stops, *outputs)
         if not any(isinstance(output, events.Stop) for output in candidates):

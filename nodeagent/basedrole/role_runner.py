@@ -56,7 +56,7 @@ class Life:
         self.stopping = ""
         self.scopes: set[anyio.CancelScope] = set()
         self.idle = anyio.Event()
-        """Set when all background tasks have ended."""
+        """An event that is set when all background tasks of the role have ended."""
 
 
 class Lane:
@@ -68,7 +68,7 @@ class Lane:
         self._life: Life | None = None
         self._queue: deque[Queued] = deque()
         self._operation = anyio.CancelScope()
-        """The scope of the latest `Start` or `Apply`, which may still be queued."""
+        """The cancel scope of the latest `Start` or `Apply` operation, which may still be queued."""
         self._wake = anyio.Event()
         self._last_report: role.Report | None = None
         self._masker = masking.Masker()
@@ -139,11 +139,11 @@ class Lane:
         """Return how many seconds the role may take to become healthy. If the parameters are invalid, return the
         default, and leave it to the start or change to report the error.
         """
-        known = self._around.catalogue.get(wanted.type)
-        if known is None:
+        role_type = self._around.catalogue.get(wanted.type)
+        if role_type is None:
             return limits.READY_TIMEOUT_S
         try:
-            return known.patience_s(known.read(wanted.params))
+            return role_type.patience_s(role_type.read(wanted.params))
         except msgspec.ValidationError:
             return limits.READY_TIMEOUT_S
 
@@ -153,8 +153,8 @@ class Lane:
         """Start or reconfigure the role, and return the result. If the role's type is cancellable, a `Cancel`
         output interrupts the operation.
         """
-        known = self._around.catalogue.get(wanted.type)
-        with self._operation if known is not None and known.cancellable else anyio.CancelScope():
+        role_type = self._around.catalogue.get(wanted.type)
+        with self._operation if role_type is not None and role_type.cancellable else anyio.CancelScope():
             return await self._run_with_timeout(operation, self._operation_timeout_s(wanted))
         return events.RoleCancelled(self.name)
 
@@ -169,11 +169,11 @@ class Lane:
                 self.name, "timed_out", f"starting or reconfiguring the role timed out after {within_s:g} s"
             )
         except role.RoleRefusedError as error:
-            passes = error.code in machine_errors.TRIED_AGAIN
-            return events.RoleRefused(self.name, error.code, error.detail, passes)
+            is_temporary = error.code in machine_errors.TRIED_AGAIN
+            return events.RoleRefused(self.name, error.code, error.detail, is_temporary)
         except Exception as error:  # noqa: BLE001 a role may raise anything; its neighbours live on
-            if (refused := machine_errors.refusal(error)) is not None:
-                return events.RoleRefused(self.name, *refused, passes=True)
+            if (refusal := machine_errors.refusal(error)) is not None:
+                return events.RoleRefused(self.name, *refusal, passes=True)
             log.crashed("a role raised an exception", role=self.name)
             return events.RoleFailed(self.name, "exception", _describe_exception(error))
 
@@ -280,13 +280,13 @@ class Lane:
         """Return the parsed parameters. Raises `RoleRefusedError` if the type is unknown or the parameters are
         invalid.
         """
-        known = self._around.catalogue.get(wanted.type)
-        if known is None:
+        role_type = self._around.catalogue.get(wanted.type)
+        if role_type is None:
             raise role.RoleRefusedError(
                 "unknown_type", f"the role type {wanted.type!r} is not installed on this server"
             )
         try:
-            return known.read(wanted.params)
+            return role_type.read(wanted.params)
         except msgspec.ValidationError as error:
             raise role.RoleRefusedError("params", redaction.reason(error)) from error
 

@@ -83,8 +83,8 @@ TABLE: Mapping[Phase, Mapping[type[events.RoleInput], Action]] = {
         events.RoleFailed: Action.GONE,
     },
 }
-"""The transition table, which gives the action for each phase and event. An event without an entry is ignored,
-because it is not the result of an operation in progress.
+"""The action to take for each phase and event. An event that has no entry does not belong to the operation in
+progress, and is ignored.
 """
 
 
@@ -157,8 +157,8 @@ class Slot:
         return (events.Cancel(self.name),) if obsolete else self._steer(now)
 
     def supplied(self, awaits: str, now: float) -> tuple[events.RoleOutput, ...]:
-        """Record whether the server still lacks artifacts or secrets for the role's new parameters. If `awaits` is
-        empty, nothing is missing any more, and the role switches to the new parameters.
+        """Update what the role is waiting for: `awaits` says whether the server still lacks the role's artifacts or
+        secrets. When `awaits` becomes empty, the role switches to its new parameters.
         """
         awaited, self._awaits = self._awaits, awaits
         return self._steer(now) if awaited and not awaits else ()
@@ -182,8 +182,8 @@ class Slot:
         return self._steer(now)
 
     def tick(self, now: float) -> tuple[events.RoleOutput, ...]:
-        """Handle the role's expired timers: the readiness timeout, a delayed retry, and the time after which the
-        running parameters count as good.
+        """Handle the role's expired timers. The timers limit the wait for readiness, delay a retry, and mark the
+        running parameters as safe to fall back to.
         """
         if _due(self._ready_by, now):
             self._ready_by, self._overdue = None, True

@@ -24,7 +24,7 @@ def awaiting(
     codes = {}
     for wanted in roles:
         if artifacts is not None and not all(
-            artifacts.has(one.digest) for one in wanted.artifacts if one.digest
+            artifacts.has(artifact.digest) for artifact in wanted.artifacts if artifact.digest
         ):
             codes[wanted.name] = messages.ARTIFACT_PENDING
         elif secrets is not None and not secrets.has(secret_references.of_params(wanted.params)):

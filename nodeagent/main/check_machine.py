@@ -79,12 +79,12 @@ def as_json(rows: tuple[Row, ...]) -> str:
 
 def as_table(rows: tuple[Row, ...]) -> str:
     """Format the results as a table, with a hint below each warning or failure."""
-    wide = max(len(row.what) for row in rows)
+    width = max(len(row.what) for row in rows)
     lines = []
     for row in rows:
-        lines.append(f"{row.what.ljust(wide)}  {row.state.ljust(4)}  {row.detail}")
+        lines.append(f"{row.what.ljust(width)}  {row.state.ljust(4)}  {row.detail}")
         if row.hint and row.state != OK:
-            lines.append(f"{' ' * wide}        {row.hint}")
+            lines.append(f"{' ' * width}        {row.hint}")
     return "\n".join(lines)
 
 
@@ -108,15 +108,15 @@ def _check_address(address: str | None) -> list[Row]:
         hint = "pass the specific address at which other servers will reach this machine"
         return [Row("address", FAIL, f"{address} is the wildcard address", hint)]
     loopback = address.startswith("127.") or address == "::1"
-    own = Row("address", OK, f"{address} is an address of this machine")
+    address_row = Row("address", OK, f"{address} is an address of this machine")
     if loopback:
-        own = Row(
+        address_row = Row(
             "address",
             WARN,
             f"{address} can only be reached from this machine",
             "unless this is a test, pass an address that other servers can reach",
         )
-    return [own, *(_port(address, port, owner) for port, owner in PORTS.items())]
+    return [address_row, *(_port(address, port, owner) for port, owner in PORTS.items())]
 
 
 def _port(address: str, port: int, owner: str) -> Row:
@@ -165,7 +165,7 @@ def _compare_clocks(place: join_client.Place, local_address: str | None, clock: 
     try:
         before = clock.wall()
         with join_client.Knock(place, local_address) as knock:
-            apart = knock.greeting.wall - (before + clock.wall()) / 2
+            skew_s = knock.greeting.wall - (before + clock.wall()) / 2
     except errors.TiercastError as error:
         return Row(
             name,
@@ -173,9 +173,9 @@ def _compare_clocks(place: join_client.Place, local_address: str | None, clock: 
             error.message,
             "check that the address and port belong to a running coordinator, site relay or server agent",
         )
-    detail = f"{abs(apart):.1f} s {'ahead of' if apart > 0 else 'behind'} this machine"
+    detail = f"{abs(skew_s):.1f} s {'ahead of' if skew_s > 0 else 'behind'} this machine"
     hint = "keep both clocks synchronized with chrony or systemd-timesyncd"
-    state = FAIL if abs(apart) > SKEW_FAIL_S else WARN if abs(apart) > SKEW_WARN_S else OK
+    state = FAIL if abs(skew_s) > SKEW_FAIL_S else WARN if abs(skew_s) > SKEW_WARN_S else OK
     return Row(name, state, detail, hint)
 
 
@@ -234,30 +234,30 @@ def _disk(root: pathlib.Path) -> list[Row]:
 def _fsync_ms(place: pathlib.Path) -> float:
     """Return the median duration of an fsync in the directory. Raises `OSError` on failure."""
     probe = place / f".tiercast-check.{os.getpid()}"
-    took = []
+    durations_ms = []
     descriptor = os.open(probe, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     try:
         for _ in range(FSYNCS):
             os.write(descriptor, bytes(FSYNC_BYTES))
-            begun = time.perf_counter()
+            started_at = time.perf_counter()
             os.fsync(descriptor)
-            took.append(time.perf_counter() - begun)
+            durations_ms.append(time.perf_counter() - started_at)
     finally:
         os.close(descriptor)
         with contextlib.suppress(OSError):
             probe.unlink()
-    return statistics.median(took) * 1000
+    return statistics.median(durations_ms) * 1000
 
 
 def _file_system(place: pathlib.Path) -> str:
     """Return the type of the file system that contains the path."""
-    result, kind, wanted = "", "unknown", str(place.resolve())
+    result, kind, path = "", "unknown", str(place.resolve())
     for line in pathlib.Path("/proc/self/mounts").read_text(encoding="utf-8", errors="replace").splitlines():
-        _device, mounted, fstype, *_ = line.split(" ")
-        mounted = mounted.replace("\\040", " ")
-        inside = wanted == mounted or wanted.startswith(mounted.rstrip("/") + "/")
-        if inside and len(mounted) >= len(result):
-            result, kind = mounted, fstype
+        _device, mount_point, fstype, *_ = line.split(" ")
+        mount_point = mount_point.replace("\\040", " ")
+        inside = path == mount_point or path.startswith(mount_point.rstrip("/") + "/")
+        if inside and len(mount_point) >= len(result):
+            result, kind = mount_point, fstype
     return kind
 
 

@@ -46,15 +46,15 @@ def kept(layout: settings.Layout) -> dict[str, pathlib.Path]:
 def running(status: bytes) -> frozenset[str]:
     """Return the roles that the server runs or is about to run, according to its server agent."""
     answer = msgspec.json.decode(status, type=_Status)
-    ending = {role for node in answer.nodes for role in node.node.partition("@")[0].split("+")}
-    return frozenset(ending.union(role.role for node in answer.nodes for role in node.roles))
+    from_worker_names = {role for node in answer.nodes for role in node.node.partition("@")[0].split("+")}
+    return frozenset(from_worker_names.union(role.role for node in answer.nodes for role in node.roles))
 
 
 def size_bytes(folder: pathlib.Path) -> int:
     """Return the size of all files in the folder."""
     result = 0
-    for below, _folders, files in os.walk(folder):
-        result += sum(os.lstat(pathlib.Path(below, name)).st_size for name in files)
+    for parent, _folders, files in os.walk(folder):
+        result += sum(os.lstat(pathlib.Path(parent, name)).st_size for name in files)
     return result
 
 
@@ -71,10 +71,12 @@ def table(layout: settings.Layout, present: frozenset[str]) -> str:
     """Return a table of the data that removed roles have left on this server. `present` names the roles that still
     run here.
     """
-    left = {role: path for role, path in kept(layout).items() if role not in present}
-    if not left:
+    leftovers = {role: path for role, path in kept(layout).items() if role not in present}
+    if not leftovers:
         return "no removed role has left data on this server"
-    return "\n".join(f"{role:<24}{describe(size_bytes(path)):>12}  {path}" for role, path in left.items())
+    return "\n".join(
+        f"{role:<24}{describe(size_bytes(path)):>12}  {path}" for role, path in leftovers.items()
+    )
 
 
 def clean(layout: settings.Layout, role: str, present: frozenset[str], *, sure: bool) -> str:

@@ -237,8 +237,8 @@ def _show(result: dict[str, Any]) -> None:
         click.echo(f"stale     no heartbeat from the coordinator for {result['stale_since_s']:.0f} s")
     if result["certificate_until"]:
         until = dt.datetime.fromtimestamp(result["certificate_until"], dt.UTC).date()
-        word = "EXPIRED" if result["certificate_expired"] else "until"
-        click.echo(f"identity  {word} {until}")
+        expiry_label = "EXPIRED" if result["certificate_expired"] else "until"
+        click.echo(f"identity  {expiry_label} {until}")
     for node in result["nodes"]:
         click.echo(
             f"worker    {node['node']}  {node['state']}  pid {node['pid']}  restarts {node['restarts']}"

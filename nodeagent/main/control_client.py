@@ -58,10 +58,10 @@ def wait_for_end(layout: settings.Layout, within_s: float) -> None:
     """Wait until no server agent uses the directory. Raises `TimedOutError` if the agent is still running after
     `within_s` seconds.
     """
-    measured, pause = clock.SystemClock(), threading.Event()
-    until = measured.monotonic() + within_s
+    timer, pause = clock.SystemClock(), threading.Event()
+    deadline = timer.monotonic() + within_s
     while _is_locked(layout):
-        if measured.monotonic() >= until:
+        if timer.monotonic() >= deadline:
             hint = f"check what is still running with `tiercast server status --dir {layout.word}`, or read the server's logs"
             raise errors.TimedOutError(f"the server did not stop within {within_s:.0f} s", hint=hint)
         pause.wait(LOOK_S)
@@ -80,33 +80,33 @@ def _is_locked(layout: settings.Layout) -> bool:
     return False
 
 
-def _ask(connected: socket.socket, cluster: names.ClusterId, verb: str, data: bytes) -> tuple[str, bytes]:
+def _ask(connection: socket.socket, cluster: names.ClusterId, verb: str, data: bytes) -> tuple[str, bytes]:
     numbers = objects.Numbers()
     local = messages.ChildKind.LOCAL
     hello = messages.Hello(messages.GREETING, cluster, local, "command", 0, numbers, "", b"", None)
-    connected.sendall(wire.encode(hello))
-    frame = _receive(connected)
+    connection.sendall(wire.encode(hello))
+    frame = _receive(connection)
     if isinstance(frame, messages.Bye):
         raise errors.NotAllowedError(f"the server agent rejected the connection ({frame.reason})")
-    connected.sendall(wire.encode(messages.Ask(1, verb, "", True, data)))
+    connection.sendall(wire.encode(messages.Ask(1, verb, "", True, data)))
     parts: list[bytes] = []
     while True:
-        frame = _receive(connected)
+        frame = _receive(connection)
         if isinstance(frame, messages.Answer):
             parts.append(frame.data)
             if frame.last:
                 return frame.code, b"".join(parts)
 
 
-def _receive(connected: socket.socket) -> messages.AnyFrame:
-    size = int.from_bytes(_receive_exactly(connected, wire.HEADER_BYTES), "big")
-    return wire.decode(_receive_exactly(connected, size))
+def _receive(connection: socket.socket) -> messages.AnyFrame:
+    size = int.from_bytes(_receive_exactly(connection, wire.HEADER_BYTES), "big")
+    return wire.decode(_receive_exactly(connection, size))
 
 
-def _receive_exactly(connected: socket.socket, size: int) -> bytes:
+def _receive_exactly(connection: socket.socket, size: int) -> bytes:
     data = bytearray()
     while len(data) < size:
-        piece = connected.recv(size - len(data))
+        piece = connection.recv(size - len(data))
         if not piece:
             raise EOFError("the server agent closed the connection")
         data += piece

@@ -49,8 +49,8 @@ def serve(directory: str) -> list[str]:
 
 
 def _become_worker(command: effects.Command, channel: int, log: int) -> list[str]:
-    """Make a newly forked process look as if it had been started with `command`, and wait until the server agent
-    permits it to run. Return the process's command-line arguments.
+    """Turn a newly forked process into a worker process that looks as if it had been started with `command`. Wait
+    until the server agent permits the process to run, and return its command-line arguments.
     """
     os.setsid()
     os.chdir(command.directory)

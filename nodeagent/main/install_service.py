@@ -36,19 +36,19 @@ class Machine(msgspec.Struct, frozen=True):
 
     def call(self, *words: str) -> str:
         """Run `systemctl` and return its output. Raises `RefusedError` if it fails."""
-        ran = self._run(words)
-        if ran.returncode:
-            answer = (ran.stderr or ran.stdout).strip().splitlines()
+        process = self._run(words)
+        if process.returncode:
+            lines = (process.stderr or process.stdout).strip().splitlines()
             hint = (
                 f"run `journalctl -e -u {words[-1]}` to see the unit's log"
                 if words[0] in {"restart", "stop"}
                 else ""
             )
             raise errors.RefusedError(
-                f"`systemctl {' '.join(words)}` failed with exit code {ran.returncode}: {answer[0] if answer else 'no reason given'}",
+                f"`systemctl {' '.join(words)}` failed with exit code {process.returncode}: {lines[0] if lines else 'no reason given'}",
                 hint=hint,
             )
-        return ran.stdout
+        return process.stdout
 
     def says(self, *words: str) -> str:
         """Run `systemctl` and return its output, ignoring its exit code."""
@@ -169,8 +169,8 @@ def program() -> str:
     """Return a path to the `tiercast` command that stays valid after an upgrade. Raises `NotFoundError` if the
     command is not installed there.
     """
-    called = shutil.which(sys.argv[0]) if pathlib.Path(sys.argv[0]).name == "tiercast" else None
-    result = pathlib.Path(called or pathlib.Path(sys.executable).with_name("tiercast")).absolute()
+    invoked_path = shutil.which(sys.argv[0]) if pathlib.Path(sys.argv[0]).name == "tiercast" else None
+    result = pathlib.Path(invoked_path or pathlib.Path(sys.executable).with_name("tiercast")).absolute()
     if not os.access(result, os.X_OK):
         raise errors.NotFoundError(
             f"the tiercast command was not found at {result}", hint="install tiercast with pip"
@@ -182,21 +182,24 @@ def _owner(root: pathlib.Path, user: str | None) -> str:
     """Return the user that the service runs as. The default is the owner of the server's directory. Raises
     `UsageError` if the requested `user` does not exist, or is neither that owner nor root.
     """
-    number = root.stat().st_uid
+    owner_uid = root.stat().st_uid
     try:
-        owner = pwd.getpwuid(number).pw_name
+        owner = pwd.getpwuid(owner_uid).pw_name
     except KeyError:
-        owner = str(number)
+        owner = str(owner_uid)
     if user is None:
         return owner
     try:
-        wanted = pwd.getpwuid(int(user)) if user.isdecimal() else pwd.getpwnam(user)
+        account = pwd.getpwuid(int(user)) if user.isdecimal() else pwd.getpwnam(user)
     except KeyError:
         raise errors.UsageError(f"user {user[:64]!r} does not exist on this machine") from None
-    if wanted.pw_uid not in {number, 0}:
-        hint = f"change the owner of the files with `chown -R {wanted.pw_name}: {shlex.quote(str(root))}`"
-        raise errors.UsageError(f"the files in {root} belong to {owner}, not to {wanted.pw_name}", hint=hint)
-    return wanted.pw_name
+    if account.pw_uid not in {owner_uid, 0}:
+        hint = f"change the owner of the files with `chown -R {account.pw_name}: {shlex.quote(str(root))}`"
+        raise errors.UsageError(
+            f"the service cannot run as {account.pw_name}, because the files in {root} belong to {owner}",
+            hint=hint,
+        )
+    return account.pw_name
 
 
 def _check_rights(machine: Machine) -> None:
@@ -253,7 +256,7 @@ def _is_programs_unit(path: pathlib.Path) -> bool:
 
 def _write(path: pathlib.Path, text: str) -> None:
     """Write the file atomically."""
-    fresh = path.with_name(f".{path.name}.new")
-    fresh.write_text(text, encoding="utf-8")
-    fresh.chmod(0o644)
-    fresh.replace(path)
+    temporary = path.with_name(f".{path.name}.new")
+    temporary.write_text(text, encoding="utf-8")
+    temporary.chmod(0o644)
+    temporary.replace(path)

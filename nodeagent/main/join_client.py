@@ -78,10 +78,10 @@ class _TlsSession:
             data += piece
         return data
 
-    def _complete(self, act: Callable[[], _Outcome]) -> _Outcome:
+    def _complete(self, operation: Callable[[], _Outcome]) -> _Outcome:
         while True:
             try:
-                outcome = act()
+                outcome = operation()
             except ssl.SSLWantReadError:
                 self._plain.sendall(self._out.read())
                 piece = self._plain.recv(65536)

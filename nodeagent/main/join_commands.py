@@ -146,7 +146,7 @@ def leave(directory: str | None, *, yes: bool) -> None:
     if not yes:
         if not sys.stdin.isatty():
             raise errors.UsageError(
-                "nothing was changed, because there is no terminal to ask for confirmation",
+                "leaving the system must be confirmed, but there is no terminal to ask for confirmation",
                 hint="confirm with --yes",
             )
         click.confirm("leave?", abort=True, err=True)

@@ -115,8 +115,8 @@ def join(layout: settings.Layout, wanted: Wanted, means: Means) -> Joined:
     place, cluster, grant = _granted(wanted, key_pem, means)
     identity = authority.Identity(grant.server_id, cluster, key_pem, grant.certificate_pem, grant.ca_pem)
     others = tuple(item for item in wanted.places if item != place)
-    points = ((place.address, place.port), *((item.address, item.port) for item in others), *grant.parents)
-    bundle = authority.Bundle(identity, grant.trust, grant.admission, tuple(dict.fromkeys(points)))
+    addresses = ((place.address, place.port), *((item.address, item.port) for item in others), *grant.parents)
+    bundle = authority.Bundle(identity, grant.trust, grant.admission, tuple(dict.fromkeys(addresses)))
     root.write(LINE_FILE, wanted.line.id.encode())
     run_server.adopt(layout, bundle)
     root.remove(KEY_FILE)
@@ -148,8 +148,8 @@ def _before(layout: settings.Layout, line: join_lines.Line) -> Joined | None:
         raise errors.InUseError(f"{layout.root} already belongs to server {identity.server_id}", hint=hint)
     trust, admission = root.read(authority.TRUST_FILE), root.read(authority.ADMISSION_FILE)
     keyring = signing.Keyring.trusting(trust or b"", identity.cluster)
-    seat = _verify_membership(keyring, admission or b"", identity.server_id)
-    return Joined(identity.server_id, seat.name, seat.state.value, again=True)
+    membership = _verify_membership(keyring, admission or b"", identity.server_id)
+    return Joined(identity.server_id, membership.name, membership.state.value, again=True)
 
 
 def _verify_membership(keyring: signing.Keyring, raw: bytes, server_id: names.ServerId) -> objects.Admission:
@@ -158,9 +158,7 @@ def _verify_membership(keyring: signing.Keyring, raw: bytes, server_id: names.Se
     """
     signed = mirror.verify(raw, keyring)
     if not isinstance(signed, mirror.SignedAdmission) or signed.content.server_id != server_id:
-        raise errors.SignatureError(
-            "the membership record that was received for this server belongs to another server"
-        )
+        raise errors.SignatureError("this server received a membership record that belongs to another server")
     return signed.content
 
 
@@ -170,7 +168,7 @@ def _granted(
     """Send the join request to each address in turn, until one request succeeds or the timeout expires. Return that
     address, the cluster id and the new server's credentials. Raises the same errors as `join`.
     """
-    end, passing = dependencies.clock.monotonic() + wanted.timeout_s, ""
+    deadline, last_error = dependencies.clock.monotonic() + wanted.timeout_s, ""
     pauses_s = backoff.delays_s(PAUSE_MIN_S, PAUSE_MAX_S)
     while True:
         fatal: errors.TiercastError | None = None
@@ -178,9 +176,9 @@ def _granted(
             try:
                 cluster, grant = _request_on_machine(place, wanted, key_pem, dependencies.clock)
             except _TemporaryError as reason:
-                if redaction.reason(reason) != passing:
-                    passing = redaction.reason(reason)
-                    dependencies.tell(f"{passing}; retrying")
+                if redaction.reason(reason) != last_error:
+                    last_error = redaction.reason(reason)
+                    dependencies.tell(f"{last_error}; retrying")
             except errors.TiercastError as problem:
                 fatal = fatal or problem
             else:
@@ -189,17 +187,17 @@ def _granted(
             raise fatal
         pause_s = next(pauses_s)
         wait_s = dependencies.random.uniform(pause_s / 2, pause_s)
-        if dependencies.clock.monotonic() + wait_s > end:
+        if dependencies.clock.monotonic() + wait_s > deadline:
             hint = "run the command again with the same join token; if the address has changed, pass any server of the system with --at"
-            raise errors.NoCoordinatorError(f"{passing} (waited {wanted.timeout_s:g} s)", hint=hint)
+            raise errors.NoCoordinatorError(f"{last_error} (waited {wanted.timeout_s:g} s)", hint=hint)
         dependencies.sleep(wait_s)
 
 
 def _request_on_machine(
     place: join_client.Place, wanted: Wanted, key_pem: bytes, clock: effects.Clock
 ) -> tuple[names.ClusterId, join_messages.Grant]:
-    """Send the join request to one address. If a standby coordinator responds there, send the request to the server
-    agent on the same machine, which can forward it to the active coordinator.
+    """Send the join request to one address. If a standby coordinator responds, repeat the request to the server
+    agent on the standby's machine, which can forward it to the active coordinator.
     """
     try:
         return _request_grant(place, wanted, key_pem, clock)
@@ -256,8 +254,8 @@ def _refusal(place: join_client.Place, answer: join_messages.Answer) -> Exceptio
     except (msgspec.DecodeError, UnicodeDecodeError):
         problem = join_messages.Problem()
     if answer.code in PASSING:
-        passing = _StandbyError if answer.code == errors.NoCoordinatorError.code else _TemporaryError
-        return passing(
+        error_type = _StandbyError if answer.code == errors.NoCoordinatorError.code else _TemporaryError
+        return error_type(
             f"{place}: no coordinator is available" + (f" ({problem.detail})" if problem.detail else "")
         )
     kind = _BY_CODE.get(answer.code, errors.NotAllowedError)

@@ -117,19 +117,19 @@ def _deregister(layout: settings.Layout, report: Callable[[str], None]) -> None:
     _wait_for_workers_to_stop(layout)
     report("notifying the coordinator")
     try:
-        left = _ask_coordinator(layout, rehearse=False)
+        response = _ask_coordinator(layout, rehearse=False)
     except errors.TiercastError as problem:
         hint = f"the worker processes were stopped, but nothing else was changed; run the command again, or restart the worker processes with `tiercast server retry --dir {layout.word}`"
         raise type(problem)(problem.message, hint=hint) from problem
-    disk.DirectoryDisk(layout.root).write(LEFT_FILE, msgspec.json.encode(left))
+    disk.DirectoryDisk(layout.root).write(LEFT_FILE, msgspec.json.encode(response))
 
 
 def _ask_coordinator(layout: settings.Layout, *, rehearse: bool) -> join_messages.Left:
-    """Ask the coordinator to remove this server, and return the response. If `rehearse` is set, the coordinator
-    changes nothing.
+    """Ask the coordinator to remove this server, and return the response. If `rehearse` is set, the request is a
+    dry run.
 
-    The coordinator may already have removed the server without its response arriving. In that case the server's
-    parents reject its connections, and the function takes that rejection as confirmation.
+    The response can be lost after the coordinator has removed the server. The server's parents then reject its
+    connections, and the function takes that rejection as confirmation.
     """
     try:
         return _send_leave(layout, rehearse=rehearse)
@@ -145,13 +145,13 @@ def _wait_for_rejection(layout: settings.Layout, within_s: float) -> _Status | N
     """Wait until the server's parents reject the server because it has been removed, and return the server's
     status. Return None if that does not happen in time.
     """
-    measured, pause = clock.SystemClock(), threading.Event()
-    until = measured.monotonic() + within_s
+    timer, pause = clock.SystemClock(), threading.Event()
+    deadline = timer.monotonic() + within_s
     while True:
         status = _status(layout)
         if status.turned_away.endswith(_OUT):
             return status
-        if measured.monotonic() >= until:
+        if timer.monotonic() >= deadline:
             return None
         pause.wait(LOOK_S)
 
@@ -193,8 +193,8 @@ def _identity(layout: settings.Layout) -> authority.Identity:
 def _send_leave(layout: settings.Layout, *, rehearse: bool) -> join_messages.Left:
     identity = _identity(layout)
     public, signature = join_lines.signed_leave(identity.key_pem, identity.cluster, identity.server_id)
-    word = join_messages.encode(join_messages.Leave(identity.server_id, public, signature, rehearse))
-    carried = join_messages.encode(join_messages.Carried(identity.server_id, word))
+    request = join_messages.encode(join_messages.Leave(identity.server_id, public, signature, rehearse))
+    carried = join_messages.encode(join_messages.Carried(identity.server_id, request))
     code, answer = control_client.ask(layout, identity.cluster, join_messages.LEAVE, carried)
     if code:
         raise _refusal(code, answer, identity)
@@ -240,13 +240,13 @@ def _status(layout: settings.Layout) -> _Status:
 
 
 def _wait_for_workers_to_stop(layout: settings.Layout) -> None:
-    measured, pause = clock.SystemClock(), threading.Event()
-    until = measured.monotonic() + STOPS_S
+    timer, pause = clock.SystemClock(), threading.Event()
+    deadline = timer.monotonic() + STOPS_S
     while True:
         running = [node.node for node in _status(layout).nodes if node.state != "stopped"]
         if not running:
             return
-        if measured.monotonic() >= until:
+        if timer.monotonic() >= deadline:
             raise errors.TimedOutError(
                 f"these worker processes did not stop: {wording.listing(running)}",
                 hint=f"check their logs, or restart them with `tiercast server retry --dir {layout.word}`",

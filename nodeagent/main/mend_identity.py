@@ -30,15 +30,15 @@ def mend(layout: settings.Layout, identity: authority.Identity, book: ledger.Led
     keyring = signing.Keyring.trusting(trust, identity.cluster)
     key = mirror.ADMISSION_PREFIX + identity.server_id
     raw = root.read(authority.ADMISSION_FILE)
-    own = _admission(raw, keyring)
-    if own is None and raw is not None:  # the first server never had one
+    membership = _admission(raw, keyring)
+    if membership is None and raw is not None:  # the first server never had one
         raw = cached.get(key)
-        own = _admission(raw, keyring)
-        if own is None or raw is None:
+        membership = _admission(raw, keyring)
+        if membership is None or raw is None:
             raise _damaged_error(authority.ADMISSION_FILE)
         _write(root, authority.ADMISSION_FILE, raw)
-    _restore_joined(root, own or _admission(cached.get(key), keyring))
-    copies = {mirror.TRUST_KEY: trust} | ({key: raw} if own is not None and raw is not None else {})
+    _restore_joined(root, membership or _admission(cached.get(key), keyring))
+    copies = {mirror.TRUST_KEY: trust} | ({key: raw} if membership is not None and raw is not None else {})
     missing = {name: one for name, one in copies.items() if name not in cached}
     if missing:
         book.store(missing)

@@ -60,12 +60,12 @@ class Node:
             ),
             lambda: compatibility.on_server(given.server_directory),
         )
-        ground = driver.DriverEnv(self._clock, self._random, None)
-        self._driver = driver.Driver(self._follower, ground, self._perform)
+        env = driver.DriverEnv(self._clock, self._random, None)
+        self._driver = driver.Driver(self._follower, env, self._perform)
         memory = disk.DirectoryDisk(given.node_directory)
         self._marks = ready_marks.Marks(pathlib.Path(given.node_directory))
         self._referring = anyio.Event()
-        """Set while a role refers to a program with standbys."""
+        """An event that is set while any role of this worker process refers to a program with standbys."""
         self._secrets = secret_cache.Cache(given.server_directory)
         self._host = host.Host(
             role_types.load_from(role_entry_points()),
@@ -153,8 +153,8 @@ class Node:
                 return  # they are configured with the instances that are active by now, and with no others before
         elif self._referring.is_set():
             self._referring = anyio.Event()
-        fallen = self._given_up and view.version == self._spec.version
-        given_up = events.GivenUp("node_crash", self._given_up) if fallen else None
+        falls_back = self._given_up and view.version == self._spec.version
+        given_up = events.GivenUp("node_crash", self._given_up) if falls_back else None
         self._host.take(view, roles, given_up)
 
     def _on_ack(self, ack: acks.NodeAck) -> None:

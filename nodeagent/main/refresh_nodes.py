@@ -32,8 +32,8 @@ def refresh(ask: Callable[[str], bytes], *, everything: bool) -> Iterator[str]:
             "the server agent itself still runs an older version",
             hint="restart the server agent first (send it SIGTERM, then run `tiercast server run`); the worker processes keep running",
         ) from None
-    measured, pause = clock.SystemClock(), threading.Event()
-    until = measured.monotonic() + NODE_S
+    timer, pause = clock.SystemClock(), threading.Event()
+    deadline = timer.monotonic() + NODE_S
     while old:
         pause.wait(LOOK_S)
         now = _nodes(ask("status"))
@@ -41,9 +41,9 @@ def refresh(ask: Callable[[str], bytes], *, everything: bool) -> Iterator[str]:
             item = now.get(name)
             if item is None or (item["program"] and not item["outdated"]):
                 old.discard(name)
-                until = measured.monotonic() + NODE_S
+                deadline = timer.monotonic() + NODE_S
                 yield f"refreshed {name}"
-        if measured.monotonic() > until:
+        if timer.monotonic() > deadline:
             raise errors.TimedOutError(
                 f"these worker processes did not become ready with the new version: {', '.join(sorted(old))}",
                 hint="run `tiercast server status` to see the cause; the remaining worker processes were not restarted",

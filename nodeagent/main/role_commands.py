@@ -49,14 +49,14 @@ class _Server:
         nodes = msgspec.json.decode(self.ask("status"), type=status.Status).nodes
         roles = {role.role: (node.node, role) for node in nodes for role in node.roles}
         if name not in roles:
-            otherwise = (
+            hint = (
                 f"the roles on this server are {wording.listing(sorted(roles))}"
                 if roles
                 else "this server has no roles"
             )
             raise errors.NotFoundError(
                 f"there is no role {name[:64]} on this server",
-                hint=findings.near(name[:64], roles, otherwise),
+                hint=findings.near(name[:64], roles, hint),
             )
         return roles[name]
 
@@ -123,9 +123,9 @@ def logs(
 
 def _log_of(server: _Server, name: str) -> pathlib.Path:
     """Return a role's own log or, for a role without a program, the log of its worker process."""
-    own = {path.stem: path for path in server.layout.logs.glob("*.log")}
-    if name in own:
-        return own[name]
+    logs_by_role = {path.stem: path for path in server.layout.logs.glob("*.log")}
+    if name in logs_by_role:
+        return logs_by_role[name]
     node, role = server.find(name)
     if role.type in references.PROGRAMS:
         raise errors.NotFoundError(f"{name} has no log, because it has never run on this server")
@@ -203,11 +203,11 @@ def run_job(directory: str | None, role: str) -> int:
         )
     run = result.run
     if run.output_bytes > job_messages.OUTPUT_BYTES:
-        shown_size, whole = (
+        shown_size, total_size = (
             units.written_size(job_messages.OUTPUT_BYTES),
             units.written_size(run.output_bytes),
         )
-        click.echo(f"[output truncated to the last {shown_size} of {whole}]", err=True)
+        click.echo(f"[output truncated to the last {shown_size} of {total_size}]", err=True)
     click.echo(_printable(result.output), nl=False)
     cause = f" ({_printable(run.detail)})" if run.detail else ""
     click.echo(f"{role}: {run.result} after {durations.written(run.duration_s)}{cause}", err=True)

@@ -43,9 +43,9 @@ def adopt(layout: settings.Layout, bundle: authority.Bundle) -> None:
     """
     layout.check()
     root = disk.DirectoryDisk(layout.root)
-    present = root.read(authority.DIRECTORY + "server.pem")
-    if present is not None:
-        if present == bundle.identity.cert_pem:
+    existing_cert = root.read(authority.DIRECTORY + "server.pem")
+    if existing_cert is not None:
+        if existing_cert == bundle.identity.cert_pem:
             return
         hint = "choose another directory with --dir"
         raise errors.InUseError(f"{layout.root} already belongs to another server", hint=hint)
@@ -66,13 +66,13 @@ def place(layout: settings.Layout, local_address: str | None) -> shell.Place:
     trust = mend_identity.mend(layout, identity, shell.open_book(layout))
     joined = mend_identity.JOINED.decode(root.read(authority.JOINED_FILE) or b"[]")
     system = clock.SystemClock()
-    ground = driver.DriverEnv(
+    env = driver.DriverEnv(
         system, clock.SystemRandom(), credentials.Credentials(identity, system), local_address
     )
     parents = tuple(hop.Parent(names.ServerName(""), address, port) for address, port in joined)
     processes = launcher.LinuxLauncher()
     return shell.Place(
-        layout, identity, trust, parents, ground, processes, fork_client.ForkClient(processes, layout.root)
+        layout, identity, trust, parents, env, processes, fork_client.ForkClient(processes, layout.root)
     )
 
 
@@ -97,8 +97,8 @@ def look_at(layout: settings.Layout, places: tuple[str, ...]) -> None:
 
 
 def clock_behind_s(identity: authority.Identity, wall_s: float) -> float:
-    """Return how many seconds the time `wall_s` lies before the creation of the server's identity, or 0 if it is
-    later. A positive result means that the machine's clock is wrong, and causes only a warning.
+    """Detect a clock that is behind: return how many seconds `wall_s` lies before the creation of the server's
+    identity, or 0 if `wall_s` is later. A wrong clock causes only a warning.
     """
     return max(0.0, certificates.issued_after(identity.cert_pem) - wall_s)
 
@@ -137,29 +137,29 @@ def _run(layout: settings.Layout, local_address: str | None, *, stop_nodes: bool
     """Run the server agent. If a resource such as disk space runs out, restart the agent after a pause instead of
     exiting, because the worker processes still need supervision.
     """
-    begun, waits, pause = threading.Event(), False, threading.Event()
+    begun, is_waiting, pause = threading.Event(), False, threading.Event()
     manager = service_manager.Manager(os.environ, stop_nodes=stop_nodes)
     while True:
         try:
-            position = place(layout, local_address)
-            _warn_if_clock_behind(position)
-            event_loop.run(functools.partial(_serve, layout, position, begun.set, manager))
+            agent_setup = place(layout, local_address)
+            _warn_if_clock_behind(agent_setup)
+            event_loop.run(functools.partial(_serve, layout, agent_setup, begun.set, manager))
         except (OSError, BaseExceptionGroup) as problem:
             resource_error = disk_space.cause(problem)
-            if resource_error is None or not (waits or begun.is_set()):
+            if resource_error is None or not (is_waiting or begun.is_set()):
                 raise
-            lacks = _describe_shortage(resource_error)
+            shortage = _describe_shortage(resource_error)
         else:
             return
-        if begun.is_set() or not waits:
-            mend = "free some disk space" if disk_space.full(resource_error) else "fix the cause"
+        if begun.is_set() or not is_waiting:
+            remedy = "free some disk space" if disk_space.full(resource_error) else "fix the cause"
             hint = (
-                f"{mend}; the server agent will resume automatically, and its worker processes keep running"
+                f"{remedy}; the server agent will resume automatically, and its worker processes keep running"
             )
-            _LOG.error(lacks, directory=str(layout.root), hint=hint)
+            _LOG.error(shortage, directory=str(layout.root), hint=hint)
         begun.clear()
-        waits = True
-        manager.alive(f"{lacks} ({layout.root}); the worker processes keep running")
+        is_waiting = True
+        manager.alive(f"{shortage} ({layout.root}); the worker processes keep running")
         pause.wait(min(ROOM_S, manager.pause_s))
 
 
@@ -181,34 +181,34 @@ async def _serve(
     layout: settings.Layout, place: shell.Place, begun: Callable[[], None], manager: service_manager.Manager
 ) -> None:
     book = shell.open_book(layout)
-    running = shell.ServerShell(place, book)
+    agent = shell.ServerShell(place, book)
 
     def ready() -> None:
-        own = running.machine.admission
-        name = "" if own is None else own.name
+        membership = agent.machine.admission
+        name = "" if membership is None else membership.name
         begun()
         manager.ready()
-        _LOG.info("server runs", server=name, accepted=str(running.machine.content.version))
+        _LOG.info("server runs", server=name, accepted=str(agent.machine.content.version))
         sys.stderr.flush()
 
     async with anyio.create_task_group() as tasks:
-        tasks.start_soon(_end_on_signal, running, tasks.cancel_scope, manager)
+        tasks.start_soon(_end_on_signal, agent, tasks.cancel_scope, manager)
         if manager.present:
-            tasks.start_soon(_report, running, place.ground.clock, manager)
-        await running.run(ready)
+            tasks.start_soon(_report, agent, place.ground.clock, manager)
+        await agent.run(ready)
         manager.stopping("all worker processes have exited")
         tasks.cancel_scope.cancel()
 
 
 async def _end_on_signal(
-    running: shell.ServerShell, scope: anyio.CancelScope, manager: service_manager.Manager
+    agent: shell.ServerShell, scope: anyio.CancelScope, manager: service_manager.Manager
 ) -> None:
     with anyio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as received:
         async for _ in received:
             if manager.stop_nodes:
                 _LOG.info("stopping the worker processes, then the server agent")
                 manager.stopping("stopping the worker processes")
-                running.stop()
+                agent.stop()
                 continue
             _LOG.info("stopping the server agent; the worker processes keep running")
             manager.stopping("the worker processes keep running")
@@ -216,14 +216,12 @@ async def _end_on_signal(
             return
 
 
-async def _report(
-    running: shell.ServerShell, clock_: effects.Clock, manager: service_manager.Manager
-) -> None:
+async def _report(agent: shell.ServerShell, clock_: effects.Clock, manager: service_manager.Manager) -> None:
     """Send watchdog notifications from the server's event loop, so that the service manager notices if the loop
     hangs.
     """
     while True:
-        manager.alive(_status_line(running.machine.status(clock_.monotonic())))
+        manager.alive(_status_line(agent.machine.status(clock_.monotonic())))
         await anyio.sleep(manager.pause_s)
 
 

@@ -24,8 +24,8 @@ class Manager:
         """Whether the worker processes must stop together with the server agent, as in a container."""
         self._address = environment.pop("NOTIFY_SOCKET", "")
         watched_us, pid = environment.pop("WATCHDOG_USEC", ""), environment.pop("WATCHDOG_PID", "")
-        own = watched_us.isdecimal() and pid in {"", str(os.getpid())}
-        self._watchdog_s = int(watched_us) / 1e6 if own else 0.0
+        is_watched = watched_us.isdecimal() and pid in {"", str(os.getpid())}
+        self._watchdog_s = int(watched_us) / 1e6 if is_watched else 0.0
         self._status = ""
 
     @property

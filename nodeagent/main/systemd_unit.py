@@ -142,5 +142,5 @@ def _percent(path: str) -> str:
 
 def _word(path: str, dollar: str = "$") -> str:
     """Quote one word of a line in the unit file, if the word needs quoting."""
-    written = _percent(path).replace("\\", "\\\\").replace('"', '\\"').replace("$", dollar)
-    return f'"{written}"' if re.search(r"[^A-Za-z0-9_./%$:@+-]", written) else written
+    escaped = _percent(path).replace("\\", "\\\\").replace('"', '\\"').replace("$", dollar)
+    return f'"{escaped}"' if re.search(r"[^A-Za-z0-9_./%$:@+-]", escaped) else escaped

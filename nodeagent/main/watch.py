@@ -39,13 +39,13 @@ def watch(directory: str | None, form: str, *, local: bool, document: bool, once
         )
     data = settings.read(os.environ, {"dir": directory})
     layout = settings.Layout(data.dir)
-    seen = b""
+    last_line = b""
     click.get_current_context().with_resource(closed_pipe.exit_when_closed(sys.stdout))
     try:
         for line in _lines(layout, _ASKS[document], once=once):
-            if line != seen:
+            if line != last_line:
                 click.echo(line.decode() if form == "json" or document else "\n".join(_table(line)))
-            seen = line
+            last_line = line
             if once:
                 return 0
     except KeyboardInterrupt:
@@ -82,8 +82,8 @@ def _lines(layout: settings.Layout, ask: bytes, *, once: bool) -> Iterator[bytes
 
 
 def _table(line: bytes) -> Iterator[str]:
-    seen = msgspec.json.decode(line)
-    place = f"site {seen['site']}" if seen["site"] else seen["state"]
-    yield f"revision {seen['revision']}  digest {seen['digest'][:12] or '-'}  {seen['server'] or 'no name yet'} ({place})"
-    for name, role in seen["roles"].items():
+    view = msgspec.json.decode(line)
+    place = f"site {view['site']}" if view["site"] else view["state"]
+    yield f"revision {view['revision']}  digest {view['digest'][:12] or '-'}  {view['server'] or 'no name yet'} ({place})"
+    for name, role in view["roles"].items():
         yield f"  {name}  {role['type']}  {role['node'] or 'disabled'}"

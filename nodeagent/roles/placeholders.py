@@ -53,7 +53,7 @@ def _is_unescaped(match: re.Match[str]) -> bool:
 
 
 def unknown(texts: Iterable[str]) -> tuple[str, ...]:
-    """Return the words in braces that look like placeholders but are not, sorted."""
+    """Return a sorted list of the words in braces that look like placeholders but are not known placeholders."""
     braced = [text for text in texts if "{" in text]
     if not braced:
         return ()
@@ -75,8 +75,8 @@ def near(word: str) -> str:
 
 @functools.lru_cache(1024)
 def mistyped(word: str) -> str:
-    """Return the name of the placeholder that a word in braces in a program's file probably misspells, or an empty
-    string.
+    """Return the placeholder that the user probably meant by `word`, a word in braces in one of a program's files.
+    Return an empty string if there is none.
 
     Unlike `near`, this function ignores words such as `{host}` that programs often use in their own templates.
     """

@@ -36,6 +36,10 @@ def elsewhere(address: str, port: int) -> str:
         return ""
     listening = (fields[1].partition(":") for line in lines if (fields := line.split())[3:4] == [_LISTENS])
     addresses = sorted(
-        {socket.inet_ntoa(struct.pack("=I", int(at, 16))) for at, _, on in listening if int(on, 16) == port}
+        {
+            socket.inet_ntoa(struct.pack("=I", int(hex_address, 16)))
+            for hex_address, _, hex_port in listening
+            if int(hex_port, 16) == port
+        }
     )
     return addresses[0] if addresses and address not in addresses and "0.0.0.0" not in addresses else ""  # noqa: S104 nothing listens here

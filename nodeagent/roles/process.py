@@ -59,7 +59,7 @@ class ProcessRole:
         program that had already succeeded when the role started.
         """
         self._activity: activity.Activity | None = None
-        """Whether the instance is active or a standby; None for a program without `standby`."""
+        """Switches the program between active and standby. None for a program without `standby`."""
         self._already_done = False
         self._start_failure = ""
         self._drifted: tuple[str, ...] = ()
@@ -195,8 +195,8 @@ class ProcessRole:
     def _standby_command_changed(
         self, old: process_params.ProcessParams, new: process_params.ProcessParams
     ) -> bool:
-        """Return whether the program must restart because the new parameters change its `standby` command while
-        this instance is not the active one.
+        """Return whether this instance must restart because its `standby` command has changed. The active instance
+        does not run that command and is not affected.
         """
         return (
             self._activity is not None

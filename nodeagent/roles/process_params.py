@@ -89,8 +89,8 @@ def signal_number(name: str) -> int:
         return int(signal.Signals[name])
     except KeyError:
         full = f"SIG{name.strip().upper().removeprefix('SIG')}"
-        near = f"; did you mean {full!r}?" if full in signal.Signals.__members__ else ""
-        raise ValueError(f"unknown signal {name!r}{near}") from None
+        suggestion = f"; did you mean {full!r}?" if full in signal.Signals.__members__ else ""
+        raise ValueError(f"unknown signal {name!r}{suggestion}") from None
 
 
 class Stop(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -294,7 +294,7 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
         texts = (
             self.directory,
             *self.environment.values(),
-            *(word for one in commands(self) for word in one),
+            *(word for command in commands(self) for word in command),
         )
         if any("\0" in text for text in texts):
             raise ValueError(
@@ -338,12 +338,12 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
                         f"{name} contains the unknown placeholder {{{placeholder}}}; the placeholders are {', '.join(f'{{{n}}}' for n in known)}"
                     )
         if self.health is not None and not self.health.repeats:
-            raise ValueError("health must be a tcp, exec or http probe")
+            raise ValueError("the health probe cannot be repeated: it must be a tcp, exec or http probe")
         if durations.seconds(self.start_timeout) > START_TIMEOUT_MAX_S:
             raise ValueError(f"start_timeout is too long: {self.start_timeout} (limit 24h)")
         if self.ready.done and (self.health is not None or self.standby is not None):
             raise ValueError(
-                "health and standby cannot be combined with ready.done, because such a program exits when it has finished"
+                "health and standby cannot be combined with ready.done, because ready.done is for a program that exits"
             )
         self._check_standby()
         if self.secrets:
@@ -353,7 +353,8 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
         for name in ("synced", "promote", "position", "standby_on", "lease"):
             if self.standby is None and getattr(self, name) is not None:
                 raise ValueError(
-                    f"{name} requires standby, the command that an instance runs while it is not active"
+                    f"the parameter {name} requires standby, which is not set; "
+                    "set standby to the command that an instance runs while it is not active"
                 )
         least_s = durations.seconds(self.stop.timeout) + LEASE_ABOVE_STOP_S
         if self.lease is not None and 0 < durations.seconds(self.lease) < least_s:
@@ -372,17 +373,21 @@ QUIET = (
 def hot(old: role.Params, new: role.Params) -> bool:
     """Return whether a program can switch from the `old` to the `new` parameters without a restart.
 
-    No restart is needed if the change affects only how Tiercast manages the program, such as its health probe. Nor
-    is one needed if the program has a `reload` signal and only its files change. Secrets count as files.
+    Two kinds of change need no restart:
+
+    - A change that affects only how Tiercast manages the program, such as its health probe.
+    - A change of the program's files, including the files of its secrets, if the program has a `reload` signal.
     """
     assert isinstance(old, ProcessParams)
     assert isinstance(new, ProcessParams)
-    seen = msgspec.structs.replace(old, **{name: getattr(new, name) for name in QUIET})
+    reloaded = msgspec.structs.replace(old, **{name: getattr(new, name) for name in QUIET})
     if new.reload is not None and secret_params.differ_in_files_only(
         old.secrets, new.secrets, new.environment
     ):
-        seen = msgspec.structs.replace(seen, secrets=new.secrets)
-    return seen == new or (new.reload is not None and msgspec.structs.replace(seen, files=new.files) == new)
+        reloaded = msgspec.structs.replace(reloaded, secrets=new.secrets)
+    return reloaded == new or (
+        new.reload is not None and msgspec.structs.replace(reloaded, files=new.files) == new
+    )
 
 
 def changed(old: ProcessParams, new: ProcessParams) -> tuple[str, ...]:
@@ -397,7 +402,7 @@ def ports(params: role.Params) -> tuple[int, ...]:
     assert isinstance(params, ProcessParams)
     probes = (params.ready, params.health)
     return tuple(
-        dict.fromkeys(ready.port for ready in probes if ready is not None and ready.port is not None)
+        dict.fromkeys(probe.port for probe in probes if probe is not None and probe.port is not None)
     )
 
 
@@ -415,7 +420,7 @@ def patience_s(params: role.Params) -> float:
 
 def commands(params: ProcessParams) -> Iterator[tuple[str, ...]]:
     """Yield every command that may be run for the program."""
-    probes = [ready.exec for ready in (params.ready, params.health) if ready is not None]
+    probes = [probe.exec for probe in (params.ready, params.health) if probe is not None]
     result = (params.command, *probes, params.check, params.applied, params.pre_start, params.post_stop)
     result += (params.standby, params.synced, params.promote, params.position)
     return (item for item in result if item)
@@ -424,11 +429,11 @@ def commands(params: ProcessParams) -> Iterator[tuple[str, ...]]:
 def doubts(params: role.Params) -> tuple[role.Doubt, ...]:
     """Return warnings about probable mistakes in a program's commands, environment variables and placeholders."""
     assert isinstance(params, ProcessParams)
-    known = (
+    directory = (
         params.directory or (params.pre_start and "{state}") or ""
     )  # what `pre_start` makes is found there
     return (
-        *command_doubts.found(params.command, params.environment, known),
+        *command_doubts.found(params.command, params.environment, directory),
         *_misspelled_placeholders(params),
     )
 

@@ -12,7 +12,7 @@ from coordinator import limits, role
 from nodeagent.roles import placeholders
 
 PATH, VALUE = "secret", "secret_value"
-"""The kinds of placeholder: `{secret:db}` and `{secret_value:db}`."""
+"""The two placeholders for a secret: `{secret:db}` is the path of its file, and `{secret_value:db}` is its value."""
 _KEY = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_-]{0,99}")
 _VARIABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 
@@ -51,8 +51,8 @@ def check(
         variables.add(secret.environment)
     for key in (key for command in commands for word in command for key in placeholders.named(word, VALUE)):
         raise ValueError(
-            f"a command must not contain {{{VALUE}:{key}}}, because every user of the server can see its arguments; "
-            f"pass the file {{{PATH}:{key}}} or an environment variable"
+            f"a command must not contain {{{VALUE}:{key}}}, because every user of the server can see the command's arguments; "
+            f"pass the path of the secret's file with {{{PATH}:{key}}}, or use an environment variable"
         )
 
 

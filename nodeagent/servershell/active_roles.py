@@ -27,7 +27,7 @@ _LOG = logs.Log("servershell.active")
 
 
 class Home(msgspec.Struct, frozen=True):
-    """A worker process of this server, as the server agent knows it."""
+    """A summary of one worker process: its name, its roles and whether it is stopped."""
 
     name: names.NodeName
     roles: tuple[names.RoleName, ...]
@@ -39,7 +39,9 @@ class Home(msgspec.Struct, frozen=True):
 
 def homes(nodes: Iterable[node.Node]) -> tuple[Home, ...]:
     """Return the name and roles of each worker process, and whether the process is stopped."""
-    return tuple(Home(one.name, one.roles, one.process.state is machine.State.STOPPED) for one in nodes)
+    return tuple(
+        Home(worker.name, worker.roles, worker.process.state is machine.State.STOPPED) for worker in nodes
+    )
 
 
 def carry_out(

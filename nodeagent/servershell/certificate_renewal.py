@@ -69,8 +69,8 @@ class Renewing:
         self._settled_until = 0.0
         self._says_from = 0.0
         self._asked_for = b""
-        """The CA that was the newest at the last renewal. A coordinator that lacks the key of that CA issues the
-        certificate under another CA.
+        """The newest trusted CA at the time of the last renewal. If the coordinator lacks that CA's key, it issues
+        the certificate under another CA, and this field keeps the server from renewing again and again.
         """
         self._failures = 0
         self._last_warning = ""
@@ -125,15 +125,15 @@ class Renewing:
         return status.Papers(signing.root_id(identity.ca_pem), public, until, until < wall, minutes)
 
     def _is_due(self, own: credentials.Credentials) -> bool:
-        roots, seat = self._machine.content.trust.content.roots, self._machine.admission
-        another = bool(roots) and roots[-1].strip() != own.identity.ca_pem.strip()
-        if self._wanted or (another and roots[-1] != self._asked_for):
+        roots, membership = self._machine.content.trust.content.roots, self._machine.admission
+        has_newer_ca = bool(roots) and roots[-1].strip() != own.identity.ca_pem.strip()
+        if self._wanted or (has_newer_ca and roots[-1] != self._asked_for):
             return True
-        if seat is not None and seat.former and self._ground.clock.monotonic() >= self._says_from:
+        if membership is not None and membership.former and self._ground.clock.monotonic() >= self._says_from:
             return True  # the cluster waits for a report that the new key is used
         begins, ends = certificates.validity(own.identity.cert_pem)
-        half = self._ground.clock.wall() > (begins + ends) / 2
-        return half and self._ground.clock.monotonic() >= self._settled_until
+        is_past_half = self._ground.clock.wall() > (begins + ends) / 2
+        return is_past_half and self._ground.clock.monotonic() >= self._settled_until
 
     # --- renewal -------------------------------------------------------------------------------------------------------
 
@@ -162,34 +162,36 @@ class Renewing:
         """
         old = own.identity
         key = await anyio.to_thread.run_sync(self._key, old)
-        uses = key == old.key_pem
-        request = certificate_renewal.request(old.cluster, old.server_id, old.key_pem, key, uses=uses)
+        same_key = key == old.key_pem
+        request = certificate_renewal.request(old.cluster, old.server_id, old.key_pem, key, uses=same_key)
         answer = await self._send_request(request)
         identity = self._verify_response(answer, old, key)
         now = self._ground.clock.monotonic()
         self._driver.act(self._machine.takes((answer.trust, answer.admission), now))
         await anyio.to_thread.run_sync(self._keep, identity)
-        again = own.expired or old.ca_pem != identity.ca_pem
+        reconnect = own.expired or old.ca_pem != identity.ca_pem
         own.renew(identity)
         if (
-            again
+            reconnect
         ):  # few permissions left, or soon none: each server at its own time, before the old CA is removed
             self._driver.act(self._machine.redial(now))
         self._asked_for = next(reversed(self._machine.content.trust.content.roots), b"")
         self._new_key = False
-        self._says_from = now + (0.0 if uses else SAYS_AFTER_S)
+        self._says_from = now + (0.0 if same_key else SAYS_AFTER_S)
         until = certificates.validity(identity.cert_pem)[1]
-        _LOG.info("identity renewed", new_key=not uses, until=int(until), ca=signing.root_id(identity.ca_pem))
+        _LOG.info(
+            "identity renewed", new_key=not same_key, until=int(until), ca=signing.root_id(identity.ca_pem)
+        )
 
     def _key(self, old: authority.Identity) -> bytes:
         """Return the private key for the next certificate. If a new key was requested, create the key and store it
         durably first. Otherwise return the current key.
         """
-        waiting = self._root.read(authority.NEXT_KEY_FILE)
-        if waiting is None and self._new_key:
-            waiting = certificates.new_key()
-            self._root.write(authority.NEXT_KEY_FILE, waiting)
-        return old.key_pem if waiting is None else waiting
+        next_key = self._root.read(authority.NEXT_KEY_FILE)
+        if next_key is None and self._new_key:
+            next_key = certificates.new_key()
+            self._root.write(authority.NEXT_KEY_FILE, next_key)
+        return old.key_pem if next_key is None else next_key
 
     def _keep(self, identity: authority.Identity) -> None:
         identity.replace(self._root)
@@ -221,7 +223,7 @@ class Renewing:
             raise errors.IdentityError(
                 "the renewed certificate was issued by a CA that this server does not trust"
             )
-        recipient = certificates.belonging(key, answer.certificate_pem, answer.ca_pem)
-        if recipient != (old.cluster, old.server_id):
+        subject = certificates.belonging(key, answer.certificate_pem, answer.ca_pem)
+        if subject != (old.cluster, old.server_id):
             raise errors.IdentityError("the renewed certificate belongs to another server")
         return authority.Identity(old.server_id, old.cluster, key, answer.certificate_pem, answer.ca_pem)

@@ -55,7 +55,7 @@ _BOOT_DIGITS = 18  # of a counter that fits the 64 bits of the protocol
 _OWN = requests.Owner(None, 0)
 _NO_LINK = names.LinkId(0)
 UNIX_PEER = "process "
-"""The peer name of a Unix socket; no server id has this form."""
+"""The prefix of the peer name of a connection over a Unix socket. No server id has this form."""
 
 
 class Shell:
@@ -74,9 +74,11 @@ class Shell:
     ) -> None:
         """Create the state machine of the server agent.
 
-        `shelf` caches the documents by digest. `joined` holds the parent addresses that are stored with the
-        server's identity; an assigned server tries these addresses last. `floor` is the version that the server had
-        accepted before, which is needed if the document of that version was lost.
+        - `shelf` caches the configuration documents by digest.
+        - `joined` holds the parent addresses that are stored with the server's identity. An assigned server tries
+          these addresses last.
+        - `floor` is the version that the server had accepted before the agent started. The server accepts no older
+          version, even if it has lost the document of that version.
         """
         self.me = me
         self.crew = node_set.Crew()
@@ -140,8 +142,8 @@ class Shell:
             self.running.deferral.deadline,
             *self.crew.deadlines,
         )
-        known = (due for due in others if due is not None)
-        return min(self.subscriber.deadline, self.peers.deadline, self.below.deadline, *known)
+        deadlines = (due for due in others if due is not None)
+        return min(self.subscriber.deadline, self.peers.deadline, self.below.deadline, *deadlines)
 
     # --- authorization of peers ------------------------------------------------------------------------------------
 
@@ -187,8 +189,8 @@ class Shell:
         return (*outputs, *self._report_ack())
 
     def booted(self, boot: int) -> tuple[Output, ...]:
-        """Set the server's boot counter to the higher value `boot`, and send the server's acknowledgement again
-        with that value.
+        """Switch to the increased boot counter `boot`, and resend the server's acknowledgement so that the parent
+        no longer ignores it as outdated.
         """
         self.subscriber.boot = boot
         self._epoch = names.Epoch(boot, self._epoch.seq)
@@ -196,8 +198,8 @@ class Shell:
         return self._report_ack()
 
     def shows(self, papers: status.Papers, now: float) -> tuple[Output, ...]:
-        """Record the details of the certificate that the server now uses, and send a new acknowledgement if the
-        details change it.
+        """Record the details of the server's current certificate, such as its expiry. If the server's
+        acknowledgement changes as a result, send the new acknowledgement to the parent.
         """
         self._papers, self._now = papers, now
         return self._report_ack()
@@ -207,8 +209,8 @@ class Shell:
         return tuple(self._route_outputs(self.subscriber.redial(now), now))
 
     def imported(self, outputs: Iterable[intake.Output], now: float) -> tuple[Output, ...]:
-        """Handle a revision that was imported from a bundle file. `outputs` are the outputs that the `intake` state
-        machine produced when it verified the bundle.
+        """Handle a revision that was imported from a bundle file. `outputs` are the result of verifying the bundle
+        with the `intake` state machine.
         """
         return (*self._route_outputs(outputs, now), *self._report_ack())
 
@@ -221,7 +223,9 @@ class Shell:
     def answer(
         self, link: names.LinkId, ask_id: int, code: str, data: bytes, now: float
     ) -> tuple[Output, ...]:
-        """Send the response to a request that the state machine passed to the caller in an `Asked` output."""
+        """Send the caller's response to a request. The state machine passed that request to the caller earlier, in
+        an `Asked` output.
+        """
         return tuple(self._route_outputs(self.asks.answer(link, ask_id, code, data), now))
 
     def ask(self, number: int, verb: str, data: bytes, now: float) -> tuple[Output, ...]:
@@ -293,17 +297,17 @@ class Shell:
 
     def _route_outputs(self, inner: Iterable[_Inner], now: float) -> list[Output]:
         outputs: list[Output] = []
-        for changed in inner:
-            if isinstance(changed, hop.Store):
-                outputs += (*self._keep(), changed)
-            elif isinstance(changed, requests.Answered) and changed.id < 0:
-                outputs += self._permit_answered(changed, now)
-            elif isinstance(changed, _OUTWARD):
-                outputs.append(changed)
-            elif isinstance(changed, requests.Asked):
-                outputs += self._handle_request(changed, now)
+        for output in inner:
+            if isinstance(output, hop.Store):
+                outputs += (*self._keep(), output)
+            elif isinstance(output, requests.Answered) and output.id < 0:
+                outputs += self._permit_answered(output, now)
+            elif isinstance(output, _OUTWARD):
+                outputs.append(output)
+            elif isinstance(output, requests.Asked):
+                outputs += self._handle_request(output, now)
             else:
-                outputs += self._handle_internal(changed, now)
+                outputs += self._handle_internal(output, now)
         return outputs
 
     def _handle_internal(self, child_ack: _Inner, now: float) -> list[Output]:
@@ -357,16 +361,16 @@ class Shell:
     # --- configuration ---------------------------------------------------------------------------------------------
 
     def _changed(self, now: float) -> list[Output]:
-        """Update the running revision, the worker processes and the list of parents after a new signed object has
-        been stored, such as the active revision, the trusted keys or a membership record.
+        """React to a newly stored signed object, such as the active revision, the trusted keys or a membership
+        record. Update which revision the server runs, its worker processes and its list of parents.
         """
         if self._refused is not None and self._refused[0] <= self.content.version:
             self._refused = None
         self.crew.trust = self.content.trust.raw
         own = self.admission
-        begins = self.running.choose(own, now)
+        timer_starts = self.running.choose(own, now)
         outputs: list[Output] = [*self._keep(), events.ContentChanged()]
-        outputs += [events.TrialBegan(self.content.version)] if begins else []
+        outputs += [events.TrialBegan(self.content.version)] if timer_starts else []
         expanded, self.crew.chooses = self.expanded, self.running.content.runs is not None
         self.crew.plan(placement.nodes(own, expanded))
         outputs += self._route_outputs(self.peers.publish(self.content), now)
@@ -379,9 +383,11 @@ class Shell:
         )
 
     def _ask_for_permit(self, now: float) -> list[Output]:
-        """Ask the site relay whether this server may restart its replicas, if the server's turn has come.
+        """When it is this server's turn in a maintenance window, ask the site relay for permission to restart the
+        server's replicas.
 
-        These requests have negative numbers, which distinguishes their responses from those for the I/O layer.
+        The request gets a negative id, so that the state machine handles the response itself instead of passing it
+        to the caller.
         """
         own, expanded, parent = self.admission, self.expanded, self.subscriber.parent
         if own is None or expanded is None or not (due := self.running.deferral.next_request(now)):
@@ -468,8 +474,10 @@ class Shell:
             case permissions.Fate.LOOK:
                 return [request]  # the shell answers, because this needs the machine
             case permissions.Fate.UPWARDS:
-                owner, up = requests.Owner(request.link, request.id), self.subscriber.link
-                return self._route_outputs(self.asks.ask(owner, up, request.verb, "", request.data, now), now)
+                owner, parent_link = requests.Owner(request.link, request.id), self.subscriber.link
+                return self._route_outputs(
+                    self.asks.ask(owner, parent_link, request.verb, "", request.data, now), now
+                )
             case permissions.Fate.ACT:
                 return self._respond(request, "", b"", now) + self._node_input(
                     permissions.LOCAL[request.verb], now
@@ -517,9 +525,10 @@ class Shell:
         return self._route_outputs(self.asks.answer(request.link, request.id, code, data), now)
 
     def _handle_raise_boot(self, data: bytes) -> list[Output]:
-        """Raise this server's boot counter above the value in `data`. The parent requests this when it has already
-        seen a higher counter from this server, because the server's acknowledgements would otherwise be ignored as
-        outdated.
+        """Handle the parent's request to raise this server's boot counter above the value in `data`.
+
+        The boot counter counts the starts of the server agent. If the parent has seen a higher counter from this
+        server before, it ignores the server's acknowledgements as outdated until the counter is raised.
         """
         if not data.isdigit() or len(data) > _BOOT_DIGITS or int(data) < self._epoch.boot:
             return []
@@ -586,19 +595,19 @@ class Shell:
 
     def _report_ack(self) -> tuple[Output, ...]:
         """Send the server's ack to the parent as soon as it changes."""
-        waits = self._state is objects.AdmissionState.PARKED
-        if not self.crew.began or (self.content.target is None and not waits):
+        is_unassigned = self._state is objects.AdmissionState.PARKED
+        if not self.crew.began or (self.content.target is None and not is_unassigned):
             return ()
         verdict = self._verdict()
         if verdict == self._reported:
             return ()
         self._reported = verdict
         self._epoch = names.Epoch(self._epoch.boot, self._epoch.seq + 1)
-        items = self.subscriber.send_ack(verdict.state(self._epoch))
+        outputs = self.subscriber.send_ack(verdict.state(self._epoch))
         facts = {
             "revision": str(verdict.version),
             "reached": verdict.level.word,
             "outcome": verdict.outcome.value,
         }
         note = hop.Note(hop.Severity.INFO, "server acks", facts)
-        return (note, *(authenticated for authenticated in items if isinstance(authenticated, _OUTWARD)))
+        return (note, *(output for output in outputs if isinstance(output, _OUTWARD)))

@@ -77,7 +77,9 @@ class Download(msgspec.Struct, frozen=True):
     failure: str = ""
     """An error code if the download cannot continue until someone fixes the cause."""
     is_repair: bool = False
-    """Whether the server has a damaged copy, from which the program may be running."""
+    """Whether the download replaces a damaged copy of the artifact. The program may still be running from that
+    copy.
+    """
 
 
 class Downloads(msgspec.Struct, frozen=True):
@@ -109,9 +111,8 @@ NodeInput = (
 
 
 class ContentChanged(msgspec.Struct, frozen=True):
-    """The server has switched to a different revision, or has stored a newer version of a signed object. Its
-    addresses or its state may therefore have changed.
-
+    """An output that reports that the server's addresses or state may have changed, because the server has switched
+    to another revision or stored a newer signed object.
     """
 
 
@@ -123,7 +124,7 @@ class SpawnNode(msgspec.Struct, frozen=True):
     name: names.NodeName
     given_up: str
     trust: bytes
-    """The signed `trust` object with which the worker process starts."""
+    """The signed list of trusted keys that the worker process receives."""
 
 
 class SignalNode(msgspec.Struct, frozen=True):
@@ -162,8 +163,8 @@ class ReadClock(msgspec.Struct, frozen=True):
 
 
 class Keep(msgspec.Struct, frozen=True):
-    """An output that tells the caller to store which revision the server runs. The caller must do so before it
-    carries out any later output.
+    """An output that tells the caller to record on disk which revision the server runs, before it carries out any
+    later output.
     """
 
     kept: effective.Kept
@@ -178,8 +179,9 @@ class Renew(msgspec.Struct, frozen=True):
 
 
 class Decided(msgspec.Struct, frozen=True):
-    """An output with the coordinator's message about which program instances are active. The signature has been
-    verified. The caller must handle the message, and respond to request `id` on the connection `link`.
+    """An output that passes on the coordinator's message about which program instances are active, after its
+    signature has been verified. The caller must handle the message, and respond to request `id` on the connection
+    `link`.
     """
 
     link: names.LinkId

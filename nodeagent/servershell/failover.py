@@ -51,8 +51,8 @@ class Failover:
         self.votes = votes.Votes(layout, machine.me.server_id, run, self._homes)
         self._layout, self._machine, self._env = layout, machine, env
         self._shared: dict[records.Contact, list[str]] = {}
-        """The servers to connect to, each with the failover sets for which reports are exchanged with that
-        server.
+        """Maps each server that this server connects to onto the failover sets about which the two exchange
+        reports.
         """
         self._followed: dict[records.Contact, list[str]] = {}
         self._followed_for: expansion.Expanded | None = None
@@ -77,8 +77,12 @@ class Failover:
                 self._connect(tasks)
                 self._advanced, advanced = anyio.Event(), self._advanced
                 advanced.set()
-                live = [one for one in self.votes.participants.values() if one.record.settings.members]
-                pause_s = CHANGING_S if any(one.is_changing for one in live) else EVERY_S
+                live = [
+                    participant
+                    for participant in self.votes.participants.values()
+                    if participant.record.settings.members
+                ]
+                pause_s = CHANGING_S if any(participant.is_changing for participant in live) else EVERY_S
                 with anyio.move_on_after(pause_s if live or self._followed else None):
                     await self._wake.wait()
 
@@ -91,10 +95,10 @@ class Failover:
             answer = await self.votes.from_older_coordinator(decisions)
         else:
             reports = records.decode(decisions.reports)
-            before = [one.vote for one in self.votes.participants.values()]
+            before = [participant.vote for participant in self.votes.participants.values()]
             self.votes.from_coordinator(own.name, reports)
             await self.votes.advance()
-            if before != [one.vote for one in self.votes.participants.values()]:
+            if before != [participant.vote for participant in self.votes.participants.values()]:
                 self.notify()
             data = await self.votes.reports(report.vote.record.name for report in reports)
             answer = activity.Answer(active_state.now_s(), (), reports=data)
@@ -149,8 +153,7 @@ class Failover:
             tasks.start_soon(self._keep_connected, contact)
 
     def _find_followed(self) -> None:
-        """Find the servers to poll in order to learn which instance is active, for each program with standbys that
-        this server's roles refer to.
+        """Find the servers that this server must poll to notice a failover of the programs that its roles refer to.
 
         The document contains the addresses of those servers but not their ids, so a response is accepted from any
         server of this system.

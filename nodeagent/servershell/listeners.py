@@ -65,11 +65,11 @@ class Listeners:
             settled = await self._follow()
 
     async def _follow(self) -> bool:
-        """Open and close listeners to match the wanted addresses. Return whether the server now listens at its
-        current address.
+        """Open and close listeners so that the server listens at exactly the wanted addresses. Return whether the
+        server now listens at its current address.
 
-        A listener whose address is still wanted keeps its connections. The machine may no longer have a former
-        address, so such an address is tried only once after each change of the list.
+        Listeners that are still wanted keep their connections. A former address of the server is tried only once
+        after each change of the wanted addresses, because the machine may no longer have that address.
         """
         self._changed = anyio.Event()
         wanted = self._wanted()

@@ -78,25 +78,25 @@ class Reader:
         server, and `NotAllowedError` if the user may not read them.
         """
         await self._copy.loaded.wait()
-        seen: snapshot.Snapshot | None = None
+        previous: snapshot.Snapshot | None = None
         allowed: tuple[bytes, ...] = ()
         while True:
             current, changed = await self._ready(selection), self._copy.changed
             before, allowed = allowed, selection.allowed()
-            if seen is None or before != allowed or seen.generation != current.generation:
+            if previous is None or before != allowed or previous.generation != current.generation:
                 keys = self._copy.keys(self._copy.span(*selection.bounds))
                 present = ((entry.key, entry) for entry in _entries(current, keys, allowed))
                 events = await _build(
                     len(keys), functools.partial(_events, present, allowed, current.revision)
                 )
                 yield self._changes(current, events, reset=True)
-            elif changes := await self._copy.between(seen, current, *selection.bounds):
+            elif changes := await self._copy.between(previous, current, *selection.bounds):
                 events = await _build(
                     len(changes), functools.partial(_events, changes, allowed, current.revision)
                 )
                 if events:
                     yield self._changes(current, events, reset=False)
-            seen = current
+            previous = current
             await changed.wait()
 
     async def _ready(self, selection: Selection) -> snapshot.Snapshot:
@@ -106,7 +106,7 @@ class Reader:
         while True:
             if not selection.overlaps(selection.allowed()):
                 raise errors.NotAllowedError(
-                    f"the client's user may not read the key {_name(selection.key)}",
+                    f"the user that this program runs as may not read the key {_name(selection.key)}",
                     hint="add the prefix to the `keys` parameter of the program's role",
                 )
             current = self._copy.current
@@ -140,7 +140,7 @@ class Keys(Protocol):
 
     reader: Reader
     listed: anyio.Event
-    """Set as soon as a role on this server lists key prefixes."""
+    """An event that is set as soon as a role on this server has a `keys` parameter."""
 
     def granted(self, uid: int) -> tuple[bytes, ...]: ...
 

@@ -11,7 +11,7 @@ from coordinator.propagation.protocol import effective, messages
 from nodeagent.supervision import machine
 
 UNKNOWN = ("params", "unknown_type")
-"""The error codes of a role whose worker process does not support the role's type or parameters."""
+"""The error codes with which a worker process rejects a role type or parameters that it does not support."""
 _POLICY = machine.Policy(stop_timeout_s=limits.NODE_STOP_TIMEOUT_S)
 
 
@@ -24,25 +24,29 @@ class Node:
         self.planned: topology.Node | None = None
         """The worker process as the accepted document describes it, or None if the process is no longer wanted."""
         self.last_planned: topology.Node | None = None
-        """The worker process as the last document that wanted it describes it. This determines its place in the
-        stop order.
+        """The last value of `planned` that was not None. It determines the stop order once the worker process is no
+        longer wanted.
         """
         self.ack: messages.AckState | None = None
         self.link: names.LinkId | None = None
         """The newest connection of the running process. Messages on older connections are ignored."""
         self.given_up = ""
-        """Why the process must start with its last good parameters, or empty if it need not."""
+        """The reason why the worker process must start with its last good parameters. Empty for a normal start."""
         self.renewed = False
-        """Whether a newer configuration has arrived since the process last received one."""
+        """Whether a new configuration has arrived that the state machine supervising this process has not been told
+        about yet.
+        """
         self.trouble = ""
         """How the process last exited. Set only while the process is unexpectedly down."""
         self.silent = ""
         """Why the process was killed as unresponsive. Cleared when it responds again."""
         self.restarts = 0
         self.adopted = False
-        """Whether the process was started by an earlier agent, which may have been of an older release."""
+        """Whether the worker process was started before the server agent restarted. Such a process may run an older
+        release.
+        """
         self.outdated = False
-        """Whether the process must be replaced by one of this release."""
+        """Whether the worker process runs an older release that does not support its roles, and must be restarted."""
         self._unheard_since: float | None = None
 
     @property
@@ -52,8 +56,12 @@ class Node:
         """
         if self._unheard_since is None:
             return self.process.deadline
-        silent = self._unheard_since + limits.READY_TIMEOUT_S
-        return silent if self.process.deadline is None else min(self.process.deadline, silent)
+        response_deadline = self._unheard_since + limits.READY_TIMEOUT_S
+        return (
+            response_deadline
+            if self.process.deadline is None
+            else min(self.process.deadline, response_deadline)
+        )
 
     def look(self, now: float, stood_still_s: float) -> tuple[machine.Input, ...]:
         """Check whether the worker process is responsive, and return the resulting inputs for the state machine
@@ -87,10 +95,10 @@ class Node:
         If the process runs an older release that does not support its roles' parameters or references, discard the
         acknowledgement and mark the process for replacement.
         """
-        strange = ack is not None and any(
+        is_unsupported = ack is not None and any(
             role.outcome is messages.Outcome.REFUSED and role.code in UNKNOWN for role in ack.roles
         )
-        self.outdated = self.adopted and (strange or self._cannot_resolve_references(ack))
+        self.outdated = self.adopted and (is_unsupported or self._cannot_resolve_references(ack))
         self.ack = None if self.outdated else ack
 
     def plan(self, planned: topology.Node | None) -> None:

@@ -48,7 +48,7 @@ data of another worker process.
 
 
 class _Good(msgspec.Struct):
-    """The part of a role's stored last good parameters that is needed to find the names of the role's files."""
+    """The fields of a role's stored last good parameters that name the role's files."""
 
     params: dict[str, msgspec.Raw]
 
@@ -158,8 +158,8 @@ def take_along(directory: pathlib.Path, state: pathlib.Path) -> None:
 
 
 def _move_data(path: pathlib.Path, places: list[pathlib.Path]) -> None:
-    """Move a program's data file to the first path in `places`, and create links to it at the other paths and at
-    its old path. A file that already exists at one of `places` is renamed and kept.
+    """Move a program's data file to `places[0]`. Create symbolic links to the file at its old path and at the
+    remaining `places`. A file that already exists at one of `places` is renamed and kept.
     """
     destination, *others = places
     for link in others:
@@ -174,8 +174,8 @@ def _move_data(path: pathlib.Path, places: list[pathlib.Path]) -> None:
 
 
 def _share_links(directory: pathlib.Path, state: pathlib.Path, roles: list[str]) -> None:
-    """Copy the links to already moved data from a worker process's folder into the state directory of each of
-    `roles`. Each role then finds the same files in its state directory as it did in the shared folder.
+    """Give each of `roles` access to the data that was moved out of their worker process's folder earlier. The
+    folder has symbolic links to that data, and this function copies the links into each role's state directory.
     """
     for path in filter(_is_state_link, directory.iterdir()):
         for link in (state / role / path.name for role in roles):
@@ -222,11 +222,11 @@ def _move(source: pathlib.Path, target: pathlib.Path) -> None:
     name.
     """
     aside = _free_name(target)
-    fresh = aside.with_name(f"{aside.name}.new")
-    shutil.move(source, fresh)
+    temporary = aside.with_name(f"{aside.name}.new")
+    shutil.move(source, temporary)
     if os.path.lexists(target):
         target.rename(aside)
-    fresh.rename(target)
+    temporary.rename(target)
 
 
 def _move_files(directory: pathlib.Path, state: pathlib.Path, role: str) -> None:

@@ -33,15 +33,15 @@ class Crew:
         self.nodes: dict[names.NodeName, node.Node] = {}
         self.began = False
         self.trust = b""
-        """The signed `trust` object with which a worker process starts."""
+        """The signed list of trusted keys that each new worker process receives."""
         self.refresh = node_refresh.Refresh()
         self.chooses = False
-        """Whether the server runs another revision than the active one. Worker processes of an older release
-        cannot do that, and are replaced.
+        """Whether the server runs a revision other than the active one, for example in a staged rollout. Worker
+        processes of an older release do not support that, and are restarted.
         """
         self.waits = False
-        """Whether the agent does not know which worker processes are wanted. In that case the running processes
-        keep running.
+        """Whether the server agent does not yet know which worker processes are wanted. Until it knows, the
+        existing processes keep running.
         """
         self._stopping = False
         self._resting = False
@@ -61,8 +61,8 @@ class Crew:
     def plan(self, planned: Iterable[topology.Node]) -> None:
         """Set the worker processes that the accepted document wants on this server."""
         by_name = {entry.name: entry for entry in planned}
-        for name, known in self.nodes.items():
-            known.plan(by_name.get(name))
+        for name, worker in self.nodes.items():
+            worker.plan(by_name.get(name))
         for name, item in by_name.items():
             if name not in self.nodes:
                 self.nodes[name] = node.Node(name)
@@ -114,8 +114,8 @@ class Crew:
     def _supervise(self, name: names.NodeName, machine_outputs: tuple[machine.Output, ...]) -> list[Output]:
         item = self.nodes[name]
         outputs: list[Output] = []
-        for act in item.heard(machine_outputs):
-            match act:
+        for output in item.heard(machine_outputs):
+            match output:
                 case machine.Spawn():
                     outputs.append(events.SpawnNode(name, item.given_up, self.trust))
                 case machine.Signal(process, signal, group):
@@ -191,8 +191,9 @@ class Crew:
         return outputs
 
     def _finish_step(self, outputs: list[Output], wanted: frozenset[names.NodeName]) -> Steered:
-        """Finish a step after all unwanted worker processes have stopped. If the server is stopping, report that
-        the agent may exit. Otherwise forget the unwanted processes, so that their directories are deleted.
+        """Clean up once all unwanted worker processes have stopped. If the server is shutting down, report that the
+        server agent may exit. Otherwise, stop tracking the unwanted processes and request the deletion of their
+        directories.
         """
         if self._stopping:
             self._stopping = False

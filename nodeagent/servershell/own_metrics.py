@@ -33,10 +33,10 @@ def look(layout: settings.Layout, nodes: tuple[status.NodeStatus, ...]) -> Machi
     """Measure the server agent's CPU time, the memory of the agent and its worker processes, and the free space for
     the server's directory.
     """
-    used = resource.getrusage(resource.RUSAGE_SELF)
+    usage = resource.getrusage(resource.RUSAGE_SELF)
     pids = [procfs.OWN, *(node.pid for node in nodes if node.pid)]
     memory = {pid: size for pid in pids if (size := procfs.memory_bytes(pid, _PAGE_BYTES)) is not None}
-    return Machine(used.ru_utime + used.ru_stime, _free_bytes(layout.root), memory)
+    return Machine(usage.ru_utime + usage.ru_stime, _free_bytes(layout.root), memory)
 
 
 def _free_bytes(root: pathlib.Path) -> int | None:
@@ -50,7 +50,7 @@ def counts(now: status.Status, histories: Mapping[str, exits.History]) -> measur
     """Return the values that the coordinator aggregates over all servers: the restart counts of this server's
     programs, and the expiry of its certificate.
     """
-    restarts = {name: known.restarts for name, known in histories.items() if known.restarts}
+    restarts = {name: history.restarts for name, history in histories.items() if history.restarts}
     return measurements.Counts(restarts, now.certificate_until)
 
 
@@ -85,12 +85,14 @@ def families(
         "node_up",
         "Whether a worker process is running",
         "node",
-        {one.node: one.state == "running" for one in now.nodes},
+        {worker.node: worker.state == "running" for worker in now.nodes},
     )
-    unexpected: dict[str, float] = {one.node: one.restarts for one in now.nodes}
+    unexpected: dict[str, float] = {worker.node: worker.restarts for worker in now.nodes}
     yield values("node_restarts_total", "Unexpected exits of a worker process", "node", unexpected)
     memory: dict[str, float] = {
-        one.node: machine.memory_bytes[one.pid] for one in now.nodes if one.pid in machine.memory_bytes
+        worker.node: machine.memory_bytes[worker.pid]
+        for worker in now.nodes
+        if worker.pid in machine.memory_bytes
     }
     yield values(
         "node_memory_bytes", "Resident memory of a worker process, excluding its programs", "node", memory
@@ -99,22 +101,27 @@ def families(
 
 
 def _of_roles(now: status.Status, histories: Mapping[str, exits.History]) -> Iterator[measurements.Family]:
-    roles = [one for node in now.nodes for one in node.roles]
+    roles = [role_status for node in now.nodes for role_status in node.roles]
     yield measurements.labelled(
         "role_healthy",
         "Whether a role is healthy",
-        [({"role": one.role, "type": one.type}, one.health == role.Health.HEALTHY) for one in roles],
+        [
+            ({"role": role_status.role, "type": role_status.type}, role_status.health == role.Health.HEALTHY)
+            for role_status in roles
+        ],
     )
     yield measurements.labelled(
         "role_restarts_total",
         "Restarts of a role's program, by the reason for its exit",
         [
             ({"role": name, "reason": reason}, number)
-            for name, known in sorted(histories.items())
+            for name, history in sorted(histories.items())
             for reason, number in sorted(
-                {**dict.fromkeys(measurements.RESTARTS, 0), **known.restarts}.items()
+                {**dict.fromkeys(measurements.RESTARTS, 0), **history.restarts}.items()
             )
         ],
     )
-    began: dict[str, float] = {name: known.began for name, known in sorted(histories.items()) if known.began}
+    began: dict[str, float] = {
+        name: history.began for name, history in sorted(histories.items()) if history.began
+    }
     yield measurements.values("role_start_timestamp_seconds", "When a program was started", "role", began)

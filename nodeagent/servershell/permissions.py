@@ -29,13 +29,13 @@ class Fate(enum.Enum):
     STATUS = "status"
     RAISE_BOOT = "raise boot"
     LOOK = "look"
-    """The agent's I/O layer responds, because the request needs access to the machine. If the request is an
-    order, the I/O layer verifies its signature.
+    """The request needs I/O on this machine, so the state machine passes it to the caller. If the request must be
+    signed by the coordinator, the caller verifies the signature.
     """
     UPWARDS = "upwards"
     """The request is forwarded to the coordinator."""
     ACT = "act"
-    """The request changes the worker processes; see `LOCAL`."""
+    """The request changes the state of the worker processes. `LOCAL` lists these requests."""
     RENEW = "renew"
     ORDER = "order"
     """The request is carried out only if the coordinator has signed it."""
@@ -47,7 +47,7 @@ class Fate(enum.Enum):
 
 
 DOWNWARD = frozenset({"status"})
-"""The read-only requests that this server also accepts from its parent."""
+"""The read-only requests that the server agent accepts from its parent as well as from local programs."""
 PROMOTE = "promote"
 MEASURED = frozenset({requests.METRICS, requests.COUNTS})
 LOCAL: dict[str, events.NodeInput] = {

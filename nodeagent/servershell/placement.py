@@ -10,10 +10,11 @@ from coordinator.propagation.protocol import events, objects
 
 
 def is_placed(own: objects.Admission | None, expanded: expansion.Expanded | None) -> bool:
-    """Return whether the document lists this server and its membership record does not mark it as unassigned.
+    """Return whether this server is assigned, according to both the configuration document and the server's
+    membership record.
 
-    Both checks are needed, because an unassigned server receives no newer document. If its disk was restored from a
-    backup, the restored document may still list the server.
+    The document alone is not enough, because an unassigned server receives no newer document. If the server's disk
+    was restored from a backup, the restored document may still list the server.
     """
     if own is None or expanded is None or own.state is objects.AdmissionState.PARKED:
         return False
@@ -44,16 +45,16 @@ def parents(
         result += [events.Parent(p.server, p.address, p.port) for p in listed]
     if own is not None:
         result += [events.Parent(p.server, p.address, p.port) for p in own.parents]
-    every = [*result, *joined]
-    by_address = {(p.address, p.port): p for p in reversed(every)}
-    return tuple(dict.fromkeys(by_address[p.address, p.port] for p in every))
+    candidates = [*result, *joined]
+    by_address = {(p.address, p.port): p for p in reversed(candidates)}
+    return tuple(dict.fromkeys(by_address[p.address, p.port] for p in candidates))
 
 
 def referrals(
     own: objects.Admission | None, expanded: expansion.Expanded | None
 ) -> tuple[objects.ParentAddress, ...]:
-    """Return the addresses to which this server refers a connecting server that needs a newer membership record:
-    the coordinators, and the relays of this site.
+    """Return the addresses of the coordinators and of this site's relays. If a server that connects to this server
+    needs a newer membership record, it is redirected to these addresses.
     """
     if own is None or expanded is None:
         return ()

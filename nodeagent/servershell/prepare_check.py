@@ -63,14 +63,14 @@ def troubles(
 def _of_role(
     placed: expansion.PlacedRole, ports_in_use: set[tuple[str, int]], catalogue: role.Catalogue
 ) -> Iterator[Trouble]:
-    known = catalogue.get(placed.type)
-    if known is None:
+    role_type = catalogue.get(placed.type)
+    if role_type is None:
         yield Trouble(
             placed.name, "unknown_type", f"the role type {placed.type!r} is not installed on this server"
         )
         return
     try:
-        params = known.read(placed.running_params)
+        params = role_type.read(placed.running_params)
     except msgspec.ValidationError as error:
         yield Trouble(placed.name, "invalid_params", redaction.reason(error))
         return
@@ -80,7 +80,7 @@ def _of_role(
         )
         return
     try:
-        ports, sentences = known.ports(params), known.check(params)
+        ports, problems = role_type.ports(params), role_type.check(params)
     except Exception as error:  # noqa: BLE001 code of a role type, whose faults must not end the root process of a server
         detail = f"the check of the role type {placed.type!r} {role_errors.unexpected(error)}"
         yield Trouble(placed.name, "local", detail[:SENTENCE])
@@ -90,16 +90,16 @@ def _of_role(
             reason := unbindable(placed.address, port, for_program=placed.type == "process")
         ) is not None:
             yield Trouble(placed.name, "port", f"cannot listen on {placed.address}:{port} ({reason})")
-    for sentence in sentences:
+    for sentence in problems:
         yield Trouble(placed.name, "local", sentence[:SENTENCE])
 
 
 def _places(placed: expansion.PlacedRole, catalogue: role.Catalogue) -> list[tuple[str, int]]:
-    known = catalogue.get(placed.type)
-    if known is None:
+    role_type = catalogue.get(placed.type)
+    if role_type is None:
         return []
     try:
-        return [(placed.address, port) for port in known.ports(known.read(placed.running_params))]
+        return [(placed.address, port) for port in role_type.ports(role_type.read(placed.running_params))]
     except Exception:  # noqa: BLE001 as above
         return []
 

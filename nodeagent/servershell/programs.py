@@ -79,36 +79,36 @@ class Programs:
         """Return the role's own log or, for a role without a program, the log of its worker process."""
         if not _NAME.fullmatch(role):
             return None
-        own = self._logs / f"{role}.log"
-        if own.exists():
-            return own
-        for one in self._nodes().values():
-            for planned in () if one.planned is None else one.planned.roles:
+        role_log = self._logs / f"{role}.log"
+        if role_log.exists():
+            return role_log
+        for worker in self._nodes().values():
+            for planned in () if worker.planned is None else worker.planned.roles:
                 if planned.name == role and planned.type not in references.PROGRAMS:
-                    return self._logs / f"{one.name}.log"
+                    return self._logs / f"{worker.name}.log"
         return None
 
     async def _exits(self, request: AskedExits) -> bytes:
         if request.role:
-            known = (
+            history = (
                 exits.read(str(self._logs / f"{request.role}.log")) if _NAME.fullmatch(request.role) else None
             )
-            return msgspec.json.encode({} if known is None else {request.role: known})
+            return msgspec.json.encode({} if history is None else {request.role: history})
         return msgspec.json.encode(await self.histories())
 
     async def histories(self) -> Mapping[str, exits.History]:
         """Return the history of every role that has a program, reduced to the restart counts, the start time and
         the last exit. The program's output is omitted.
         """
-        roles = [role for one in self._nodes().values() for role in one.roles][:ROLES]
+        roles = [role for worker in self._nodes().values() for role in worker.roles][:ROLES]
         return await anyio.to_thread.run_sync(_brief, self._logs, roles)
 
 
 def _brief(logs: pathlib.Path, roles: list[names.RoleName]) -> dict[str, exits.History]:
     histories: dict[str, exits.History] = {}
     for role in roles:
-        known = exits.read(str(logs / f"{role}.log"))
-        if known.began or known.exits:
-            last = tuple(msgspec.structs.replace(one, said=()) for one in known.exits[-1:])
-            histories[role] = msgspec.structs.replace(known, exits=last)
+        history = exits.read(str(logs / f"{role}.log"))
+        if history.began or history.exits:
+            last = tuple(msgspec.structs.replace(last_exit, said=()) for last_exit in history.exits[-1:])
+            histories[role] = msgspec.structs.replace(history, exits=last)
     return histories

@@ -19,8 +19,8 @@ class Request(msgspec.Struct, frozen=True):
 
     role: str
     fence: int | None = None
-    """The fencing number that the administrator has seen. The request has no effect if another instance has been
-    chosen as active since then.
+    """The fencing number that the dry run returned, before the administrator confirmed the promotion. The request
+    has no effect if another instance has been chosen as active since then.
     """
 
 
@@ -37,13 +37,17 @@ class Response(msgspec.Struct, frozen=True):
 
 
 def respond(own: votes.Votes, request: Request, now: float) -> Response:
-    """Handle a request to make a standby on this server active, and return the result or the reason for a
-    rejection.
+    """Handle a request to make a standby on this server active. Return the result, or the reason why the request is
+    rejected.
 
-    If the administrator has confirmed the request, the promotion is forced in this server's next failover vote.
-    Otherwise the response only warns of possible data loss.
+    A request that the administrator has confirmed forces the promotion in this server's next failover vote. An
+    unconfirmed request changes nothing, and only returns a warning about possible data loss.
     """
-    local = {one.role: each for each in own.participants.values() for one in each.local_instances()}
+    local = {
+        local_instance.role: voter
+        for voter in own.participants.values()
+        for local_instance in voter.local_instances()
+    }
     participant = local.get(names.RoleName(request.role))
     if participant is None:
         hint = f"the roles with standbys on this server are {wording.listing(sorted(local))}" if local else ""

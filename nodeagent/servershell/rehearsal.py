@@ -46,10 +46,10 @@ async def troubles(
     assert new is not None
     before = {} if now is None else {item.name: item for item in now.by_server.get(stage.server, ())}
     result: list[prepared_body.Trouble] = []
-    turns = anyio.Semaphore(AT_ONCE)
+    semaphore = anyio.Semaphore(AT_ONCE)
 
     async def rehearse(item: expansion.PlacedRole) -> None:
-        async with turns:
+        async with semaphore:
             text = await _run_check(stage, item)
         if text:
             result.append(prepared_body.Trouble(item.name, "check", text[: prepare_check.SENTENCE]))

@@ -84,9 +84,9 @@ class Releases:
         if not pending:
             return None
         troubles = tuple(
-            prepared_body.Trouble(role, one.failure, one.detail)
-            for role, one in pending.items()
-            if one.failure
+            prepared_body.Trouble(role, download.failure, download.detail)
+            for role, download in pending.items()
+            if download.failure
         )
         progress = next(iter(pending.values())).detail
         return msgspec.structs.replace(
@@ -104,11 +104,11 @@ class Releases:
         self._documents = {digest: roles for digest, roles in self._documents.items() if digest in digests}
         documents = [await self._references(digest) for digest in digests]
         wanted = {
-            one.digest: one
+            reference.digest: reference
             for by_role in documents
             for used in by_role.values()
-            for one in used
-            if one.digest
+            for reference in used
+            if reference.digest
         }
         self._fetch(wanted)
         pending = self._pending(self._planned())
@@ -170,8 +170,8 @@ class Releases:
         )
         return download.Route(
             own.raw,
-            [(one.address, one.port) for one in relays],
-            [(one.address, one.port) for one in coordinators],
+            [(parent.address, parent.port) for parent in relays],
+            [(parent.address, parent.port) for parent in coordinators],
         )
 
     def _pending(self, roles: ByRole) -> dict[names.RoleName, events.Download]:
@@ -236,9 +236,9 @@ class Releases:
     def _retained_digests(
         self, ready: Mapping[str, tuple[str, ...]], roles: set[str], runs: Mapping[str, tuple[str, ...]]
     ) -> set[str]:
-        """Return the digests of the artifacts that must not be deleted, because a role uses them or may need them
-        for a rollback or for its last good parameters. Also update the stored history of which artifacts each role
-        has run.
+        """Return the digests of the artifacts that must not be deleted: those in use, those needed for a rollback,
+        and those in a role's last good parameters. As a side effect, update the stored history of each role's
+        artifacts.
         """
         folder, history = disk.DirectoryDisk(self._store.root), dict[str, retention.Ran]()
         with contextlib.suppress(msgspec.DecodeError):

@@ -36,10 +36,12 @@ class Running:
         self.deferral = deferral.Deferral()
         self._kept: effective.Kept | None = None
         self.content: mirror.Content = accepted.content
-        """The accepted objects; `version` and `digest` are those of the revision that runs."""
+        """The signed objects that the server has accepted. Their `version` and `digest` identify the revision that
+        the server runs.
+        """
         self.refused: tuple[names.Version, names.Digest, intake.Refusal] | None = None
-        """A revision that this server was asked to run before the revision becomes active, but that it cannot
-        run.
+        """The version, digest and reason for the rejection if the server cannot run a revision that it was told to
+        run ahead of its activation.
         """
 
     @property
@@ -66,11 +68,11 @@ class Running:
         self.trial.resume(None if target is None else target.content, began, machine)
 
     def restore(self, kept: effective.Kept, stored_body: Callable[[names.Digest], bytes | None]) -> None:
-        """After a restart of the server agent, continue with the revision that the server was running while it
-        waited for a maintenance window.
+        """Restore the running revision after a restart of the server agent, so that a newer revision still waits
+        for its maintenance window.
 
-        `kept` is the stored record of that revision. If the record is outdated or cannot be read, the server runs
-        the revision that the coordinator specifies.
+        `kept` is the record that `to_keep` returned before the restart. If the record is outdated or cannot be
+        read, the server runs the revision that the coordinator specifies.
         """
         accepted = self._intake.content
         if accepted.target is None or accepted.target.content.window is None:
@@ -108,7 +110,7 @@ class Running:
         Return whether the confirmation timer of an unconfirmed revision starts now.
         """
         accepted, self.refused = self._intake.content, None
-        begins = accepted.target is not None and self.trial.follow(accepted.target.content, now)
+        timer_starts = accepted.target is not None and self.trial.follow(accepted.target.content, now)
         wanted, current = self._wanted(own), self.content
         self.deferral.follow(self._schedule(own, wanted), now)
         if self.deferral.schedule is None or self.deferral.is_due:
@@ -119,11 +121,11 @@ class Running:
                 accepted, target=current.target, record=current.record, runs=current.runs
             )
         self._intake.in_use = self.content.digest
-        return begins
+        return timer_starts
 
     def _wanted(self, own: objects.Admission | None) -> mirror.Content:
-        """Return the configuration that this server should run, regardless of maintenance windows. Its revision can
-        differ from the active revision during a staged rollout or after an auto-revert.
+        """Return the configuration that this server should run, ignoring any maintenance window. During a staged
+        rollout or after an auto-revert, this may not be the configuration of the active revision.
         """
         content = self._intake.content
         target = None if content.target is None else content.target.content

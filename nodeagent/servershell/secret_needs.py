@@ -27,7 +27,7 @@ class Actions(msgspec.Struct, frozen=True):
     delete: frozenset[str]
     """The stored secret versions to delete, each identified by its version number and digest."""
     deadline: float | None
-    """When to decide again, even if nothing has changed."""
+    """The time at which `Needs.decide` must be called again, even if nothing has changed."""
 
 
 class Needs:
@@ -48,10 +48,11 @@ class Needs:
         fallback: Collection[str],
         now: float,
     ) -> Actions:
-        """Decide which secret to fetch next and which copies to delete.
+        """Decide which secret to fetch next and which stored secrets to delete.
 
-        Secret versions are identified by their pins (version and digest). `stored` lists the versions that the
-        server has, and `fallback` lists those in its roles' last good parameters.
+        `stored` lists the secret versions that the server has. `fallback` lists the versions that the roles' last
+        good parameters use. Both identify a version by its pin, which consists of the version number and the
+        digest.
         """
         if wanted != self._wanted:  # a revision has arrived, so the connection probably works again
             self._wanted, self._failures = wanted, {}

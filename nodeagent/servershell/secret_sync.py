@@ -39,7 +39,9 @@ References = frozenset[secret_references.Reference]
 
 
 class _LastGood(msgspec.Struct):
-    """A role's stored last good parameters, which are read to find the secrets that the role needs for a fallback."""
+    """A role's last good parameters as stored on disk. The server keeps the secrets that they refer to, so that the
+    role can fall back to them.
+    """
 
     params: Mapping[str, Any]
 
@@ -131,11 +133,12 @@ class SecretSync:
         )
 
     def _inspect(self, wanted: References, role_names: frozenset[str]) -> tuple[frozenset[str], set[str]]:
-        """Return two sets of secret versions, each version identified by its number and digest. The first set has
-        the versions of which the server has a usable copy. The second set has the versions that the roles' last
-        good parameters use.
+        """Return the secret versions that the server has usable copies of, and the secret versions that its roles
+        need in order to fall back to their last good parameters.
         """
-        stored = self._cache.pins() - {one.pin for one in wanted if self._cache.read(one.pin) is None}
+        stored = self._cache.pins() - {
+            wanted_secret.pin for wanted_secret in wanted if self._cache.read(wanted_secret.pin) is None
+        }
         fallback: set[str] = set()
         for path in self._layout.nodes.glob("*/last-good/*.json") if stored else ():
             if path.stem in role_names:

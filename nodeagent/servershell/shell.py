@@ -76,7 +76,9 @@ class Place(msgspec.Struct, frozen=True):
     layout: settings.Layout
     identity: authority.Identity
     trust: bytes
-    """The signed `trust` object of the identity. The local configuration cache may have a newer one."""
+    """The signed list of trusted keys (`trust`) that is stored with the server's identity. The local configuration
+    cache may have a newer one.
+    """
     joined: tuple[hop.Parent, ...]
     ground: driver.DriverEnv
     launcher: effects.Launcher
@@ -160,8 +162,8 @@ class ServerShell:
             place.layout, self.machine, place.launcher, place.ground.clock
         )
         self._upward = parent_requests.Upward(self._ask)
-        papers = (place.layout, place.ground, self.machine, self.driver)
-        self._renewing = certificate_renewal.Renewing(*papers, self._upward.ask)
+        renewal_args = (place.layout, place.ground, self.machine, self.driver)
+        self._renewing = certificate_renewal.Renewing(*renewal_args, self._upward.ask)
         self._bundle = imported_bundle.Imported(
             place.layout.root,
             self.machine,
@@ -310,8 +312,8 @@ class ServerShell:
         self.driver.act(self.machine.answer(request.link, request.id, "", answer, clock.monotonic()))
 
     async def _respond(self, request: requests.Asked | events.Decided) -> None:
-        """Pass a request to its handler if the state machine cannot answer the request itself, because the answer
-        needs I/O on this machine.
+        """Dispatch a request that needs I/O on this machine to its handler. The state machine performs no I/O, so
+        it cannot answer such a request itself.
         """
         if isinstance(request, events.Decided):
             await self._decide(request)
@@ -480,9 +482,9 @@ class ServerShell:
         if (node := planned.get(name)) is not None:
             roles = [placed.name for placed in node.roles]
             on_server = {placed.name for other in planned.values() for placed in other.roles}
-            place = (self._directory(name), self._layout.state)
+            directories = (self._directory(name), self._layout.state)
             await anyio.to_thread.run_sync(
-                node_folder.prepare, *place, roles, self._mode.sharing(node), on_server
+                node_folder.prepare, *directories, roles, self._mode.sharing(node), on_server
             )
 
     async def _spawn(self, wanted: events.SpawnNode, version: names.Version) -> None:
@@ -517,7 +519,7 @@ class ServerShell:
         own = self.machine.admission
         assert own is not None
         directory = self._directory(wanted.name)
-        written = spec.write(
+        spec_path = spec.write(
             spec.Spec(
                 cluster=self._place.identity.cluster,
                 server=own.name,
@@ -533,7 +535,7 @@ class ServerShell:
             )
         )
         return effects.Command(
-            argv=fork_protocol.argv("node", str(written)),
+            argv=fork_protocol.argv("node", str(spec_path)),
             environment={**fork_protocol.ENVIRONMENT, **orphans.mark(directory)},
             directory=str(directory),
             log_path=str(self._layout.logs / f"{wanted.name}.log"),
@@ -543,10 +545,10 @@ class ServerShell:
         """Write the identity of a new worker process to its directory, so that a restarted server agent can adopt
         the process. If the write fails, kill the process and raise the `OSError`.
         """
-        fresh = directory / f"{PROCESS_FILE}.new"
+        temporary = directory / f"{PROCESS_FILE}.new"
         try:
-            fresh.write_bytes(msgspec.json.encode(process))
-            fresh.replace(directory / PROCESS_FILE)
+            temporary.write_bytes(msgspec.json.encode(process))
+            temporary.replace(directory / PROCESS_FILE)
         except OSError:
             self._place.launcher.kill(process, machine.SIGKILL, group=True)
             self._tasks.start_soon(self._place.launcher.wait, process)

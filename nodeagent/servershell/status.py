@@ -28,7 +28,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     program: str = ""
     """The version of Tiercast that the process runs, or empty if it reports none."""
     outdated: bool = False
-    """Whether the process runs another version than the agent."""
+    """Whether the worker process runs a different version of Tiercast than the server agent."""
     ours: bool = True
     """Whether the process runs only Tiercast's own roles."""
 
@@ -62,7 +62,7 @@ class Status(msgspec.Struct, frozen=True):
     boot: int
     parent: str
     turned_away: str
-    """If the server has no parent, the reason with which the last parent rejected it."""
+    """The reason why the last parent that the server tried rejected it. Set only while the server has no parent."""
     stale_since_s: float | None
     """The seconds since the coordinator's last heartbeat, or None if the heartbeat is not overdue."""
     nodes: tuple[NodeStatus, ...]
@@ -84,12 +84,12 @@ _HEALTH = {
 
 def of_node(item: node.Node) -> NodeStatus:
     """Return the status of a worker process and its roles, from its last ack."""
-    values = {} if item.ack is None else {ack.role: ack for ack in item.ack.roles}
+    acks_by_role = {} if item.ack is None else {ack.role: ack for ack in item.ack.roles}
     revision = "" if item.ack is None else str(item.ack.version)
     planned = () if item.planned is None else item.planned.roles
     roles = []
-    for known in planned:
-        ack = values.get(known.name)
+    for role in planned:
+        ack = acks_by_role.get(role.name)
         health = _HEALTH.get(item.process.state, "progressing")
         refused = False
         if ack is not None and item.process.state is machine.State.RUNNING:
@@ -99,9 +99,7 @@ def of_node(item: node.Node) -> NodeStatus:
             health = role_states.State.FAILED.value
         level = "none" if ack is None else ack.level.word
         code, detail = ("", item.trouble) if ack is None else (ack.code, ack.detail)
-        roles.append(
-            RoleStatus(known.name, known.type, health, level, revision, code, detail, refused=refused)
-        )
+        roles.append(RoleStatus(role.name, role.type, health, level, revision, code, detail, refused=refused))
     pid = 0 if item.process.process is None else item.process.process.pid
     return NodeStatus(
         names.NodeName(item.name),

@@ -39,8 +39,8 @@ _LOG = logs.Log("servershell")
 
 
 class _StoredOrder(msgspec.Struct, frozen=True):
-    """The content of the file `store.order`, which gives the copying process the addresses from the coordinator's
-    instruction to copy the store.
+    """The content of the file `store.order`: the network addresses for the process that copies the coordinator's
+    store to this server.
     """
 
     address: str
@@ -109,23 +109,23 @@ class StoreOrders:
         the last status message of the copying process. Raises `OSError` on failure.
         """
         root, running = self._layout.root, self._process()
-        written = msgspec.json.encode(_StoredOrder(order.address, order.parents))
-        if running is not None and (root / ORDER).read_bytes() == written:
+        encoded = msgspec.json.encode(_StoredOrder(order.address, order.parents))
+        if running is not None and (root / ORDER).read_bytes() == encoded:
             return _read(root / SAID)
         if running is not None:
             self._launcher.kill(running, machine.SIGKILL, group=True)
         last_message = _read(root / SAID)
         (root / SAID).unlink(missing_ok=True)
-        (root / ORDER).write_bytes(written)
+        (root / ORDER).write_bytes(encoded)
         self._start()
         return last_message
 
     async def keep(self) -> None:
-        """Restart the process that copies the coordinator's store whenever it has exited, for example because of a
-        reboot.
+        """Keep the process that copies the coordinator's store running: restart it whenever it has exited, for
+        example after a reboot.
 
-        The server cannot wait for a new instruction. Once the old store members have stopped, no coordinator is
-        running, and the next coordinator needs this copy in order to start.
+        The server must do this without a new instruction from the coordinator. Once the old store members have
+        stopped, no coordinator can start until it has this copy.
         """
         while True:
             async with self._turn:

@@ -15,8 +15,8 @@ class Timed(stopwatch.Timed):
     """
 
     def _ready(self, event: object, outputs: tuple[object, ...]) -> Iterator[tuple[names.Version, str]]:
-        """Yield the version and the name of each role that the input `event` reports as ready. If `outputs` report
-        the whole server as ready, also yield the version with an empty name.
+        """Yield `(version, role name)` for each role that `event` reports as ready. If `outputs` report that the
+        whole server is ready, also yield `(version, "")`.
         """
         ack = stopwatch.ack_in(event)
         for role in () if ack is None else ack.roles:

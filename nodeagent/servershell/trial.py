@@ -24,8 +24,8 @@ class Trial:
         self._until: float | None = None
         self.expired = False
         self.restarted = False
-        """Whether the timer has expired because the machine rebooted, or because an agent that could not store
-        the start time restarted.
+        """Whether the timer counts as expired because the elapsed time is unknown. That happens after a reboot, and
+        after a restart of a server agent that could not store the start time.
         """
         if target is not None and target.content.unconfirmed is not None:
             self._version, self.expired, self.restarted = target.content.version, True, True

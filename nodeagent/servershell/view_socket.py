@@ -42,7 +42,9 @@ _GONE = (anyio.EndOfStream, anyio.BrokenResourceError, anyio.ClosedResourceError
 
 What = Literal["view", "document"]
 Look = Callable[[], tuple[local_view.Outlook, bytes]]
-"""Returns the current view, and the document as canonical JSON (empty if there is none)."""
+"""A function that returns this server's view of the configuration, and the whole document as canonical JSON (empty
+if the server has none).
+"""
 
 
 class Asked(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -187,10 +189,10 @@ class Window:
                 await changed.wait()
 
 
-def _uid_of(connected: socket.socket) -> int:
+def _uid_of(connection: socket.socket) -> int:
     credentials = struct.Struct("3i")  # pid, uid, gid
     return int(
-        credentials.unpack(connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, credentials.size))[1]
+        credentials.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, credentials.size))[1]
     )
 
 

@@ -73,8 +73,8 @@ class Votes:
 
     def from_coordinator(self, me: names.ServerName, reports: Iterable[records.Report]) -> None:
         """Process the coordinator's failover reports. If a report names a new failover set (a program with
-        standbys) that includes this server, the server starts to vote in that set. Reports from other servers never
-        have that effect.
+        standbys) that includes this server, the server starts to vote in that set. Only the coordinator can add the
+        server to a set in this way.
         """
         now = active_state.now_s()
         if me != self._server:
@@ -108,12 +108,11 @@ class Votes:
         return changed
 
     async def from_older_coordinator(self, decisions: activity.Decisions) -> activity.Answer:
-        """Apply the decisions of a release 0.2.0 coordinator, which chooses the active instances itself instead of
-        holding a vote.
+        """Apply the failover decisions of a coordinator that runs release 0.2.0. Such a coordinator chooses the
+        active instances itself instead of holding a vote.
 
-        If the servers of a site choose a program's active instance by their own vote, the coordinator's decision
-        for that program is ignored. Control returns to the coordinator as soon as the coordinator and the site
-        agree on which instance is active.
+        If the servers of a site have voted for a program's active instance, the coordinator's decision for that
+        program is ignored until it names the same instance.
         """
         async with self._lock:
             obeyed = tuple(self._filter_decision(decision) for decision in decisions.roles)
@@ -148,7 +147,11 @@ class Votes:
                 roles = [instance.role for instance in participant.local_instances()]
                 if name not in self._suspended:
                     work[name] = (participant, participant.orders(now), roles)
-            local = {one.role for each in self.participants.values() for one in each.local_instances()}
+            local = {
+                local_instance.role
+                for voter in self.participants.values()
+                for local_instance in voter.local_instances()
+            }
             self.released, self._roles = (self.released | self._roles) - local, local
             if not await self._store():
                 return

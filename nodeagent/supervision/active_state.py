@@ -25,12 +25,12 @@ from coordinator.host import procfs
 FOLDER = "active"
 FOLLOWED = "active.json"
 FENCE = "files/.fence"
-"""The file in a role's state directory that contains the fencing number. It exists only while the role's data is
-that of an active instance.
+"""The file in a role's state directory that holds the instance's fencing number. The file exists only while the
+role's data was last used by an active instance rather than a standby.
 """
 RUNNING = "files/.active"
-"""A file next to `FENCE` that contains the fencing number of the current run as the active instance. The file
-remains if that run does not stop cleanly.
+"""The file that holds the fencing number while the program runs as the active instance. If the program does not
+stop cleanly, the file remains.
 """
 INTERRUPTED = "the program's last run was interrupted"
 
@@ -154,11 +154,11 @@ def write_followed(server: pathlib.Path, active: Mapping[str, standby.Instance |
 
 
 def note_followed(server: pathlib.Path, active: Mapping[str, Followed], *, complete: bool) -> None:
-    """Merge the entries of `active` into `active.json`, the server's list of active instances. Raises `OSError` on
-    failure.
+    """Merge `active` into `active.json`, the server's list of active instances. If `complete` is set, remove all
+    other entries. Raises `OSError` on failure.
 
-    An existing entry is kept if the new entry has a lower fencing number, unless the new number is 0, which older
-    coordinators send. If `complete` is set, the entries that are not in `active` are removed.
+    A new entry is ignored as outdated if its fencing number is lower than the stored one. The fencing number 0,
+    which older coordinators send, is always accepted.
     """
     try:
         old = msgspec.json.decode((server / FOLLOWED).read_bytes(), type=dict[str, Followed])
@@ -196,15 +196,15 @@ def replace_file(folder: pathlib.Path, name: str, data: bytes, *, durable: bool,
     """Replace a file atomically, without following a link that another user has placed. Raises `OSError` on
     failure.
     """
-    fresh = folder / f"{name}.new"
-    fresh.unlink(missing_ok=True)
-    with fresh.open("xb") as file:
+    temporary = folder / f"{name}.new"
+    temporary.unlink(missing_ok=True)
+    with temporary.open("xb") as file:
         os.fchmod(file.fileno(), mode)
         file.write(data)
         if durable:
             file.flush()
             os.fsync(file.fileno())
-    fresh.replace(folder / name)
+    temporary.replace(folder / name)
     if durable:
         descriptor = os.open(folder, os.O_RDONLY)
         try:

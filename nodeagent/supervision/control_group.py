@@ -30,7 +30,9 @@ FILE = "control-group"
 """The file in a worker process's directory that holds the path of its cgroups."""
 PROGRAMS_UNIT_SUFFIX = "-programs.service"
 SPAWNS_IN_UNIT_SINCE = 258
-"""The first version of systemd that starts the main process in the unit's cgroup despite `DelegateSubgroup=`."""
+"""The first version of systemd that starts a service's main process in the unit's own cgroup even if
+`DelegateSubgroup=` is set.
+"""
 _DELEGATED = ("user.delegate", "trusted.delegate")
 PERIOD_US = 100_000
 
@@ -83,18 +85,20 @@ def obstacle(controller: str) -> str:
     """Return the reason why the cgroup controller `controller` (`cpu` or `memory`) cannot limit the roles of this
     server, or an empty string if it can. The function changes nothing.
     """
-    above = root()
-    if above is None or not os.access(above, os.W_OK):
+    parent = root()
+    if parent is None or not os.access(parent, os.W_OK):
         return "the server agent may not create cgroups (cgroup v2 is required)"
     try:
-        if controller not in (above / "cgroup.controllers").read_text(encoding="ascii").split():
-            return f"the {controller} controller is not available in {above}"
-        is_top = not (above / "cgroup.type").exists()  # only the top cgroup may mix processes and controllers
-        if not is_top and (above / "cgroup.procs").read_text(encoding="ascii").strip():
-            return f"controllers cannot be enabled in {above} because it contains processes"
+        if controller not in (parent / "cgroup.controllers").read_text(encoding="ascii").split():
+            return f"the {controller} controller is not available in {parent}"
+        is_top = not (
+            parent / "cgroup.type"
+        ).exists()  # only the top cgroup may mix processes and controllers
+        if not is_top and (parent / "cgroup.procs").read_text(encoding="ascii").strip():
+            return f"controllers cannot be enabled in {parent} because it contains processes"
     except OSError as error:
-        return f"cannot read {above}: {redaction.reason(error)}"
-    if SYSTEMD.exists() and above == _own_group() and not 0 < _systemd_version() < SPAWNS_IN_UNIT_SINCE:
+        return f"cannot read {parent}: {redaction.reason(error)}"
+    if SYSTEMD.exists() and parent == _own_group() and not 0 < _systemd_version() < SPAWNS_IN_UNIT_SINCE:
         return (
             "a limit inside the server agent's own unit would prevent systemd from restarting the agent; "
             "run the server as root and repeat `tiercast server install --now`"
@@ -125,17 +129,17 @@ def place(directory: pathlib.Path, role: str) -> pathlib.Path | None:
     """Return the cgroup of a role of the worker process in `directory`, creating it if necessary, or None if that
     fails.
     """
-    above = root()
-    if above is None or not directory.is_dir():  # its record could not be stored
+    parent = root()
+    if parent is None or not directory.is_dir():  # its record could not be stored
         return None
-    group = above / f"tiercast-{hashlib.sha256(str(directory.resolve()).encode()).hexdigest()[:16]}"
+    group = parent / f"tiercast-{hashlib.sha256(str(directory.resolve()).encode()).hexdigest()[:16]}"
     try:
         (group / role).mkdir(parents=True, exist_ok=True)
         if not os.access(group / role / "cgroup.procs", os.W_OK):
             return None
-        note = directory / FILE
-        if not note.exists() or note.read_text(encoding="utf-8") != str(group):
-            note.write_text(str(group), encoding="utf-8")
+        record_file = directory / FILE
+        if not record_file.exists() or record_file.read_text(encoding="utf-8") != str(group):
+            record_file.write_text(str(group), encoding="utf-8")
     except OSError:
         return None
     return group / role
@@ -150,8 +154,8 @@ def _groups(directory: pathlib.Path, role: str | None) -> Iterator[pathlib.Path]
     if not group.name.startswith("tiercast-"):
         return
     top = group if role is None else group / role
-    for below, _folders, _files in os.walk(top, topdown=False):
-        yield pathlib.Path(below)
+    for path, _folders, _files in os.walk(top, topdown=False):
+        yield pathlib.Path(path)
 
 
 def members(directory: pathlib.Path, role: str | None) -> frozenset[int]:
@@ -177,16 +181,19 @@ def limit(group: pathlib.Path, memory_bytes: int | None, cpu_percent: int | None
         "memory": None if memory_bytes is None else ("memory.max", str(memory_bytes)),
         "cpu": None if cpu_percent is None else ("cpu.max", f"{cpu_percent * PERIOD_US // 100} {PERIOD_US}"),
     }
-    for controller, bound in wanted.items():
-        if bound is None:
+    for controller, setting in wanted.items():
+        if setting is None:
             with contextlib.suppress(OSError):
                 (group / f"{controller}.max").write_text("max", encoding="ascii")
             continue
         try:
-            for above in (group.parent.parent, group.parent):
-                if controller not in (above / "cgroup.subtree_control").read_text(encoding="ascii").split():
-                    (above / "cgroup.subtree_control").write_text(f"+{controller}", encoding="ascii")
-            (group / bound[0]).write_text(bound[1], encoding="ascii")
+            for ancestor in (group.parent.parent, group.parent):
+                if (
+                    controller
+                    not in (ancestor / "cgroup.subtree_control").read_text(encoding="ascii").split()
+                ):
+                    (ancestor / "cgroup.subtree_control").write_text(f"+{controller}", encoding="ascii")
+            (group / setting[0]).write_text(setting[1], encoding="ascii")
         except OSError as problem:
             return f"{controller}: {redaction.reason(problem)}"
     return ""

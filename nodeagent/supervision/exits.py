@@ -59,7 +59,7 @@ class History(msgspec.Struct, frozen=True):
     began: float = 0.0
     """When the current run began, as Unix time, or 0 if that is unknown."""
     restarts: Mapping[str, int] = {}
-    """The number of restarts by the reason of the preceding exit."""
+    """The number of restarts for each exit reason."""
     exits: tuple[Exit, ...] = ()
     """The latest exits, the oldest first."""
 
@@ -95,7 +95,9 @@ def ended(known: History, last: Exit) -> History:
 
 
 def of_status(status: int | None) -> tuple[int | None, str]:
-    """Split the status of an `effects.Exit` into an exit status and the name of a signal."""
+    """Convert the status of a process that has ended into `(exit status, "")`, or into `(None, signal name)` if a
+    signal killed the process.
+    """
     if status is None or status >= 0:
         return status, ""
     try:
@@ -109,8 +111,8 @@ def write(log: str, history: History) -> None:
     is ignored.
     """
     path = place(log)
-    fresh = path.with_name(f"{path.name}.new")
+    temporary = path.with_name(f"{path.name}.new")
     with contextlib.suppress(OSError):
-        fresh.touch(mode=0o600)
-        fresh.write_bytes(msgspec.json.encode(history))
-        fresh.replace(path)
+        temporary.touch(mode=0o600)
+        temporary.write_bytes(msgspec.json.encode(history))
+        temporary.replace(path)

@@ -23,7 +23,9 @@ from nodeagent.supervision import fork_protocol, launcher, output
 
 _LOG = logs.Log("servershell")
 IDLE_S = 30.0
-"""The time without a new worker process after which the start of a server is considered complete."""
+"""How long the fork server may be idle before it is stopped. By then, the server is assumed to have started all of
+its worker processes.
+"""
 
 
 class ForkClient:
@@ -60,8 +62,8 @@ class ForkClient:
     async def close_when_idle(self, idle_s: float = IDLE_S) -> None:
         """Stop the fork server to free its memory, once no worker process has been requested for `idle_s` seconds.
 
-        The fork server is stopped only once. If it is started again later, it keeps running, because worker
-        processes share memory only if they were forked from the same fork server.
+        This happens only once. A fork server that is started later keeps running, because worker processes share
+        memory only if they were forked from the same fork server.
         """
         while True:
             self._requested = anyio.Event()

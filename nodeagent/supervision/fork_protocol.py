@@ -16,13 +16,13 @@ compatible between releases.
 import sys
 
 ENVIRONMENT = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG": "C.UTF-8"}
-"""The environment of the fork server and of every worker process. The server agent's own is not passed on."""
+"""The environment of the fork server and of every worker process. They inherit no variable from the server agent."""
 COMMAND = "fork-server"
 FORKED, PROCEED = b"f", b"p"
 MESSAGE_BYTES = 32 * 1024  # a command contains four paths
 RESERVE = "_" * 512
-"""A placeholder in the fork server's command line and environment. It reserves memory for a worker process to
-write its own command line and environment, which contain a worker name of at most 255 bytes.
+"""Padding for the fork server's command line and environment. A forked worker process overwrites that memory with
+its own command line and environment, which contain a worker name of at most 255 bytes.
 """
 
 

@@ -32,7 +32,7 @@ class Record(msgspec.Struct, frozen=True):
 
     status: job_messages.Status = job_messages.Status()
     schedule: str = ""
-    """Identifies the job's schedule at the time when `covered` was recorded."""
+    """The `Schedule.key` of the schedule that `covered` refers to, used to detect a change of the schedule."""
     covered: float = 0.0
     """The time up to which every scheduled run of the job has been started or skipped."""
     handled: tuple[str, ...] = ()
@@ -83,13 +83,13 @@ class Folder:
     # --- for the worker process ------------------------------------------------------------------------------------
 
     def save(self, record: Record) -> None:
-        """Store the job's history durably. Then delete the files of the requests that have been handled, and the
-        output of the runs that the history no longer lists.
+        """Store the job's history durably. Then delete the run requests that have been handled, and the output of
+        the runs that are no longer in the history.
         """
         files = self._disk
         files.write(_RECORD, msgspec.json.encode(record))
-        outputs = {_OUTPUT + run.id for run in record.status.runs}
-        handled = {f"{_REQUESTS}{run}.json" for run in record.handled}
+        outputs = {_OUTPUT + request_id.id for request_id in record.status.runs}
+        handled = {f"{_REQUESTS}{request_id}.json" for request_id in record.handled}
         for name in (set(files.names(_OUTPUT)) - outputs) | (set(files.names(_REQUESTS)) & handled):
             files.remove(name)
 

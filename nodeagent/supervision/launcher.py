@@ -121,9 +121,8 @@ class LinuxLauncher:
 def session_of(process: effects.ProcessId) -> tuple[effects.ProcessId, ...]:
     """Return the processes in the session that `process` leads or used to lead.
 
-    The kernel does not reuse a pid while that pid is still the id of a session. If an unrelated process now has the
-    leader's pid, the session must therefore be empty. Otherwise every process with that session id belongs to the
-    original session.
+    Reuse of the leader's pid cannot lead to a wrong result, because the kernel reuses a pid only after the session
+    with that id has become empty. If an unrelated process now has the leader's pid, the result is empty.
     """
     leader = procfs.stat(process.pid)
     if leader is not None and leader.start_ticks != process.start_ticks:

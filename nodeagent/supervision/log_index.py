@@ -1,10 +1,10 @@
-"""The index file of a program's log, which records when each chunk of output arrived and where each run of the
+"""Reads the index of a program's log. The index records when each chunk of output arrived and where each run of the
 program begins.
 
-The log itself contains only the program's output. The index, `<log>.times`, consists of 16-byte entries. The first
-entry holds the offset of this log file in the program's whole output (`position`), and the log's creation time
-(`birth`). Each further entry describes one chunk. Bytes without an entry, such as those from another writer, have
-no timestamp.
+The log itself contains only the program's output. The index is a separate file, `<log>.times`, that consists of
+16-byte entries. The first entry holds the log's creation time (`birth`), and the number of bytes that the program
+printed before this log file began (`position`). Each further entry describes one chunk. Bytes without an entry,
+such as those from another writer, have no timestamp.
 """
 
 import bisect
@@ -51,8 +51,8 @@ class Index(Sequence[Piece]):
         self._descriptor = descriptor
         head = os.pread(descriptor, HEAD.size, 0)
         self.position, self.birth = HEAD.unpack(head) if len(head) == HEAD.size else (0, 0)
-        """`position` is the offset of the file's first byte in the program's whole output. `birth` distinguishes
-        this log from an earlier one with the same name.
+        """`position` is the number of bytes that the program printed before this log file began. `birth` is the
+        log's creation time, which distinguishes the log from an earlier one with the same name.
         """
         self._near = 0
         self._count = max(0, os.fstat(descriptor).st_size - HEAD.size) // ENTRY.size

@@ -50,7 +50,7 @@ class Page(msgspec.Struct, frozen=True):
     more: bool = False
     """Whether another page is available."""
     lost: bool = False
-    """Whether lines before this page were deleted."""
+    """Whether some lines were deleted before they could be read, so that there is a gap before this page."""
 
 
 class _Part:
@@ -127,8 +127,8 @@ class _Log:
 
 
 def _parts(path: pathlib.Path, open_files: contextlib.ExitStack) -> tuple[_Part, ...]:
-    """Open a program's rotated and current log files, in that order. The rotated file is omitted if it does not end
-    where the current file begins.
+    """Open a program's log files, and return the rotated file followed by the current file. The rotated file is
+    omitted if the current file does not continue it directly.
     """
     newer = None
     for _ in range(_TRIES):
@@ -201,20 +201,21 @@ def _page(log: _Log, wanted: Wanted, span: tuple[int, int | None, bool]) -> Page
         position += len(raw) + 1
     position = min(position, start + len(data))
     selected = tuple(line for line in lines if line.at is None or line.at >= wanted.since)
-    following = f"{log.birth}.{position}" + ("" if end is None else f".{end}")
-    return Page(selected, following, more=position < last and bool(data), lost=lost)
+    next_cursor = f"{log.birth}.{position}" + ("" if end is None else f".{end}")
+    return Page(selected, next_cursor, more=position < last and bool(data), lost=lost)
 
 
 def _cut(data: bytes, *, full: bool) -> int:
-    """Return how many bytes of `data` to put into a page, so that the page ends with a complete line. If a single
-    line fills the whole page (`full`), cut the line at a space if possible, so that no secret is split and escapes
-    redaction.
+    """Return how many bytes of `data` to put into a page of the log, so that the page ends with a complete line.
+
+    If a single line fills the whole page (`full`), the line is cut at a space if possible. A cut inside a secret
+    would prevent its redaction.
     """
-    ended = data.rfind(b"\n") + 1
-    if ended or not full:
-        return ended
-    blank = data.rfind(b" ", len(data) - _UNCUT)
-    return blank + 1 if blank >= 0 else len(data)
+    line_end = data.rfind(b"\n") + 1
+    if line_end or not full:
+        return line_end
+    last_space = data.rfind(b" ", len(data) - _UNCUT)
+    return last_space + 1 if last_space >= 0 else len(data)
 
 
 def _line(wall_ms: int | None, raw: bytes) -> Line:

@@ -32,7 +32,7 @@ class Writer:
         self._looked_ms = 0
         self._lost = 0
         self.said_bytes = 0
-        """The number of bytes written since the latest run began."""
+        """The number of bytes that the program has printed since its latest start."""
 
     def write(self, data: bytes, wall_ms: int) -> None:
         """Append program output to the log. Bytes that cannot be written, for example on a full disk, are dropped,
@@ -85,8 +85,8 @@ class Writer:
     def _note(self, entry: bytes) -> None:
         self._entries += os.write(self._times, entry)
 
-    def _prepare_write(self, more: int, wall_ms: int) -> None:
-        """Prepare the log and its index for a write of `more` bytes. Raises `OSError` on failure.
+    def _prepare_write(self, size: int, wall_ms: int) -> None:
+        """Prepare the log and its index for a write of `size` bytes. Raises `OSError` on failure.
 
         Open the files if they are closed, or if the log has been renamed or deleted. Rotate the files if the write
         would exceed the size limit.
@@ -97,7 +97,7 @@ class Writer:
                 self.close()
         if self._text == -1:
             self._open(wall_ms)
-        if self._end and self._end + self._entries + more + 2 * log_index.ENTRY.size > self._limit:
+        if self._end and self._end + self._entries + size + 2 * log_index.ENTRY.size > self._limit:
             self._rotate()
 
     def _is_moved(self) -> bool:

@@ -170,7 +170,7 @@ class Signal(msgspec.Struct, frozen=True):
 
 
 class ReportUp(msgspec.Struct, frozen=True):
-    """An output that reports that the process is running. The output does not mean that the process is ready."""
+    """An output that reports that the process is running, though not necessarily ready."""
 
     process: effects.ProcessId
 
@@ -179,7 +179,7 @@ class ReportDown(msgspec.Struct, frozen=True):
     """The process has exited or could not be started."""
 
     wanted: bool
-    """Whether the exit was requested."""
+    """Whether the process was asked to stop."""
     detail: str
     retry_in_s: float | None = None
 
@@ -202,7 +202,7 @@ Output = Spawn | Signal | ReportUp | ReportDown | CrashLooping | Finished
 
 
 class Policy(msgspec.Struct, frozen=True):
-    """The limits and delays that apply to the supervision of one process."""
+    """The time limits and restart delays for one supervised process."""
 
     stop_signal: int = SIGTERM
     stop_timeout_s: float = limits.STOP_TIMEOUT_S
@@ -305,13 +305,13 @@ class Machine:
         wanted.
         """
         detail = event.detail if isinstance(event, SpawnFailed) else _end_of(event)
-        rest = self._kill_remaining_group()
+        kill_outputs = self._kill_remaining_group()
         if self.wanted is Wanted.STOPPED:
-            return (*rest, *self._enter_stopped(), ReportDown(wanted=True, detail=detail))
+            return (*kill_outputs, *self._enter_stopped(), ReportDown(wanted=True, detail=detail))
         if isinstance(event, Exited) and self._is_done(event.exit.status):
             self._enter_stopped()
             self._enter(State.DONE, None)
-            return (*rest, Finished(event.exit.status, detail))
+            return (*kill_outputs, Finished(event.exit.status, detail))
         if self.state is State.RUNNING and now - self._since >= self.policy.window_s:
             self._forget_crashes()
         self._crashes = (*(now_s for now_s in self._crashes if now - now_s < self.policy.window_s), now)
@@ -320,20 +320,20 @@ class Machine:
         self._enter(State.BACKOFF, now + delay)
         down = ReportDown(wanted=False, detail=detail, retry_in_s=delay)
         if len(self._crashes) < self.policy.crashes or self._announced:
-            return (*rest, down)
+            return (*kill_outputs, down)
         self._announced = True
-        return (*rest, down, CrashLooping(len(self._crashes), detail))
+        return (*kill_outputs, down, CrashLooping(len(self._crashes), detail))
 
     def _is_done(self, status: int | None) -> bool:
         restart = self.policy.restart
         return restart is Restart.NEVER or (restart is Restart.ON_FAILURE and status == 0)
 
     def _handle_requested_exit(self, event: Input) -> tuple[Output, ...]:
-        rest = self._kill_remaining_group()
+        kill_outputs = self._kill_remaining_group()
         down = ReportDown(wanted=True, detail=_end_of(event))
         self._enter_stopped()
-        again = self._spawn() if self.wanted is Wanted.RUNNING else ()
-        return (*rest, down, *again)
+        spawn_outputs = self._spawn() if self.wanted is Wanted.RUNNING else ()
+        return (*kill_outputs, down, *spawn_outputs)
 
     def _enter_stopped(self) -> tuple[Output, ...]:
         self._forget_crashes()

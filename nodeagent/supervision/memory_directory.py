@@ -77,10 +77,10 @@ def _candidates(server_directory: pathlib.Path) -> list[pathlib.Path]:
 
 def _is_own(directory: pathlib.Path) -> bool:
     try:
-        facts = directory.lstat()
+        status = directory.lstat()
     except OSError:
         return False
-    return stat.S_ISDIR(facts.st_mode) and facts.st_uid == os.geteuid()
+    return stat.S_ISDIR(status.st_mode) and status.st_uid == os.geteuid()
 
 
 def _file_system(directory: pathlib.Path) -> str:

@@ -42,8 +42,8 @@ def mark(directory: pathlib.Path, role: str = "") -> dict[str, str]:
     """Return the environment variables by which the processes of a role can be found later. Without `role`, return
     the variables for the worker process itself.
     """
-    place = {MARK: str(directory.resolve())}
-    return {**place, ROLE_MARK: role} if role else place
+    variables = {MARK: str(directory.resolve())}
+    return {**variables, ROLE_MARK: role} if role else variables
 
 
 def record(directory: pathlib.Path, role: str, process: effects.ProcessId) -> None:
@@ -52,9 +52,9 @@ def record(directory: pathlib.Path, role: str, process: effects.ProcessId) -> No
     """
     path = _record_path(directory, role)
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    fresh = path.with_suffix(".new")
-    fresh.write_bytes(msgspec.json.encode(process))
-    fresh.replace(path)
+    temporary = path.with_suffix(".new")
+    temporary.write_bytes(msgspec.json.encode(process))
+    temporary.replace(path)
 
 
 def recorded(directory: pathlib.Path, role: str | None = None) -> tuple[effects.ProcessId, ...]:
@@ -76,41 +76,43 @@ def find(directory: pathlib.Path, role: str | None = None) -> tuple[effects.Proc
     The worker process itself comes first, so that the caller stops it before it can start more programs.
     """
     result: set[effects.ProcessId] = set()
-    starters: set[effects.ProcessId] = set()
+    workers: set[effects.ProcessId] = set()
     for process in recorded(directory, role):
         if process.boot_id == procfs.boot_id():
             result.update(launcher.session_of(process))
     marks = {f"{MARK}={directory.resolve()}".encode()}
     if role is not None:
         marks.add(f"{ROLE_MARK}={role}".encode())
-    grouped, present, unmarked = control_group.members(directory, role), [], []
+    grouped, all_processes, unmarked = control_group.members(directory, role), [], []
     for stat in procfs.processes():
         if stat.pid == os.getpid():
             continue
-        present.append(stat)
+        all_processes.append(stat)
         environment = procfs.environment(stat.pid)
         process = process_tree.identify(stat)
         if marks.issubset(environment):
-            of_role = any(word.startswith(_OF_ROLE) for word in environment)
-            (result if of_role else starters).add(process)
+            of_role = any(variable.startswith(_OF_ROLE) for variable in environment)
+            (result if of_role else workers).add(process)
         elif stat.pid in grouped:
             result.add(process)
-        elif stat.parent == os.getpid() and not any(word.startswith(_ANY_MARK) for word in environment):
+        elif stat.parent == os.getpid() and not any(
+            variable.startswith(_ANY_MARK) for variable in environment
+        ):
             unmarked.append(stat)
     result.update(_unmarked_orphans(directory, role, unmarked))
-    result.update(process_tree.descendants([process.pid for process in result], present))
-    rest = sorted(result - starters, key=lambda process: process.pid)
-    return (*sorted(starters, key=lambda process: process.pid), *rest)
+    result.update(process_tree.descendants([process.pid for process in result], all_processes))
+    rest = sorted(result - workers, key=lambda process: process.pid)
+    return (*sorted(workers, key=lambda process: process.pid), *rest)
 
 
 def _unmarked_orphans(
     directory: pathlib.Path, role: str | None, unmarked: list[procfs.Stat]
 ) -> Iterator[effects.ProcessId]:
-    """Yield the orphaned processes that this worker process has adopted as a subreaper, and whose environment does
-    not show which role they belong to.
+    """Yield the orphans that this worker process has adopted and that lack the environment variables which identify
+    their role.
 
-    If `role` is given, the orphans are yielded only if no other role of the worker process has a program that could
-    have started them.
+    Such an orphan could come from any program of the worker process. If `role` is given, the orphans are therefore
+    yielded only if no other role has a recorded program.
     """
     if not reaping.is_subreaper_of(directory) or not unmarked:
         return
@@ -133,18 +135,18 @@ async def ask(
     `request` is the set of processes that have already received the signal. The function skips those processes, and
     adds the ones that it signals.
     """
-    known = set() if request is None else request
-    until, pauses = anyio.current_time() + within_s, backoff.delays_s(ASK_FIRST_S, ASK_SLOWEST_S)
+    signalled = set() if request is None else request
+    deadline, pauses = anyio.current_time() + within_s, backoff.delays_s(ASK_FIRST_S, ASK_SLOWEST_S)
     while present := await anyio.to_thread.run_sync(find, directory, role):
         await anyio.lowlevel.checkpoint()  # a cancelled caller sends no further signals
         for process in present:
-            if process not in known:
-                known.add(process)
+            if process not in signalled:
+                signalled.add(process)
                 process_tree.send(process, signal)
-        left = until - anyio.current_time()
-        if left <= 0:
+        remaining_s = deadline - anyio.current_time()
+        if remaining_s <= 0:
             return
-        await anyio.sleep(min(next(pauses), left))
+        await anyio.sleep(min(next(pauses), remaining_s))
 
 
 def end(directory: pathlib.Path, role: str | None = None) -> tuple[effects.ProcessId, ...]:

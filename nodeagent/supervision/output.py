@@ -64,8 +64,8 @@ class _Log:
         return bool(data)
 
     def held(self) -> bool:
-        """Acquire the log's lock and return True. Return False after a timeout, which happens if the thread that
-        holds the lock is blocked on the disk.
+        """Try to acquire the log's lock, and return whether that succeeded. The attempt times out if the thread
+        that holds the lock is blocked on the disk.
         """
         return self.lock.acquire(timeout=DISK_S)
 
@@ -123,8 +123,8 @@ def piped(command: effects.Command) -> Iterator[int]:
     """Yield the file descriptor to which a program writes its output. Normally the descriptor is a pipe whose
     content is copied to the program's log. Raises `OSError` on failure.
     """
-    place = pathlib.Path(command.log_path)
-    is_file = place.is_file() or not place.exists()
+    log_file = pathlib.Path(command.log_path)
+    is_file = log_file.is_file() or not log_file.exists()
     yield from _lend(command, _pipe(command.log_path) if is_file else _open_for_append(command.log_path))
 
 
@@ -152,7 +152,8 @@ def _lend(command: effects.Command, descriptor: int) -> Iterator[int]:
 
 def _pipe(path: str) -> int:
     """Create a pipe whose content is copied to the log at `path`, and return the descriptor that the program writes
-    to. The descriptor is also open for reading, so a write never fails for lack of a reader.
+    to. The descriptor is open for reading too, so the pipe always has a reader and the program never receives
+    SIGPIPE.
     """
     reading, writing = os.pipe2(os.O_CLOEXEC)
     try:
@@ -227,12 +228,12 @@ def of_latest_run(path: str, size_bytes: int) -> tuple[bytes, int]:
     that the run has printed.
     """
     printed_bytes = _READER.of(path).writer.said_bytes
-    reported = min(printed_bytes, size_bytes)
-    place = pathlib.Path(path)
-    end = _end_of(place, reported)
-    if len(end) < reported:  # it was rotated in between
-        end = _end_of(log_writer.older(place), reported - len(end)) + end
-    return end, printed_bytes
+    tail_bytes = min(printed_bytes, size_bytes)
+    log_file = pathlib.Path(path)
+    tail = _end_of(log_file, tail_bytes)
+    if len(tail) < tail_bytes:  # it was rotated in between
+        tail = _end_of(log_writer.older(log_file), tail_bytes - len(tail)) + tail
+    return tail, printed_bytes
 
 
 def last_words(path: str, size_bytes: int) -> list[str]:

@@ -41,12 +41,12 @@ async def run() -> None:
 
 
 def reap_adopted() -> None:
-    """Immediately reap the zombies that are certain to be adopted orphans, and not children that this process
-    started.
+    """Immediately reap the zombies that this process has adopted as orphans. Children that this process started
+    itself are left alone.
 
-    The reaping cannot wait, because a program with a PID file, such as PostgreSQL, refuses to start while the
-    zombie of its previous run exists. A zombie counts as adopted if it neither leads its own session nor is in this
-    process's session.
+    A program with a PID file, such as PostgreSQL, refuses to start while the zombie of its previous run exists, so
+    these zombies cannot wait for the periodic check. A zombie counts as adopted if it neither leads its own session
+    nor is in this process's session.
     """
     for pid in process_tree.exited_children():
         with contextlib.suppress(ChildProcessError, ProcessLookupError):
@@ -55,8 +55,8 @@ def reap_adopted() -> None:
 
 
 def reap(waited: frozenset[int]) -> frozenset[int]:
-    """Reap the zombie children that the previous periodic check had already found (`waited`). Return the new
-    zombies, which the caller passes as `waited` to the next check.
+    """Reap the child processes that were already zombies at the previous periodic check, and return the pids of the
+    new zombies. `waited` is the result of the previous call.
     """
     result = process_tree.exited_children()
     for pid in result & waited:

@@ -1,5 +1,5 @@
-"""Manages the data files that several roles share because the roles had the same working directory under release
-0.1.0.
+"""Manages data files that several roles share. Such files exist if the roles had the same working directory under
+release 0.1.0.
 
 Each shared file is in the state directory of one role, its owner. The state directory of every other role has a
 symbolic link of the same name. Before the owner's directory is deleted, `hand_over` moves each linked file to
@@ -65,7 +65,7 @@ def rescue(state: pathlib.Path, running: Collection[str]) -> None:
 
 def point(link: pathlib.Path, target: pathlib.Path) -> None:
     """Create or replace a link atomically."""
-    fresh = link.with_name(".link.new")
-    fresh.unlink(missing_ok=True)
-    fresh.symlink_to(os.path.abspath(target))  # noqa: PTH100 resolve() would follow links
-    fresh.replace(link)
+    temporary = link.with_name(".link.new")
+    temporary.unlink(missing_ok=True)
+    temporary.symlink_to(os.path.abspath(target))  # noqa: PTH100 resolve() would follow links
+    temporary.replace(link)

@@ -20,7 +20,7 @@ class Spec(msgspec.Struct, frozen=True):
     boot: int
     """A counter that increases with every start of any worker process on this server."""
     trust: bytes
-    """The signed `trust` object that the server stores."""
+    """The signed list of keys that the server trusts."""
     socket: str
     """The socket on which the worker process connects to the server agent."""
     server_directory: str
@@ -36,10 +36,10 @@ class Spec(msgspec.Struct, frozen=True):
 def write(spec: Spec) -> pathlib.Path:
     """Write a worker process's start-up settings to their file atomically, and return the file's path."""
     path = pathlib.Path(spec.node_directory) / FILE
-    fresh = path.with_suffix(".new")
-    fresh.touch(mode=0o600)
-    fresh.write_bytes(msgspec.json.encode(spec))
-    return fresh.replace(path)
+    temporary = path.with_suffix(".new")
+    temporary.touch(mode=0o600)
+    temporary.write_bytes(msgspec.json.encode(spec))
+    return temporary.replace(path)
 
 
 def read(path: str) -> Spec:

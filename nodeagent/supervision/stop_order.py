@@ -15,11 +15,11 @@ def start_after(role_type: str, params: Mapping[str, object]) -> tuple[str, ...]
 
 
 def first(stopping: Mapping[_Name, Collection[str]]) -> frozenset[_Name]:
-    """Return the roles or worker processes that may stop now, because no other one that is stopping depends on
-    them.
+    """Return the roles or worker processes that may stop first. Each must wait until everything that depends on it
+    has stopped.
 
-    `stopping` maps the name of each role or process that must stop to the names that it depends on. If the
-    dependencies form a cycle so that none could stop first, all of them may stop.
+    `stopping` maps the name of each role or process that must stop to the names that it depends on. If a dependency
+    cycle would make all of them wait, all of them may stop.
     """
     needed = {other for name, dependencies in stopping.items() for other in dependencies if other != name}
     return frozenset(name for name in stopping if name not in needed) or frozenset(stopping)

@@ -138,11 +138,11 @@ class Keeper:
     def _take(self, event: machine.Input, tasks: anyio.abc.TaskGroup) -> None:
         if isinstance(event, machine.Adopted):
             tasks.start_soon(self._watch, event.process)
-        for act in self._machine.handle(event, self._clock.monotonic()):
-            self._perform(act, tasks)
+        for output in self._machine.handle(event, self._clock.monotonic()):
+            self._perform(output, tasks)
 
-    def _perform(self, act: machine.Output, tasks: anyio.abc.TaskGroup) -> None:
-        match act:
+    def _perform(self, output: machine.Output, tasks: anyio.abc.TaskGroup) -> None:
+        match output:
             case machine.Spawn() if self._prepare is _default_prepare:
                 self._spawn(tasks)
             case machine.Spawn():
@@ -150,7 +150,7 @@ class Keeper:
             case machine.Signal(process=process, signal=signal, group=group):
                 self._launcher.kill(process, signal, group=group)
             case machine.ReportUp() | machine.ReportDown() | machine.CrashLooping() | machine.Finished():
-                self._on_notice(act)
+                self._on_notice(output)
 
     async def _spawn_prepared(self, tasks: anyio.abc.TaskGroup) -> None:
         try:

@@ -166,8 +166,8 @@ class _Sites(msgspec.Struct):
 
 def _time_zone(body: bytes, site: names.SiteName) -> dt.tzinfo:
     """Return the site's time zone without decoding the rest of the document, which may be large."""
-    part = msgspec.json.decode(body, type=_Sites)
-    if part.general is None:
+    decoded = msgspec.json.decode(body, type=_Sites)
+    if decoded.general is None:
         return dt.UTC
-    document = model.Document(schema=model.SCHEMA, general=part.general, sites=part.sites)
+    document = model.Document(schema=model.SCHEMA, general=decoded.general, sites=decoded.sites)
     return rollout_settings.timezone(document, site)

@@ -62,9 +62,11 @@ class JobParams(process_params.ProcessParams, frozen=True, forbid_unknown_fields
         if self.schedule is not None:
             schedules.check(self.schedule)
         elif self.catch_up or units.seconds(self.spread):
-            raise ValueError(f"{'catch_up' if self.catch_up else 'spread'} requires a schedule")
+            raise ValueError(
+                f"the parameter {'catch_up' if self.catch_up else 'spread'} requires a schedule, but the job has none"
+            )
         if units.seconds(self.spread) > SPREAD_MAX_S:
-            raise ValueError(f"spread is too long: {self.spread} (limit 24h)")
+            raise ValueError(f"the job's spread is too long: {self.spread} (limit 24h)")
         if not 0 < units.seconds(self.timeout) <= TIMEOUT_MAX_S:
             raise ValueError(f"timeout must be more than 0s and at most 30d, but it is {self.timeout}")
 
@@ -77,7 +79,8 @@ def hot(_old: role.Params, _new: role.Params) -> bool:
 
 
 def newer(_params: Mapping[str, Any], protocol: int) -> tuple[str, ...]:
-    """Return the names of the job's parameters that a server of protocol version `protocol` cannot read. If such a
-    server cannot run jobs at all, return `command` to mark the whole role as unsupported.
+    """Return the names of the job's parameters that a server of protocol version `protocol` does not support. If
+    such a server cannot run jobs at all, the result names the parameter `command`, which marks the whole role as
+    unsupported.
     """
     return ("command",) if protocol < PROTOCOL else ()

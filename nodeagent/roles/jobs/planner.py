@@ -31,7 +31,7 @@ class Planner:
         self._schedule: schedules.Schedule | None = None
         self._catch_up = False
         self._tolerated_s = RESTART_S
-        """How late a scheduled run may start."""
+        """How many seconds late a scheduled run may start before it counts as missed."""
 
     @property
     def is_running(self) -> bool:
@@ -39,8 +39,8 @@ class Planner:
         return bool(runs) and runs[-1].result == job_messages.RUNNING
 
     def configure(self, schedule: schedules.Schedule | None, now: float, *, catch_up: bool) -> None:
-        """Set the schedule. If the schedule is new, the times at which it would have been due in the past do not
-        count as missed runs.
+        """Set the job's schedule. A new schedule applies only from now on, so its past times do not count as missed
+        runs.
         """
         key = "" if schedule is None else schedule.key
         moved = self._schedule is not None and self._schedule != schedule
@@ -79,8 +79,8 @@ class Planner:
             self._update(last_success=now)
 
     def _due(self, now: float) -> str:
-        """Mark all of the job's scheduled times up to `now` as handled. If a run must start for one of those times,
-        return the run's trigger (schedule or catch-up), and otherwise an empty string.
+        """Return the reason (schedule or catch-up) why a scheduled run of the job must start now, or an empty
+        string if none is due. In either case, mark all scheduled times up to `now` as handled.
         """
         tolerated_s, self._tolerated_s = self._tolerated_s, CLOCK_STEP_S
         if self._schedule is None:
@@ -102,12 +102,14 @@ class Planner:
         return trigger
 
     def _handled_until(self, now: float) -> float:
-        """Return the time up to which the job's schedule has already been handled, so that no scheduled time causes
-        two runs.
+        """Return the time up to which the job's scheduled runs have already been started or skipped. The planner
+        uses this time to avoid starting the same scheduled run twice.
 
-        Recorded times that lie far in the future come from a wrong clock and are ignored. The start times of
-        earlier runs are considered too, because a machine may boot with its clock set to 1970 and get the right
-        time only later.
+        The result takes two kinds of wrong clock into account:
+
+        - A recorded time that lies far in the future is ignored.
+        - A machine may boot with its clock set to 1970, so the start times of earlier runs count as well as the
+          recorded time.
         """
         scheduled = {job_messages.SCHEDULE, job_messages.CATCH_UP}
         latest = now + CLOCK_STEP_S

@@ -31,7 +31,9 @@ _RULES = (
 
 
 class Schedule(msgspec.Struct, frozen=True):
-    """A valid cron expression in a time zone, delayed by a fixed offset."""
+    """The times at which a job runs: a cron expression, its time zone, and a fixed delay (`offset_s`) that is added
+    to each time.
+    """
 
     expression: str
     zone: dt.tzinfo = dt.UTC

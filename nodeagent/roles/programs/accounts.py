@@ -40,15 +40,15 @@ def find(user: str | None, group: str | None) -> Account:
             raise role.RoleRefusedError(
                 "user_missing", f"the user {user!r} does not exist on this server"
             ) from None
-        first = entry.pw_gid if group is None else number
-        groups = tuple(sorted({*os.getgrouplist(entry.pw_name, first)} - {first}))
-        account = Account(entry.pw_uid, first, groups, entry.pw_name, entry.pw_dir)
+        primary_group = entry.pw_gid if group is None else number
+        groups = tuple(sorted({*os.getgrouplist(entry.pw_name, primary_group)} - {primary_group}))
+        account = Account(entry.pw_uid, primary_group, groups, entry.pw_name, entry.pw_dir)
     if os.geteuid() != 0 and (
         account.user not in {-1, os.geteuid()} or account.group not in {-1, os.getegid()}
     ):
-        recipient = f"user {user!r}" if user is not None else f"group {group_name!r}"
+        description = f"user {user!r}" if user is not None else f"group {group_name!r}"
         raise role.RoleRefusedError(
-            "not_root", f"the server agent must run as root to start a program as {recipient}"
+            "not_root", f"the server agent must run as root to start a program as {description}"
         )
     if os.geteuid() != 0:
         return Account(name=account.name, home=account.home)
@@ -75,9 +75,9 @@ def hand_over(folder: pathlib.Path, root: pathlib.Path, account: Account) -> Non
         return
     stat = folder.stat()
     if (stat.st_uid, stat.st_gid) != (account.user, account.group):
-        for below, folders, files in os.walk(folder):
+        for directory, folders, files in os.walk(folder):
             for name in (*folders, *files):
-                os.lchown(os.path.join(below, name), account.user, account.group)  # noqa: PTH118 what os.walk gives
+                os.lchown(os.path.join(directory, name), account.user, account.group)  # noqa: PTH118 what os.walk gives
         os.lchown(folder, account.user, account.group)
     if account.user == 0:
         return

@@ -32,9 +32,9 @@ LOOK_S = 0.2
 SYNCED_EVERY_S = 1.0
 COMMAND_S = 10.0
 FIRST_SYNC_S = 15.0
-"""A standby that has never been synced is reported as degraded after this time."""
+"""How long a new standby may take to get in sync before it is reported as degraded."""
 PROMOTE_TRIES = 5
-"""After this many failures of `promote`, the program is restarted with `command`."""
+"""The number of failed `promote` attempts after which the standby is stopped and started again with `command`."""
 _LOG = logs.Log("process.activity")
 
 
@@ -99,8 +99,8 @@ class Activity:
         return self._with_fence(self._hands.now().command(params.command))
 
     def report(self, report: role.Report) -> role.Report:
-        """Return the role's health, given the program's health in `report` and the instance's mode (active or
-        standby). A standby that is in sync counts as healthy even if it fails its probe.
+        """Return the health of a role that has standbys, based on the program's own health in `report`. A standby
+        that is in sync counts as healthy even if it fails its probe.
         """
         if self.problem:
             return role.Report(role.Health.DEGRADED, "not_promoted", self.problem)
@@ -145,8 +145,8 @@ class Activity:
         self._set_timer()
 
     def exited(self, status: int | None, *, requested: bool) -> bool:
-        """Record that the program has exited. Return True if the program must not be restarted yet, because it
-        crashed as the active instance and a standby may take over.
+        """Record that the program has exited, and return whether its restart must wait. The restart waits if the
+        active instance has crashed and a standby may take over.
         """
         self._group, self._synced_s, self._position = 0, 0.0, duty.UNKNOWN_POSITION
         if self.present != ACTIVE:

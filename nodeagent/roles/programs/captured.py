@@ -68,9 +68,9 @@ async def _listen(reading: int, output: bytearray, silent: anyio.Event) -> None:
     while True:
         await anyio.wait_readable(reading)
         with contextlib.suppress(BlockingIOError):
-            more = os.read(reading, READ_BYTES)
-            if not more:
+            chunk = os.read(reading, READ_BYTES)
+            if not chunk:
                 silent.set()
                 return
-            output += more
+            output += chunk
             del output[:-READ_BYTES]

@@ -14,8 +14,8 @@ MARGIN_S = 1.0
 CRASH_WAIT_S = 15.0
 """How long a crashed instance waits for a synced standby to take over before it is restarted."""
 REBOOT_WAIT_S = 10.0
-"""How long an instance waits after a reboot if it still has a grant without an expiry from before the reboot. If
-the grant is neither confirmed nor withdrawn in this time, the instance acts on it.
+"""How long an instance waits for a new instruction (grant) from the server agent after a reboot. If none arrives in
+time, the instance follows its grant from before the reboot, provided that the grant has no expiry.
 """
 HANDOVER_GRACE_S = 30.0
 """The extra time beyond `stop.timeout` that a program gets to stop in a planned handover. Killing the program
@@ -42,10 +42,10 @@ class Duty:
     """
 
     def __init__(self, present: Part, boot_id: str, interrupted: int | None = None) -> None:
-        """Create the tracker for an instance whose current mode is `present`.
+        """Create the tracker for a program instance whose current mode is `present`.
 
-        If the instance was active before and did not stop cleanly, `interrupted` is the fencing number that it had
-        at that time.
+        If the instance's last run as the active instance did not stop cleanly, `interrupted` is the fencing number
+        of that run.
         """
         self.present = present
         self.grant: Grant | None = Grant(Mode.STOPPED)
@@ -57,8 +57,8 @@ class Duty:
 
     @property
     def has_crashed(self) -> bool:
-        """Whether the program has crashed since the instance received its current fencing number, and has not been
-        restarted.
+        """Whether the program crashed as the active instance and has not been restarted. A crash no longer counts
+        once the instance has received a new fencing number.
         """
         return self.grant is not None and self._crashed == self.grant.fence
 
@@ -92,8 +92,8 @@ class Duty:
     def wanted(self, now_s: float, stop_s: float, *, has_rivals: bool) -> Part:
         """Return whether the instance should now be active, a standby or stopped.
 
-        `stop_s` is the time that the program may take to stop. `has_rivals` says whether another instance could be
-        active, in which case this instance does not start without an instruction from the server agent.
+        `stop_s` is the time that the program may take to stop. If `has_rivals` is set, another instance could be
+        active, so this instance starts only when the server agent tells it to.
         """
         grant = self.grant
         if grant is None:

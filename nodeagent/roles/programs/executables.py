@@ -19,8 +19,8 @@ DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
 class Planned(msgspec.Struct, frozen=True):
-    """A file from the role's `files` parameter that a command may execute. The file may not have been written to
-    disk yet.
+    """A file from the role's `files` parameter, described so that a command that executes the file can be checked
+    before the file is written to disk.
     """
 
     executable: bool
@@ -46,14 +46,19 @@ def check(
             raise role.RoleRefusedError("command_missing", detail)
         return
     path = directory / word
-    own = planned.get(path)
-    if own is None and not os.path.isfile(path):  # noqa: PTH113 false, not an error, below a closed directory
+    planned_file = planned.get(path)
+    if planned_file is None and not os.path.isfile(path):  # noqa: PTH113 false, not an error, below a closed directory
         raise role.RoleRefusedError("command_missing", f"the command {path} does not exist")
     if not _is_executable(path, planned):
-        hint = '; give the file a mode such as "0700", or run the file with an interpreter' if own else ""
+        hint = (
+            '; give the file a mode such as "0700", or run the file with an interpreter'
+            if planned_file
+            else ""
+        )
         raise role.RoleRefusedError("command_not_executable", f"{word} is not executable{hint}")
     interpreters.check(
-        word, interpreters.begin(path) if own is None else own.content[: interpreters.LINE_BYTES]
+        word,
+        interpreters.begin(path) if planned_file is None else planned_file.content[: interpreters.LINE_BYTES],
     )
 
 

@@ -72,8 +72,8 @@ class ProcessTree:
         self._signalled, self._stop_began_at = set(), None
 
     async def clean_up(self) -> bool:
-        """Stop all remaining processes of the program. Return True if the main process exited on its own and left
-        other processes running, as a daemon does.
+        """Stop all remaining processes of the program. Return whether the program appears to have daemonized,
+        meaning that its main process exited on its own and left other processes running.
         """
         self._signalling.cancel()
         began_at = self._stop_began_at

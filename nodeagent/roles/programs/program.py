@@ -132,19 +132,20 @@ class Program:
         resource_limits.check(self.params)
 
     async def check_ports(self, *, taken: frozenset[int] = frozenset()) -> None:
-        """Check that the program could listen on its ports, except those in `taken`, which it already uses.
+        """Check that the program's ports are free. The ports in `taken` are skipped, because the program already
+        uses them.
 
         A busy port is retried briefly, because another role may release it in the same change. Raises
         `RoleRefusedError` with the code `address_missing` or `port_taken` if the check fails.
         """
-        until = anyio.current_time() + PORT_FREE_S
+        deadline = anyio.current_time() + PORT_FREE_S
         for port in frozenset(process_params.ports(self.params)) - taken:
             while True:
                 try:
                     _check_port(self.context.address, port)
                     break
                 except role.RoleRefusedError as refused:
-                    if refused.code != "port_taken" or anyio.current_time() >= until:
+                    if refused.code != "port_taken" or anyio.current_time() >= deadline:
                         raise
                 await anyio.sleep(PORT_PAUSE_S)
 

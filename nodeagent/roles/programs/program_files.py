@@ -48,8 +48,8 @@ class Files:
         self._aside = state / "files" / f"{role}.aside"
 
     def stage(self, wanted: Wanted) -> None:
-        """Write each changed file next to its old version. Raises `OSError` after removing the files that it has
-        written.
+        """Write the new version of each changed file next to the old version. If a write fails, remove the new
+        versions again and raise `OSError`.
         """
         self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         record = msgspec.json.encode(
@@ -99,13 +99,13 @@ class Files:
         is next to the real files directory, and `fill` writes the files into it.
         """
         self.directory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        place = pathlib.Path(
+        directory = pathlib.Path(
             tempfile.mkdtemp(prefix=f".{self.directory.name}.trial-", dir=self.directory.parent)
         )
         try:
-            yield place
+            yield directory
         finally:
-            shutil.rmtree(place, ignore_errors=True)
+            shutil.rmtree(directory, ignore_errors=True)
 
     def fill(self, place: pathlib.Path, wanted: Wanted) -> None:
         """Write the program's new files to the temporary directory `place`, and add links to the files that the
@@ -134,11 +134,11 @@ class Files:
             return {}
 
     def _clear(self, path: pathlib.Path, written: str | None, *, leaves: bool) -> None:
-        """Remove the existing file at `path` so that it can be replaced.
+        """Make way for a new file at `path`, without destroying a file that Tiercast did not write.
 
-        If the file's digest equals `written`, Tiercast wrote the file, and the file is deleted. Any other file is
-        moved aside. If `leaves` is set, the existing file also stays at `path`, so that the caller can replace it
-        atomically.
+        `written` is the digest of what Tiercast last wrote at `path`. A file with that digest is deleted, and any
+        other file is moved to a backup directory. If `leaves` is set, the file also stays at `path`, so that the
+        caller can replace it atomically.
         """
         if not os.path.lexists(path) or (path.is_dir() and not path.is_symlink()):
             return

@@ -112,8 +112,8 @@ Input = (
 
 
 class Probe(msgspec.Struct, frozen=True):
-    """An output that tells the caller to run the program's readiness probe or health probe repeatedly, for as long
-    as the state machine's epoch equals `epoch`.
+    """An output that tells the caller to run the program's readiness probe or health probe repeatedly. The caller
+    stops when `Machine.epoch` no longer equals `epoch`, for example because the program has exited or reloaded.
     """
 
     epoch: int
@@ -135,7 +135,7 @@ class Machine:
         self.phase = Phase.DOWN
         self.epoch = 0
         self.process: effects.ProcessId | None = None
-        """The process of the current run, unless the phase is `DOWN`."""
+        """The program's current process, or None in the phase `DOWN`."""
         self._report = STARTING
         self._entered_at = 0.0
         self._failures = 0
@@ -267,8 +267,8 @@ class Machine:
         return (Restart(),)
 
     def _enter(self, phase: Phase, report: role.Report, now: float) -> tuple[Output, ...]:
-        """Switch to `phase`, and return the request for the probe to run in that phase, if there is one. The epoch
-        is incremented, so the results of earlier probes are ignored.
+        """Switch to `phase`, and return a `Probe` output if that phase needs a probe. From now on, the results of
+        probes that began earlier are ignored.
         """
         self.phase, self._report, self._entered_at, self._failures = phase, report, now, 0
         self.epoch += 1

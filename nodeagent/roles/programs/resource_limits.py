@@ -24,7 +24,7 @@ def check(params: process_params.ProcessParams) -> None:
     ):
         lowest = min(current_nice, NICE_CEILING - resource.getrlimit(resource.RLIMIT_NICE)[0])
         raise _unavailable(
-            f"nice is {params.nice}, but the lowest value that this server may set is {lowest}; "
+            f"the parameter nice is {params.nice}, but the lowest value that this server may set is {lowest}; "
             "raise nice, or give the server agent CAP_SYS_NICE"
         )
     open_files, data = params.limits.open_files or 0, data_bytes(params.limits)
@@ -43,8 +43,8 @@ def check(params: process_params.ProcessParams) -> None:
 
 
 def data_bytes(limits: process_params.Limits) -> int:
-    """Return the memory limit to set on each of the program's processes with `RLIMIT_DATA`. That limit is the
-    fallback for servers on which a cgroup cannot limit the program's memory. Return 0 if no such limit is needed.
+    """Return the `RLIMIT_DATA` value for each of the program's processes, or 0 if none is needed. `RLIMIT_DATA`
+    enforces the memory limit on servers that cannot enforce it with a cgroup.
     """
     memory = process_params.size_bytes(limits.memory)
     return memory if memory is not None and control_group.obstacle("memory") else 0

@@ -1,8 +1,8 @@
 """Keeps a program's files in memory-backed storage if they contain secrets, and on disk otherwise.
 
-Each secret is a file in memory. Each of the program's `files` that contains the value of a secret is in memory
-too, and `{files}` has a symbolic link to it. The files in memory and on disk are staged and swapped together, so
-a rotation is checked, reloaded and reverted like any other change.
+Each secret is stored as a file in memory. An entry of the `files` parameter that contains the value of a secret is
+stored in memory too, and the program's `{files}` directory has a symbolic link to it. The files in memory and on
+disk are replaced together, so the rotation of a secret is checked, reloaded and reverted like any other change.
 """
 
 import contextlib
