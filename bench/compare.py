@@ -39,17 +39,17 @@ def compare(saved_file: BinaryIO, new: BinaryIO, margin: float) -> int:
         sys.stderr.write(
             f"the results are from different machines: {_describe_machine(before)}; {_describe_machine(after)}\n"
         )
-    previous, now = _by_key(before), _by_key(after)
-    shared = [key for key in previous if key in now]
+    previous, current = _by_key(before), _by_key(after)
+    shared = [key for key in previous if key in current]
     if not shared:
         raise errors.UsageError(
-            f"the files have no figures in common ({len(now)} new, {len(previous)} saved)",
+            f"the files have no figures in common ({len(current)} new, {len(previous)} saved)",
             hint="run the benchmark with the same options as for the saved result",
         )
-    judged = [_compare_figure(previous[key], now[key], margin) for key in shared]
-    print("\n".join(printing.table(HEAD, judged)))
-    worse = sum(row[-1] == "worse" for row in judged)
-    sys.stderr.write(f"{worse} of {len(judged)} figures worse by more than {margin:.0%}\n")
+    comparisons = [_compare_figure(previous[key], current[key], margin) for key in shared]
+    print("\n".join(printing.table(HEAD, comparisons)))
+    worse = sum(row[-1] == "worse" for row in comparisons)
+    sys.stderr.write(f"{worse} of {len(comparisons)} figures worse by more than {margin:.0%}\n")
     return WORSE if worse else 0
 
 

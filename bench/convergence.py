@@ -122,5 +122,5 @@ def _converged_ms(text: str) -> float:
     data: dict[str, Any] = json.loads(text)
     after = data.get("rollout", {}).get("converged_after_ms")
     if after is None:
-        raise observe.UnseenError(f"status did not report a convergence time: {text[:200]!r}")
+        raise observe.UnseenError(f"`tiercast status` did not report a convergence time: {text[:200]!r}")
     return float(after)

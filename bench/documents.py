@@ -135,8 +135,9 @@ def _operations(before: model.Document, path: pathlib.Path) -> Mapping[str, _Act
 
 
 def _of_source(servers: int, folder: pathlib.Path) -> Mapping[str, _Act]:
-    """Return functions that measure a document with site templates: validating its source, validating the flat
-    document that it compiles to, and planning new addresses for all branches.
+    """Return the measurements for a document that uses site templates, as functions keyed by name. They time the
+    validation of the source, the validation of the compiled document, and the plan that gives all branches new
+    addresses.
     """
     known, text = role_types.load(), chain_document.text(servers).encode()
     result = reading.check([reading.Source("chain.yaml", text)], known)
@@ -165,7 +166,9 @@ def _steps(before: model.Document, after: model.Document, known: role.Catalogue)
 
 
 def _with_moved(document: model.Document) -> model.Document:
-    """Return the document with the relays of `MOVED` sites on other servers. That change needs a migration."""
+    """Return a copy of the document in which the first `MOVED` sites run their relay on another server. Applying
+    such a change requires a migration.
+    """
     structure = {site: dict(servers) for site, servers in document.structure.items()}
     for servers in list(structure.values())[:MOVED]:
         name, home = next(

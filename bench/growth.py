@@ -133,23 +133,23 @@ def growth(  # noqa: PLR0913 one for each option
             "there is nothing to measure, because all three series are set to `none`",
             hint="pass values for --servers, --sites or --document-sizes",
         )
-    wishes = [_run_parameters(item, both=item in small, asked=options) for item in points]
+    runs = [_run_parameters(item, both=item in small, asked=options) for item in points]
     report.check((page, picture))
-    for parameters in wishes:
+    for parameters in runs:
         command.check(parameters, (tiercast_system.Tiercast(),))
     reporter = showing.Showing(
-        form, wishes[0].directory, wanted=sum(len(item.changes) * item.revisions for item in wishes),
+        form, runs[0].directory, wanted=sum(len(item.changes) * item.revisions for item in runs),
         pages=(page, picture), tables=report.show_growth,
     )  # fmt: skip
-    return showing.run(reporter, _measure(wishes))
+    return showing.run(reporter, _measure(runs))
 
 
-def _run_parameters(point: Point, *, both: bool, asked: dict[str, object]) -> run.ChangeRequest:
+def _run_parameters(point: Point, *, both: bool, asked: dict[str, object]) -> run.RunParameters:
     """Return the parameters of the run for one point. Raises `UsageError` if a site would have no server."""
     command.check_sites(point.servers, point.sites)
     revisions, directory = asked["revisions"], asked["directory"]
     assert isinstance(revisions, int)
-    return run.ChangeRequest(
+    return run.RunParameters(
         sites=point.sites,
         agents=point.servers,
         document_bytes=point.document_bytes,
@@ -164,20 +164,20 @@ def _run_parameters(point: Point, *, both: bool, asked: dict[str, object]) -> ru
 
 
 async def _measure(
-    wishes: Sequence[run.ChangeRequest],
+    runs: Sequence[run.RunParameters],
 ) -> AsyncGenerator[results.Result | results.Missing, None]:
     """Run the propagation benchmark once for each set of parameters, and yield the results."""
-    for number, parameters in enumerate(wishes, 1):
+    for number, parameters in enumerate(runs, 1):
         size = results.size(parameters.document_bytes)
         place = (
-            f"point {number} of {len(wishes)}: {parameters.agents} servers, {parameters.sites} sites, {size}"
+            f"point {number} of {len(runs)}: {parameters.agents} servers, {parameters.sites} sites, {size}"
         )
 
         def tell(text: str, place: str = place) -> None:
             showing.progress(f"{place}: {text}")
 
         try:
-            async for missing in run.run(parameters, (tiercast_system.Tiercast(),), tell):
-                yield missing
+            async for result in run.run(parameters, (tiercast_system.Tiercast(),), tell):
+                yield result
         except programs.FailedError as problem:
             raise programs.FailedError(f"{place}: {problem.message}", hint=problem.hint) from problem

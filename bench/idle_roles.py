@@ -126,7 +126,9 @@ def _change(world: cluster.World, count: int, word: str, *, hot: bool, one_node:
     until = time.monotonic() + ANSWERS_S
     while seen.read_text(encoding="utf-8") != word:
         if time.monotonic() > until:
-            raise observe.UnseenError(f"the program did not receive the parameter {word}")
+            raise observe.UnseenError(
+                f"the test program did not receive the new parameter value {word} within {ANSWERS_S} s"
+            )
         time.sleep(0.001)
     history = json.loads(world.run("history", "-o", "json").out)
     newest = max(item["issued"] for item in history["revisions"])

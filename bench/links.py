@@ -152,8 +152,8 @@ async def _idle(tree: Tree, seconds: float) -> AsyncGenerator[measures.Measure, 
 def _idle_figures(
     used: Sequence[running_system.Process], flow: running_system.Flow, hours: float
 ) -> Mapping[str, float]:
-    """Return the traffic and CPU time of an idle connection per hour. `hours` is the duration of the measurement
-    multiplied by the number of servers.
+    """Return the hourly traffic and CPU time of one idle connection. `hours` is the total connection time, which is
+    the duration of the measurement multiplied by the number of servers.
     """
     return {
         "bytes_down_per_child_and_hour": flow.bytes_down / hours,
@@ -189,8 +189,8 @@ class Return(msgspec.Struct, frozen=True):
     """The relay's own report of the delays of its event loop and of its memory."""
 
     def after(self, share: float) -> float:
-        """Return the milliseconds from when the relay began to listen until this share of all servers had
-        reconnected.
+        """Return how many milliseconds it took until the fraction `share` of the servers had reconnected, counted
+        from when the relay began to listen.
         """
         ranked = sorted(self.ups)
         return (ranked[min(len(ranked) - 1, int(len(ranked) * share))] - self.listening) * 1000

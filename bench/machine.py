@@ -38,7 +38,7 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     day: str = ""
     """The date of the run in UTC."""
     versions: dict[str, str]
-    """The versions of the other installed programs."""
+    """The versions of the installed third-party programs that the benchmarks use, such as etcd."""
 
 
 def described(directory: pathlib.Path | None) -> Machine:

@@ -19,9 +19,9 @@ class Saved(msgspec.Struct, frozen=True, kw_only=True):
     missing: Sequence[results.Missing] = ()
     figures: Sequence[measures.Measure] = ()
     partial: Sequence[str] = ()
-    """For every incomplete run, how far it got."""
+    """One message for each incomplete run, which says how far the run got."""
     where: machine.Machine | None = None
-    """The first machine in the files."""
+    """The machine on which the results were measured. If the files describe several machines, this is the first."""
 
 
 def read(paths: Iterable[pathlib.Path]) -> Saved:

@@ -185,7 +185,9 @@ async def _deliver(
 
 
 def _revision_bytes(ctx: context.RequestContext, before: bytes) -> int:
-    """Return the size of the signed objects and of the document's delta, which each site receives once."""
+    """Return the bytes that each site receives for the active revision: the signed objects, and the delta from the
+    previous document `before`.
+    """
     content = ctx.state.content
     assert content.target is not None
     assert content.record is not None

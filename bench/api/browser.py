@@ -82,8 +82,8 @@ def _find_chromium() -> str:
 async def _chromium() -> AsyncIterator[Any]:
     """Start the installed browser, and close it when the context exits."""
     driver = importlib.import_module("playwright.async_api")  # only this command needs it
-    async with driver.async_playwright() as player:
-        browser = await player.chromium.launch(executable_path=_find_chromium(), args=["--no-sandbox"])
+    async with driver.async_playwright() as playwright:
+        browser = await playwright.chromium.launch(executable_path=_find_chromium(), args=["--no-sandbox"])
         try:
             yield browser
         finally:
@@ -97,18 +97,18 @@ async def _measure(servers: int, sites: int, changes: int, runs: int) -> dict[st
             async with session.post("/session/link") as response:
                 assert response.status == 201, await response.text()
                 code = (await response.json())["code"]
-            place = str(session._base_url)  # noqa: SLF001 aiohttp has no other way to say it
+            base_url = str(session._base_url)  # noqa: SLF001 aiohttp has no other way to say it
             page = await (await browser.new_context()).new_page()
             received = await _record_response_sizes(page)
-            await page.goto(f"{place}#login={code}")
+            await page.goto(f"{base_url}#login={code}")
             await page.get_by_role("navigation").wait_for()
             loaded = sum(received)
             first, whole = [], []
             for _ in range(runs):
-                await page.goto(f"{place}#/history")
+                await page.goto(f"{base_url}#/history")
                 await page.get_by_role("heading", name="History").wait_for()
                 begun = time.perf_counter()
-                await page.goto(f"{place}#/servers")
+                await page.goto(f"{base_url}#/servers")
                 await page.locator("tbody tr").first.wait_for()
                 first.append((time.perf_counter() - begun) * 1000)
                 await page.get_by_text(f"{servers:,} servers", exact=True).wait_for()
@@ -116,7 +116,7 @@ async def _measure(servers: int, sites: int, changes: int, runs: int) -> dict[st
             elements = await page.evaluate("document.querySelectorAll('*').length")
             quiet = await page.evaluate(FRAMES, 2)
             busy = await _while_changing(system, page, changes)
-            typed = await _typing(page, place)
+            typed = await _typing(page, base_url)
     return {
         "first_data_ms": statistics.median(first),
         "all_servers_ms": statistics.median(whole),
@@ -138,9 +138,9 @@ async def _record_response_sizes(page: Any) -> list[int]:  # noqa: ANN401 playwr
     return received
 
 
-async def _typing(page: Any, place: str) -> float:  # noqa: ANN401 as above
+async def _typing(page: Any, base_url: str) -> float:  # noqa: ANN401 as above
     """Measure the time from a key press in the editor until the frame that shows the character."""
-    await page.goto(f"{place}/#/change")
+    await page.goto(f"{base_url}/#/change")
     text = page.get_by_label("Text of")
     await text.click()
     times = []

@@ -165,11 +165,11 @@ async def _post(
 
 
 async def _status(system: stand.Stand, servers: int, runs: int) -> list[Row]:
-    rolled, lagging_request = base.Status(), base.Status(not_converged=True)
+    summary_request, lagging_request = base.Status(), base.Status(not_converged=True)
     rows = []
     for word, linked in (("everyone away", False), ("everyone ready", True)):
         system.everyone(linked=linked)
-        for label, request in (("status", rolled), ("status, who is not there", lagging_request)):
+        for label, request in (("status", summary_request), ("status, who is not there", lagging_request)):
             ask = functools.partial(system.ask, Verb.STATUS, request)
             rows.append(await _timed(f"{label}: {servers} servers, {word}", runs, ask, "at the coordinator"))
     state = views.State()

@@ -110,35 +110,35 @@ class Stand:
         """Simulate a site relay reporting all servers as connected and ready or, if `linked` is false, as
         disconnected.
         """
-        picture, content = self.served.ctx.master.convergence, self.served.ctx.state.content
+        tracker, content = self.served.ctx.master.convergence, self.served.ctx.state.content
         self._epochs += 1
         epoch = names.Epoch(1, self._epochs)
         ack = messages.AckState(
             content.version, content.digest, messages.Level.READY, messages.Outcome.OK, epoch
         )
         self._ready = linked
-        rows = [messages.Row(server_id, linked, ack) for server_id in picture.asked]
-        picture.rows(LINK, True, rows, CLOCK.monotonic())
+        rows = [messages.Row(server_id, linked, ack) for server_id in tracker.asked]
+        tracker.rows(LINK, True, rows, CLOCK.monotonic())
         self.served.ctx.notifier.notify()
 
     def one_changes(self) -> None:
         """Simulate a report from one server that switches its state between applied and ready."""
-        picture, content = self.served.ctx.master.convergence, self.served.ctx.state.content
+        tracker, content = self.served.ctx.master.convergence, self.served.ctx.state.content
         self._epochs += 1
         self._ready = not self._ready
         level = messages.Level.READY if self._ready else messages.Level.APPLIED
         ack = messages.AckState(
             content.version, content.digest, level, messages.Outcome.OK, names.Epoch(1, self._epochs)
         )
-        picture.row(LINK, messages.Row(next(iter(picture.asked)), True, ack), CLOCK.monotonic())
+        tracker.row(LINK, messages.Row(next(iter(tracker.asked)), True, ack), CLOCK.monotonic())
         self.served.ctx.notifier.notify()
 
     def some_change(self, count: int) -> None:
         """Simulate reports from `count` servers, each of which switches between the states applied and ready.
         Successive calls cycle through all servers.
         """
-        picture, content = self.served.ctx.master.convergence, self.served.ctx.state.content
-        servers = tuple(picture.asked)
+        tracker, content = self.served.ctx.master.convergence, self.served.ctx.state.content
+        servers = tuple(tracker.asked)
         self._epochs += 1
         epoch = names.Epoch(1, self._epochs)
         rows = []
@@ -147,7 +147,7 @@ class Stand:
             ack = messages.AckState(content.version, content.digest, level, messages.Outcome.OK, epoch)
             rows.append(messages.Row(servers[at % len(servers)], True, ack))
         self._next += count
-        picture.rows(LINK, False, rows, CLOCK.monotonic())
+        tracker.rows(LINK, False, rows, CLOCK.monotonic())
         self.served.ctx.notifier.notify()
 
     async def ask(self, verb: base.Verb, request: msgspec.Struct) -> bytes:

@@ -49,7 +49,10 @@ def artifacts(
     Without --update and --wheels, the update is a small edit of Tiercast's own code.
     """
     if is_live and not branch.is_possible():
-        raise errors.UsageError("--live needs root and the programs ip and tc", hint="leave out --live")
+        raise errors.UsageError(
+            "--live requires root privileges and the commands `ip` and `tc`",
+            hint="run as root with iproute2 installed, or omit --live",
+        )
     if shutil.which("rsync") is None:
         click.echo("rsync is not installed, so there is no comparison with it", err=True)
     updates = [(f"{old.name} to {new.name}", old, new) for old, new in own]

@@ -23,7 +23,7 @@ WHEELS = (
 _RSYNC_TOTAL = re.compile(r"Total bytes (?:sent|received): ([0-9]+)")
 
 Update = tuple[str, pathlib.Path, pathlib.Path]
-"""A name, and the folders or archives of the old and the new version."""
+"""An application update to measure: its name, and the folder or archive of the old and of the new version."""
 
 
 def wheels(cache: pathlib.Path) -> Iterator[Update]:

@@ -10,7 +10,7 @@ PLACES = {
     f"{site}-a": addresses.Place(f"{site}-a", site, place.address)
     for site, place in zip(_SITES, addresses.PLACES.values(), strict=True)
 }
-"""One server per site, on the addresses of the ordinary demo, which the preflight check covers."""
+"""The servers, one per site. They reuse the ordinary demo's addresses, so the same preflight check applies."""
 HEAD_OFFICE, *BRANCHES = PLACES.values()
 OFFLINE = BRANCHES[-1]
 

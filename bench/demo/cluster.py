@@ -58,7 +58,7 @@ class World:
         self.context_file = self.root / "contexts.yaml"
         self.shells: dict[str, subprocess.Popen[bytes]] = {}
         self.beside: list[subprocess.Popen[bytes]] = []
-        """The processes that run in addition to the servers."""
+        """The helper programs, such as etcd, that run alongside the servers."""
         self.inside: dict[str, Sequence[str]] = {}
         """The command prefix that starts each server in its own network namespace, by name. The prefix under `""`
         applies to the CLI.

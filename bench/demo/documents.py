@@ -127,10 +127,10 @@ CORRECTED = Edition(
 def edited(text: str, edits: Sequence[Edit]) -> str:
     """Return the text with all edits applied. Raises `UsageError` if a passage does not occur exactly once."""
     for edit in edits:
-        result = text.count(edit.old)
-        if result != 1:
+        count = text.count(edit.old)
+        if count != 1:
             raise errors.UsageError(
-                f"the demo cannot edit the example: {edit.old.strip()!r} occurs {result} times",
+                f"the demo cannot edit the example: {edit.old.strip()!r} occurs {count} times",
                 hint="reinstall Tiercast",
             )
         text = text.replace(edit.old, edit.new)
@@ -138,6 +138,6 @@ def edited(text: str, edits: Sequence[Edit]) -> str:
 
 
 def differing(old: str, new: str) -> list[str]:
-    """Return the lines that differ, marked + and -."""
+    """Return the lines that differ between two documents. Added lines start with `+`, and removed lines with `-`."""
     lines = difflib.unified_diff(old.splitlines(), new.splitlines(), n=0, lineterm="")
     return [line for line in lines if line[0] in "+-" and not line.startswith(("+++", "---"))]

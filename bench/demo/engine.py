@@ -62,14 +62,14 @@ def start(world: demo_cluster.World, kind: Kind) -> None:
     if not members:
         return
     cluster = ",".join(f"{name}=http://{host}:{PEER_PORT}" for name, host in members)
-    result = shutil.which("etcd")
-    assert result is not None, "the preflight check has found etcd"
+    binary = shutil.which("etcd")
+    assert binary is not None, "the preflight check has found etcd"
     for name, host in members:
         client, peer = f"http://{host}:{CLIENT_PORT}", f"http://{host}:{PEER_PORT}"
         world.launch(
             name,
             [
-                result, "--name", name, "--data-dir", str(world.directory(name)), "--log-level", "warn",
+                binary, "--name", name, "--data-dir", str(world.directory(name)), "--log-level", "warn",
                 "--listen-client-urls", client, "--advertise-client-urls", client,
                 "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
                 "--initial-cluster", cluster, "--initial-cluster-token", str(world.root),

@@ -46,8 +46,8 @@ def example(name: str | None) -> None:
     files = example_files()
     if name is None:
         width = max(map(len, files))
-        for known, listed in files.items():
-            click.echo(f"{known.ljust(width)}  {_summary(listed)}")
+        for file_name, path in files.items():
+            click.echo(f"{file_name.ljust(width)}  {_summary(path)}")
         return
     file = files.get(name.removesuffix(".yaml").removesuffix(".json"))
     if file is None:

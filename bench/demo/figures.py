@@ -52,9 +52,7 @@ def _converged_ms(position: story.Story) -> list[int]:
         closing = story.converged(position.world.run(*position.apply_words(edition, "all")))
         took = _CONVERGED.search(closing)
         if took is None:
-            raise observe.UnseenError(
-                f"expected a duration in the last line of apply, but it was {closing!r}"
-            )
+            raise observe.UnseenError(f"the last line of `tiercast apply` contains no duration: {closing!r}")
         result.append(int(took[1]))
         greeting = new
     return result

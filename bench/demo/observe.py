@@ -89,9 +89,9 @@ def holders(endpoints: Iterable[Endpoint]) -> dict[Endpoint, Process]:
         for inode in _sockets(stat.pid):
             if inode in wanted:
                 # a fork shares its parent's sockets; the older process holds the port
-                oldest, now = result.get(wanted[inode]), Process(stat.pid, stat.start_ticks)
-                if oldest is None or now.start_ticks < oldest.start_ticks:
-                    result[wanted[inode]] = now
+                oldest, process = result.get(wanted[inode]), Process(stat.pid, stat.start_ticks)
+                if oldest is None or process.start_ticks < oldest.start_ticks:
+                    result[wanted[inode]] = process
     return result
 
 

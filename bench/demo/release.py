@@ -47,7 +47,7 @@ def ship(position: story.Story, first_revision: int) -> None:
             answers = {observe.line(addresses.PLACES[name].address, shop.PORT) for name in SERVERS}
             if answers != {version}:
                 raise observe.UnseenError(
-                    f"the shops should run version {version}, but responded with {answers}"
+                    f"the sample application should run version {version} on both servers, but reported {answers}"
                 )
             received = units.written_size(_received_by_relay(position, f"shop/{version}"))
             position.show.seen(

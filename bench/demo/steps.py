@@ -39,8 +39,8 @@ def join(position: story.Story) -> None:
     with position.show.step(
         f"join five more servers, {' '.join(OTHERS)}: `token create`, `server join`, `server run`"
     ):
-        asking = [(name, _start_join(position, name)) for name in OTHERS]
-        for name, (running, words, begun) in asking:
+        joins = [(name, _start_join(position, name)) for name in OTHERS]
+        for name, (running, words, begun) in joins:
             story.good(position.world.ended(running, words, begun))
             position.world.start(name)
         position.until(lambda: _parked(position) == OTHERS, "all five servers are connected and unassigned")
@@ -182,7 +182,9 @@ def come_back(position: story.Story) -> None:
         took_s = time.monotonic() - back
         text = ", then ".join(repr(line) for line in watched.seen)
         if any(f"revision {missed}" in str(line) for line in watched.seen):
-            raise UnseenError(f"north should have caught up in one step, but greetn1 served {text}")
+            raise UnseenError(
+                f"the site north should have skipped revision {missed}, but its role greetn1 served {text}"
+            )
         before = position.see(edition)
         position.kept({role: process for role, process in before.items() if role in position.processes})
         position.held()
@@ -207,11 +209,11 @@ def stop(position: story.Story) -> None:
     with position.show.step(
         "run `server stop` on all six servers: the worker processes stop first, then the server agents"
     ):
-        request = [
+        commands = [
             ("server", "stop", "--dir", str(position.world.directory(name))) for name in addresses.PLACES
         ]
         begun = time.monotonic()
-        for running, words in [(position.world.begin(*words), words) for words in request]:
+        for running, words in [(position.world.begin(*words), words) for words in commands]:
             story.good(position.world.ended(running, words, begun))
         statuses = position.world.ends()
         position.world.end_beside()

@@ -35,7 +35,7 @@ class Story:
         checked after every step.
         """
         self.closing = ""
-        """The closing line of the last rollout."""
+        """The last output line of the `tiercast apply` during which the site north caught up."""
         self._text = addresses.document().read_text(encoding="utf-8")
 
     # --- the document ---------------------------------------------------------------------------------------------
@@ -61,9 +61,10 @@ class Story:
     # --- processes -------------------------------------------------------------------------------------------------
 
     def see(self, edition: documents.Edition, *, central: bool = False) -> dict[str, observe.Process]:
-        """Check that every program serves the output that `edition` expects, and record the programs' processes.
-        Return the processes from the previous check. If `central` is set, skip the site north. Raises `UnseenError`
-        if an output is wrong.
+        """Check that every program serves the output that the revision `edition` specifies. Raises `UnseenError` if
+        an output is wrong. If `central` is set, the programs of the site north are skipped.
+
+        The method records the process of each role, and returns the processes that the previous call recorded.
         """
         before = self.processes
         programs = {r: p for r, p in edition.programs.items() if not (central and is_north(p))}
@@ -72,7 +73,7 @@ class Story:
         return before
 
     def kept(self, before: dict[str, observe.Process]) -> None:
-        """Raise `UnseenError` if one of these roles has restarted."""
+        """Raise `UnseenError` if a role has restarted. `before` maps each role to check to its earlier process."""
         for role, process in before.items():
             now = self.processes[role]
             if now != process:
@@ -125,7 +126,7 @@ def good(ran: cluster.Ran) -> cluster.Ran:
 def converged(ran: cluster.Ran) -> str:
     """Return the closing line of an apply. Raises `UnseenError` unless the apply converged on all servers."""
     if not good(ran).last.startswith("converged: "):
-        raise UnseenError(f"expected `converged` in the last line, but it was {ran.last!r}")
+        raise UnseenError(f"`tiercast apply` did not report convergence; its last line was {ran.last!r}")
     return ran.last
 
 

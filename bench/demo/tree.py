@@ -16,7 +16,7 @@ from bench.demo import addresses, cluster, observe, story
 
 
 class Moment(msgspec.Struct, frozen=True):
-    """One logged event."""
+    """An event from a process's log, with its time."""
 
     wall_s: float
     event: str

@@ -59,7 +59,7 @@ class Cluster(Protocol):
     endpoints: Mapping[str, etcd_client.Endpoint]
 
     def pids(self, member: str) -> list[int]:
-        """Return all processes of a member's machine."""
+        """Return the ids of all processes that would stop if the member's machine failed."""
         ...
 
     async def restart(self, member: str) -> None:

@@ -33,17 +33,17 @@ async def measure(watchers: int, changes: int) -> list[measures.Measure]:
     """Measure the memory, the CPU time per change, and the time until all watchers have received a change."""
     with tempfile.TemporaryDirectory(prefix="tiercast-bench-") as directory:
         path = str(pathlib.Path(directory) / "view.sock")
-        served = await asyncio.create_subprocess_exec(
+        server = await asyncio.create_subprocess_exec(
             sys.executable, "-P", "-m", "bench.kv.local", path, stdin=asyncio.subprocess.PIPE
         )
         try:
             async with asyncio.timeout(TOLD_S):
                 while not await _listens(path):  # noqa: ASYNC110 another process does
                     await asyncio.sleep(0.01)
-            return await _measure_watchers(served, path, watchers, changes)
+            return await _measure_watchers(server, path, watchers, changes)
         finally:
-            served.kill()
-            await served.wait()
+            server.kill()
+            await server.wait()
 
 
 async def _listens(path: str) -> bool:
@@ -59,10 +59,10 @@ async def _listens(path: str) -> bool:
 
 
 async def _measure_watchers(
-    served: asyncio.subprocess.Process, path: str, watchers: int, changes: int
+    server: asyncio.subprocess.Process, path: str, watchers: int, changes: int
 ) -> list[measures.Measure]:
-    pids, used = [served.pid], load.Used([served.pid])
-    alone = load.rss_bytes(pids)
+    pids, used = [server.pid], load.Used([server.pid])
+    idle_rss_bytes = load.rss_bytes(pids)
     links = []
     for _ in range(watchers):
         reader, writer = await asyncio.open_unix_connection(path)
@@ -70,18 +70,18 @@ async def _measure_watchers(
         await reader.readline()
         links.append((reader, writer))
     with_all = load.rss_bytes(pids)
-    assert served.stdin is not None
-    lines, before = [], load.cpu_s(pids)
+    assert server.stdin is not None
+    durations_s, before = [], load.cpu_s(pids)
     for _ in range(changes):
         began = time.monotonic()
-        served.stdin.write(b"\n")
+        server.stdin.write(b"\n")
         async with asyncio.timeout(TOLD_S):
             await asyncio.gather(*(reader.readline() for reader, _writer in links))
-        lines.append(time.monotonic() - began)
+        durations_s.append(time.monotonic() - began)
     figures = {
-        "all_told_ms": sorted(lines)[len(lines) // 2] * 1000,
+        "all_told_ms": sorted(durations_s)[len(durations_s) // 2] * 1000,
         "server_cpu_ms_per_change": (load.cpu_s(pids) - before) * 1000 / changes,
-        "rss_bytes_per_watcher": (with_all - alone) / watchers,
+        "rss_bytes_per_watcher": (with_all - idle_rss_bytes) / watchers,
     }
     foreign = used.foreign()
     for _reader, writer in links:

@@ -36,7 +36,7 @@ WRITERS = 64
 CONNECTING = 32  # at a time
 
 Watcher = Callable[[asyncio.Event], Coroutine[Any, Any, None]]
-"""Watches until it is cancelled, and sets the event once it is connected."""
+"""A coroutine function that watches a key until it is cancelled. It sets the given event once it is connected."""
 
 
 def _document(relays: Sequence[addresses.Place]) -> bytes:
@@ -194,7 +194,9 @@ class _Tree:
             return await self._measure(f"one key to {count} local watchers", KEY, count, changes)
 
     async def among(self, count: int, changes: int) -> list[measures.Measure]:
-        """Measure a change of one key when its site has `count` keys."""
+        """Measure how quickly a change to one key reaches a watcher if `count` keys are published to the watcher's
+        site.
+        """
         known = contexts.read(self._world.context_file)
         context, ca = known.contexts[known.current], self._world.directory("c1") / "identity" / "ca.pem"
         client = aio.Client(tiercast.Client(servers=context.servers, ca=ca, token=context.token))

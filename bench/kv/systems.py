@@ -36,7 +36,7 @@ PREFIX = "bench/"
 KV = "/api/admin/v1/kv"
 
 Told = Callable[[int], None]
-"""Called with the number of new events."""
+"""A callback that a watch calls with the number of events that it has just received."""
 
 DOCUMENT = f"""
 schema: tiercast/1
@@ -116,11 +116,11 @@ class Http:
     @classmethod
     @contextlib.asynccontextmanager
     async def made(cls, running: cluster.World) -> AsyncIterator["Http"]:
-        known = contexts.read(running.context_file)
-        used = known.contexts[known.current]
-        connector = aiohttp.TCPConnector(limit=0, ssl=tls.pinned_client_context(used.ca.encode()))
-        headers = {"Authorization": f"Bearer {used.token}"}
-        async with aiohttp.ClientSession(used.servers[0], connector=connector, headers=headers) as session:
+        saved_contexts = contexts.read(running.context_file)
+        context = saved_contexts.contexts[saved_contexts.current]
+        connector = aiohttp.TCPConnector(limit=0, ssl=tls.pinned_client_context(context.ca.encode()))
+        headers = {"Authorization": f"Bearer {context.token}"}
+        async with aiohttp.ClientSession(context.servers[0], connector=connector, headers=headers) as session:
             yield cls(running, session)
 
     def pids(self) -> list[int]:
@@ -204,7 +204,9 @@ def check_extra() -> None:
 
 
 def etcd_port(running: cluster.World, place: addresses.Place) -> "etcd_client.Endpoint":
-    """Return the etcd port of a coordinator, with the first server's certificate and the administrator's token."""
+    """Return the address of a coordinator's etcd API, together with the credentials for it: the certificate of the
+    server c1 and the administrator's token.
+    """
     from bench.kv import etcd_client  # noqa: PLC0415 it needs an extra
 
     known, identity = contexts.read(running.context_file), running.directory("c1") / "identity"

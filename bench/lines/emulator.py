@@ -43,7 +43,7 @@ class _Site:
         self.down = model.Direction(random.Random(f"down/{number}"))
         self.is_cut = False
         self.dialled_at = 0.0
-        """When the site's latest attempt to open a connection entered the line."""
+        """The time at which the site last sent a TCP SYN packet to open a connection."""
 
 
 class Emulator:
@@ -56,7 +56,7 @@ class Emulator:
         """The ports to which connections have been opened. A packet to such a port travels to the coordinator."""
         self._order = itertools.count()
         self.in_flight: list[tuple[float, int, bytes]] = []
-        """A heap of the packets, with their arrival times first."""
+        """The packets in transit, as a heap that is ordered by arrival time."""
 
     def take(self, packet: bytes, now: float) -> None:
         """Queue an IP packet on the emulated link of the site that it is addressed to. The packet is dropped if

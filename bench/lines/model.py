@@ -14,7 +14,7 @@ QUEUE_BYTES = 64 * 1024  # the buffer of a modem, which holds two seconds of tra
 FORM = "a round-trip time with an optional bandwidth and loss, such as 80ms or 600ms,256kbit,1%"
 ADDRESSES = "TIERCAST_BENCH_LINES"
 """The environment variable that lists the addresses at which a process reaches the coordinator's machine. Each
-address stands for the line of one site, and the process uses the addresses in turn.
+address stands for the link of one site, and the process uses the addresses in turn.
 """
 NETWORK = "198.18.0.0/24"  # reserved for benchmarks by RFC 2544
 _LONGEST_S = 2.0
@@ -45,7 +45,7 @@ def parse(text: str) -> Line:
     is invalid.
     """
     delay, *others = (part.strip() for part in text.split(","))
-    invalid = errors.UsageError(f"invalid --line value {text[:40]!r}", hint=f"write {FORM}")
+    invalid = errors.UsageError(f"invalid --line value {text[:40]!r}", hint=f"specify {FORM}")
     try:
         losses = [float(part[:-1]) / 100 for part in others if part.endswith("%")]
         bandwidths = [units.bytes_per_s(part) for part in others if not part.endswith("%")]
@@ -79,7 +79,7 @@ class Direction:
 
     def __init__(self, chance: random.Random) -> None:
         self.bytes = 0
-        """The number of bytes that have entered the line, including those that were lost."""
+        """The number of bytes that were sent over the emulated link, including those that were lost."""
         self._chance = chance
         self._free_at = 0.0
 

@@ -34,7 +34,7 @@ DAY_S = 24 * 3600
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """The parameters of a run."""
+    """The parameters of one run of `tiercast bench lines`."""
 
     sites: int
     servers: int
@@ -173,11 +173,11 @@ async def _measure(
 
 
 async def _idle(settings: Settings) -> list[measures.Measure]:
-    """Measure the idle traffic of two sites at the same time: one with the default heartbeat interval, and one with
-    the longest interval.
+    """Measure the idle traffic of two sites at the same time. One site has the default heartbeat interval, and the
+    other has the longest interval that is allowed.
 
-    The measurement lasts as long as the longest interval. It starts between two heartbeats, so that it includes
-    exactly one heartbeat of the slower site.
+    The measurement lasts for one such long interval. It starts between two heartbeats, so that it includes exactly
+    one heartbeat of the second site.
     """
     longest_s = site_heartbeat.LONGEST_S
     small = msgspec.structs.replace(settings, sites=2, servers=2)

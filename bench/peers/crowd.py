@@ -113,11 +113,11 @@ async def connect(protocol: asyncio.Protocol, port: int) -> None:
     is disabled.
     """
     loop = asyncio.get_running_loop()
-    plugged = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
-    plugged.setblocking(False)
-    plugged.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    await loop.sock_connect(plugged, (next(_ADDRESSES), port))
-    await loop.create_connection(lambda: protocol, sock=plugged)
+    sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
+    sock.setblocking(False)
+    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    await loop.sock_connect(sock, (next(_ADDRESSES), port))
+    await loop.create_connection(lambda: protocol, sock=sock)
 
 
 async def reached(make: Callable[[], Connecting], port: int) -> Connecting:

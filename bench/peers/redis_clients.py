@@ -46,7 +46,9 @@ class Reader(asyncio.Protocol):
         """Handle one response or push message."""
 
     def _value(self, position: int) -> tuple[object, int] | None:
-        """Return the value at this position, and the position after it, or None if it is incomplete."""
+        """Parse the RESP3 value at `position` in the receive buffer. Return the value and the position after it, or
+        None if the value has not arrived completely.
+        """
         end = self._buffer.find(b"\r\n", position)
         if end < 0:
             return None

@@ -107,11 +107,11 @@ class ZooKeeper:
             f"dataDir={order.directory / 'data'}\nclientPortAddress={crowd.HOST}\nclientPort={port}\n"
             "tickTime=2000\nmaxClientCnxns=0\nmaxSessionTimeout=120000\nadmin.enableServer=false\n"
         )
-        silent = order.directory / "logback.xml"
-        silent.write_text("<configuration/>\n")
+        log_config = order.directory / "logback.xml"
+        log_config.write_text("<configuration/>\n")
         argv = (
             "java", "-Xmx1g", "-cp", jars.classpath(), f"-Djute.maxbuffer={_JUTE_BYTES}",
-            f"-Dlogback.configurationFile={silent}", "-Dzookeeper.jmx.log4j.disable=true",
+            f"-Dlogback.configurationFile={log_config}", "-Dzookeeper.jmx.log4j.disable=true",
             "org.apache.zookeeper.server.quorum.QuorumPeerMain", str(settings),
         )  # fmt: skip
         made.servers.append(made.add(SERVER, await programs.start("zookeeper", argv, order.directory)))
@@ -156,8 +156,8 @@ class _Launcher:
     async def __call__(
         self, role: str, part: str, *arguments: str, behind: Sequence[int] = ()
     ) -> programs.Program:
-        """Start one process of the system. If the process connects over emulated network links, `behind` holds the
-        numbers of its agents or of its relay, which select the links.
+        """Start one process of the system under test. `behind` holds the numbers of the agents or of the relay that
+        the process runs. If the run emulates network links, these numbers determine which links the process uses.
         """
         name = f"{part}{len(self._made.programs.get(role, []))}"
         argv = (*self._command, part, *arguments)

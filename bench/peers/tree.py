@@ -22,7 +22,7 @@ _PAIR = struct.Struct("=II")
 
 
 class End(asyncio.Protocol):
-    """One end of a connection."""
+    """The base class for both ends of a connection in the relay tree."""
 
     transport: asyncio.Transport
 

@@ -38,7 +38,7 @@ _REVISION_BYTES = 4
 
 
 def buffer(value: bytes) -> bytes:
-    """Encode a string or a buffer."""
+    """Encode bytes as a ZooKeeper string or buffer, which is prefixed with its length."""
     return _LENGTH.pack(len(value)) + value
 
 
@@ -192,8 +192,8 @@ class Publisher(Session):
 
     async def publish(self, revision: int, body: bytes) -> float:
         value = revision.to_bytes(_REVISION_BYTES, "big") + body
-        place = created(ACKS + b"/%d" % revision, b"")
-        await self.did(_MULTI, together(((_CREATE, place), (_SET, changed(CONFIG, value)))))
+        create_acks = created(ACKS + b"/%d" % revision, b"")
+        await self.did(_MULTI, together(((_CREATE, create_acks), (_SET, changed(CONFIG, value)))))
         return time.monotonic()
 
 

@@ -93,13 +93,13 @@ async def work(line: program.Line) -> None:
     received, drivers = receipts.Receipts(), []
     for number in range(first, last):
         agent = Agent(participants, number, received, mode)
-        book = (
+        disk_cache = (
             ledger.Ledger(disk.DirectoryDisk(directory / f"agent{number}", ledger.OFTEN))
             if mode == roster.FULL
             else None
         )
         driven = propagation_drivers.driven(
-            agent, participants, participants.agent(number), agent.perform, book
+            agent, participants, participants.agent(number), agent.perform, disk_cache
         )
         driven.start()
         site = number % participants.sites

@@ -77,7 +77,7 @@ def _ports_in_use(first: int, last: int) -> set[int]:
 
 
 def _left_bytes(group: pathlib.Path) -> float:
-    """Return the memory that is left for this container, if it has a limit."""
+    """Return how many more bytes of memory the cgroup `group` may use, or infinity if it has no limit."""
     try:
         most, used = ((group / name).read_text().strip() for name in ("memory.max", "memory.current"))
     except OSError:

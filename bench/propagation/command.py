@@ -31,14 +31,14 @@ class Size(click.ParamType[int]):
         unit = None if match is None else _UNITS.get(match[2].upper())
         if match is None or unit is None:
             self.fail(f"invalid size {value!r}; use a form such as 1024, 64KiB or 1MiB", param, ctx)
-        result = int(match[1]) * unit
-        if not workload.SIZE_BYTES_MIN <= result <= limits.DOCUMENT_BYTES:
+        size_bytes = int(match[1]) * unit
+        if not workload.SIZE_BYTES_MIN <= size_bytes <= limits.DOCUMENT_BYTES:
             self.fail(
-                f"the size {result} is out of range ({workload.SIZE_BYTES_MIN} to {limits.DOCUMENT_BYTES} bytes)",
+                f"the size {size_bytes} is out of range ({workload.SIZE_BYTES_MIN} to {limits.DOCUMENT_BYTES} bytes)",
                 param,
                 ctx,
             )
-        return result
+        return size_bytes
 
 
 @click.command()
@@ -118,7 +118,7 @@ def propagation(
 
     Everything runs on this machine over loopback, in a temporary directory that is removed at the end.
     """
-    parameters = run.ChangeRequest(
+    parameters = run.RunParameters(
         sites=_int(options["sites"]),
         agents=_int(options["servers"]),
         document_bytes=_int(options["document_size"]),
@@ -154,7 +154,7 @@ def check_sites(servers: int, sites: int) -> None:
         )
 
 
-def check(wish: run.ChangeRequest, chosen: Sequence[running_system.System]) -> None:
+def check(wish: run.RunParameters, chosen: Sequence[running_system.System]) -> None:
     """Check all parameters and resources before the run. Raises `UsageError` if the run is not possible."""
     flat = any(system.flat and not system.missing() for system in chosen)
     descriptors = 4 if wish.mode == roster.FULL else 1  # an agent's cache keeps three open

@@ -12,7 +12,9 @@ _CORES = os.cpu_count() or 1
 
 
 class Watch:
-    """Measures the CPU load of other programs from the moment at which it is created."""
+    """Measures how much CPU unrelated programs use during a benchmark. The measurement starts when the object is
+    created.
+    """
 
     def __init__(self) -> None:
         self._began = time.monotonic()
@@ -22,8 +24,8 @@ class Watch:
         self._stood: dict[int, float] = {}
 
     def foreign(self, made: running_system.Stand) -> float:
-        """Return the share of all cores that other programs have used. This process and the programs of `made` do
-        not count.
+        """Return the share of all cores that unrelated programs have used. This process and the running system
+        under test (`made`) are excluded.
         """
         own = (
             time.process_time()

@@ -30,9 +30,11 @@ async def work(line: program.Line) -> None:
         participants.cluster, messages.ChildKind.IC, roster.relay_role(number), participants.relay(number)
     )
     keyring = signing.Keyring.trusting(participants.seed.trust, participants.cluster)
-    book = ledger.Ledger(disk.DirectoryDisk(directory / f"ic{number}", ledger.OFTEN))
-    content = mirror.from_ledger({mirror.TRUST_KEY: participants.seed.trust, **book.load().objects}, keyring)
-    cache, body = encoding.BodyCache(), book.body(content.digest)
+    disk_cache = ledger.Ledger(disk.DirectoryDisk(directory / f"ic{number}", ledger.OFTEN))
+    content = mirror.from_ledger(
+        {mirror.TRUST_KEY: participants.seed.trust, **disk_cache.load().objects}, keyring
+    )
+    cache, body = encoding.BodyCache(), disk_cache.body(content.digest)
     if body is not None:
         cache.add(content.digest, body)
     machine = relay.Relay(me, content, cache, lambda _body: None)
@@ -44,16 +46,16 @@ async def work(line: program.Line) -> None:
             case _:
                 pass
 
-    driver = drivers.driven(timed_relay.TimedRelay(machine), participants, me.server_id, perform, book)
+    driver = drivers.driven(timed_relay.TimedRelay(machine), participants, me.server_id, perform, disk_cache)
     server = await driver.listen(roster.ADDRESS, int(sys.argv[4]))
     driver.start()
     parent = events.Parent(roster.MIC, os.environ.get(model.ADDRESSES, roster.ADDRESS), port)
     driver.act(machine.follow((parent,), drivers.CLOCK.monotonic()))
     line.say(port=server.port)
-    late = loop_delay.Lag() if sys.argv[5:] else None
+    lag = loop_delay.Lag() if sys.argv[5:] else None
     while (question := await line.next()) is not None:
-        if "lag" in question and late is not None:
-            line.say(**late.report())
+        if "lag" in question and lag is not None:
+            line.say(**lag.report())
         else:
             line.say(traffic=drivers.traffic(driver.traffic))
     await driver.close("the bench is over")

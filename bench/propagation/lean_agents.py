@@ -33,7 +33,7 @@ _ENCODER = msgspec.msgpack.Encoder()
 _ACK_TAG = messages.SplitAck.__struct_config__.tag
 _READY = (messages.Level.READY.value, messages.Outcome.OK.value)
 _DETAILS = ("", "", (), ((0, 0), (0, 0), (0, 0)), "", "", 1)
-"""The fields that follow the epoch in an ack, with the values of a server that runs no real program."""
+"""The constant last fields of every ack. The values describe a server that runs no real program."""
 BODIES = 3  # the newest, and those before it as bases of deltas
 BEATS = 20  # heartbeats are sent in so many parts, so that none delays a revision
 
@@ -57,8 +57,8 @@ class Bodies:
                 del self._held[next(iter(self._held))]
 
     def base(self, digest: str) -> tuple[bytes | None, prefix_digest.Trail]:
-        """Return the cached document with this digest, to which a delta is applied, together with its intermediate
-        hash states. The document is None if it is not cached.
+        """Look up the document on which a delta is based. Return the document, or None if it is not cached, and the
+        intermediate hash states that speed up hashing the new document.
         """
         return self._held.get(digest, (None, ()))
 
@@ -79,7 +79,7 @@ class Agent(asyncio.Protocol):
         self._transport: asyncio.Transport
         self._buffer = bytearray()
         self._others = objects.Numbers()
-        """The serial numbers of the objects other than targets that the parent serves."""
+        """The serial numbers that the site relay has announced for its trust object and its membership records."""
         self._target: objects.Target | None = None
         self._offer = b""
         """The signed target that was offered last."""

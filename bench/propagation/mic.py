@@ -36,7 +36,9 @@ _CHANGES = change_summary.Summary("roles changed")  # an apply has this from its
 
 
 class RequestContext(context.RequestContext):
-    """The coordinator's request context, in which the roster determines the servers that must acknowledge."""
+    """A request context that makes the coordinator wait for acks from the benchmark's agents instead of from the
+    servers in the published document.
+    """
 
     def __init__(self, ctx: context.RequestContext, participants: roster.Roster) -> None:
         self._expanded, self._everyone = participants.expanded(), dict(participants.must_ack())
@@ -62,8 +64,12 @@ class Watched:
 
     def handle(self, event: events.Input, now: float) -> tuple[object, ...]:
         outputs = self._machine.handle(event, now)
-        judged = self._ctx.master.convergence
-        if judged.converged_at is not None and judged.version == self._wanted and not self.converged.is_set():
+        tracker = self._ctx.master.convergence
+        if (
+            tracker.converged_at is not None
+            and tracker.version == self._wanted
+            and not self.converged.is_set()
+        ):
             self.converged_at = drivers.CLOCK.monotonic()
             self.converged.set()
         return outputs
@@ -77,7 +83,9 @@ class Watched:
         self.converged.clear()
 
     async def until(self) -> None:
-        """Wait until the wanted version has converged. Raises `TimedOutError` if it does not."""
+        """Wait until the version that was passed to `want` has converged. Raises `TimedOutError` if it does not
+        converge in time.
+        """
         try:
             async with asyncio.timeout(CONVERGED_S):
                 await self.converged.wait()

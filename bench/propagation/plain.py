@@ -70,25 +70,27 @@ async def _dial(parent: events.Parent, own: names.ServerId, side: driver.Side) -
 
 
 async def connected(address: str, port: int, own: names.ServerId) -> socket.socket:
-    """Return a connection on which the ids have been exchanged, for a client that does not use `Link`."""
+    """Open a plain TCP connection, exchange server ids with the peer, and return the socket. This is for clients
+    that handle the protocol themselves instead of using `Link`.
+    """
     return (await _connect(address, port, own))[0]
 
 
 async def _connect(address: str, port: int, own: names.ServerId) -> tuple[socket.socket, peers.PeerIdentity]:
-    reached = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
+    connection = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
     try:
-        reached.setblocking(False)
-        reached.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        connection.setblocking(False)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         async with asyncio.timeout(limits.DIAL_TIMEOUT_S):
-            await asyncio.get_running_loop().sock_connect(reached, (_loopback(address), port))
-            return reached, await _exchange_ids(reached, own)
+            await asyncio.get_running_loop().sock_connect(connection, (_loopback(address), port))
+            return connection, await _exchange_ids(connection, own)
     except BaseException:
-        reached.close()
+        connection.close()
         raise
 
 
 async def _exchange_ids(connected: socket.socket, own: names.ServerId) -> peers.PeerIdentity:
-    """Exchange the server ids."""
+    """Send this server's id, and return the identity that the peer claims in return."""
     loop = asyncio.get_running_loop()
     await loop.sock_sendall(connected, own.encode().ljust(ID_BYTES))
     received = b""

@@ -28,7 +28,7 @@ _Authority = authority.Authority  # from Python 3.14 on, a field hides the modul
 
 
 class Roster(msgspec.Struct, frozen=True):
-    """The data that all processes of a run share."""
+    """The participants of a benchmark run and their keys. Every process of the run reads the same roster."""
 
     authority: _Authority
     seed: bootstrap.Seed
@@ -36,7 +36,7 @@ class Roster(msgspec.Struct, frozen=True):
     agents: int
     tls: bool
     heartbeats: tuple[str, ...] = ()
-    """The `heartbeat` setting of the first sites."""
+    """The heartbeat interval of each site, in site order. A missing or empty entry selects the default."""
 
     @property
     def cluster(self) -> names.ClusterId:
@@ -52,8 +52,8 @@ class Roster(msgspec.Struct, frozen=True):
         return names.ServerId(f"id-relay{number}")
 
     def admissions(self) -> tuple[objects.Admission, ...]:
-        """Return the unsigned membership records of all participants except the coordinator, numbered after those
-        of the initial configuration.
+        """Return an unsigned membership record for each site relay and each agent. Their serial numbers continue
+        after the number of the coordinator's own record.
         """
         places = [
             *((self.relay(n), f"relay{n}", self.site(n)) for n in range(self.sites)),
@@ -75,7 +75,9 @@ class Roster(msgspec.Struct, frozen=True):
         }
 
     def expanded(self) -> expansion.Expanded:
-        """Return a document that places the site relays, so that the coordinator can authorize them."""
+        """Return a configuration document that contains only the site relays. The coordinator needs this document
+        to authorize the relays' connections.
+        """
         relays = [(self.site(n), names.ServerName(f"relay{n}"), relay_role(n)) for n in range(self.sites)]
         labels = {
             self.site(n): {site_heartbeat.LABEL: text} for n, text in enumerate(self.heartbeats) if text
@@ -105,8 +107,8 @@ def make(*, sites: int, agents: int, tls: bool, wall: float, token: tokens.Token
     document = initial_document.basic_document(
         server=MIC, address=ADDRESS, site=_CENTRE, master_domain="bench", fqdn="bench.invalid"
     )
-    planted = bootstrap.first_objects(keys, bootstrap.First(MIC_ID, MIC), document, token, wall)
-    return Roster(keys, planted, sites, agents, tls)
+    seed = bootstrap.first_objects(keys, bootstrap.First(MIC_ID, MIC), document, token, wall)
+    return Roster(keys, seed, sites, agents, tls)
 
 
 def save(roster: Roster, directory: pathlib.Path) -> pathlib.Path:

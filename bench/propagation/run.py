@@ -23,8 +23,8 @@ ROUNDS = 2
 _HINT = 200  # length of the quoted error of another system
 
 
-class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
-    """The parameters of a run."""
+class RunParameters(msgspec.Struct, frozen=True, kw_only=True):
+    """The parameters of one run of the propagation benchmark."""
 
     sites: int
     agents: int
@@ -54,8 +54,8 @@ Series = Mapping[str, Sequence[Sequence[workload.Published]]]
 
 
 def entrants(
-    wish: ChangeRequest, systems: Sequence[running_system.System]
-) -> Sequence[tuple[ChangeRequest, running_system.System]]:
+    wish: RunParameters, systems: Sequence[running_system.System]
+) -> Sequence[tuple[RunParameters, running_system.System]]:
     """Return the systems that run in each round, with their parameters."""
     result = []
     for system in systems:
@@ -67,7 +67,7 @@ def entrants(
 
 
 async def run(
-    wish: ChangeRequest, systems: Sequence[running_system.System], report: Tell
+    wish: RunParameters, systems: Sequence[running_system.System], report: Tell
 ) -> AsyncGenerator[results.Result | results.Missing, None]:
     """Run the benchmark, and yield the results as they arrive.
 
@@ -85,12 +85,14 @@ async def run(
         series = await asyncio.to_thread(_series, wish, root)
         for turn in range(wish.rounds):
             for position in range(len(present)):
-                own, system = present[(position + turn) % len(present)]
+                parameters, system = present[(position + turn) % len(present)]
                 if system.name in failed:
                     continue
                 try:
-                    async with contextlib.aclosing(_run_system(own, system, turn, series, report)) as matches:
-                        async for result in matches:
+                    async with contextlib.aclosing(
+                        _run_system(parameters, system, turn, series, report)
+                    ) as system_results:
+                        async for result in system_results:
                             yield result
                 except programs.FailedError as problem:
                     if system.name == tiercast_system.Tiercast.name:
@@ -100,7 +102,7 @@ async def run(
                     yield results.Missing(system=system.name, missing=" ".join(text.split()))
 
 
-def _series(parameters: ChangeRequest, root: pathlib.Path) -> Series:
+def _series(parameters: RunParameters, root: pathlib.Path) -> Series:
     shape = workload.Shape(parameters.document_bytes, parameters.sites, parameters.agents)
     documents: dict[str, list[Sequence[workload.Published]]] = {}
     for change in parameters.changes:
@@ -113,7 +115,7 @@ def _series(parameters: ChangeRequest, root: pathlib.Path) -> Series:
 
 
 async def _run_system(
-    parameters: ChangeRequest, system: running_system.System, turn: int, series: Series, report: Tell
+    parameters: RunParameters, system: running_system.System, turn: int, series: Series, report: Tell
 ) -> AsyncGenerator[results.Result, None]:
     """Start, measure and stop one system."""
     testbed = running_system.Stand()
@@ -142,7 +144,7 @@ async def _run_system(
 
 
 async def _measure_revisions(
-    parameters: ChangeRequest,
+    parameters: RunParameters,
     name: str,
     testbed: running_system.Stand,
     part: tuple[str, int, Sequence[workload.Published]],
@@ -165,13 +167,13 @@ async def _measure_revisions(
 
 
 def _result(
-    parameters: ChangeRequest,
+    parameters: RunParameters,
     name: str,
     testbed: running_system.Stand,
-    path: tuple[str, int, int, float],
+    labels: tuple[str, int, int, float],
     measured: running_system.Measured,
 ) -> results.Result:
-    change, turn, revision, foreign = path
+    change, turn, revision, foreign = labels
     clients = (
         {running_system.AGENTS}
         if name == tiercast_system.Tiercast.name or "relay" in testbed.programs

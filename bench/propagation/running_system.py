@@ -34,9 +34,9 @@ class Order(msgspec.Struct, frozen=True):
     loop: str = ""
     """The event loop of all Python programs. If it is empty, the fastest installed loop is used."""
     has_lines: bool = False
-    """Whether the sites reach the publisher's machine over emulated lines."""
+    """Whether the sites reach the publisher's machine over emulated network links."""
     heartbeats: tuple[str, ...] = ()
-    """The `heartbeat` setting of the first sites."""
+    """The heartbeat interval of each site, in site order. A missing or empty entry selects the default."""
 
     def behind_lines(self, numbers: Iterable[int]) -> Mapping[str, str]:
         """Return the environment variables that route the given relays or agents over their sites' emulated network
@@ -87,7 +87,9 @@ class Process(msgspec.Struct, frozen=True):
 
 
 class Flow(msgspec.Struct, frozen=True):
-    """The traffic of one hop for one revision, including heartbeats."""
+    """The traffic that one revision causes between two adjacent tiers, such as the coordinator and the site relays.
+    Heartbeats are included.
+    """
 
     messages_down: int
     bytes_down: int
@@ -105,7 +107,7 @@ class Measured(msgspec.Struct, frozen=True):
     processes: tuple[Process, ...]
     hops: Mapping[str, Flow]
     commits: int | None = None
-    """The number of commits in the publisher's store until it has stored the result of this revision."""
+    """The number of store commits that this revision caused, including the commit of the rollout's result."""
     after_cpu_s: float | None = None
     """The publisher's CPU time from the last ack until it has stored the result. `processes` covers the time
     before the last ack.
@@ -118,9 +120,11 @@ class Stand:
     def __init__(self) -> None:
         self.programs: dict[str, list[programs.Program]] = {}
         self.servers: list[programs.Program] = []
-        """Programs that do not read their stdin."""
+        """The server programs, such as etcd, that must be stopped with a signal because they ignore standard input."""
         self.hops: dict[str, tuple[str, str]] = {}
-        """For each hop, the role whose counters describe it, and whether `in` or `out` is its downward direction."""
+        """Where to read the traffic between each pair of adjacent tiers: the role whose counters are used, and which
+        of its directions (`in` or `out`) leads towards the agents.
+        """
         self.loop = ""
         self.prepares = False
         """Whether the publisher decodes a document before the measurement and counts the acks after it."""
@@ -206,7 +210,7 @@ class Stand:
         return sum(answer["linked"] for answer in answers)
 
     async def returned(self) -> Sequence[float]:
-        """Return the times at which agents have connected since the last call."""
+        """Return the time of each connection that an agent has made since the previous call."""
         answers = [await program.ask({"returned": True}) for program in self.programs[AGENTS]]
         return [up for answer in answers for up in answer["ups"]]
 

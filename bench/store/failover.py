@@ -213,7 +213,9 @@ class _Writers:
                 await asyncio.sleep(0.005)
 
     async def recovered(self, killed: float) -> float:
-        """Return the seconds from the kill to the first acknowledgement of a write that started after it."""
+        """Wait until a write that started after the leader was killed is acknowledged. Return the seconds from the
+        time `killed` to the first such acknowledgement.
+        """
         async with asyncio.timeout(LIMIT_S):
             while True:
                 after = [end for begun, end in self.acks if begun >= killed]

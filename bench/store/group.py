@@ -146,11 +146,11 @@ class Group:
         """Wait until all of these members name the same leader and have applied the same entries, and return that
         leader. Raises `TimeoutError` if they do not.
         """
-        ends = time.monotonic() + READY_S
+        deadline = time.monotonic() + READY_S
         for _ in itertools.count():
-            lines = [await self.look(name) for name in request]
-            views = {(item[0].leader, item[0].term, item[0].applied) for item in lines if item is not None}
-            if len(views) == 1 and None not in lines:
+            reports = [await self.look(name) for name in request]
+            views = {(item[0].leader, item[0].term, item[0].applied) for item in reports if item is not None}
+            if len(views) == 1 and None not in reports:
                 ((leader, _term, _applied),) = views
                 if leader in request:
                     assert leader is not None
@@ -160,8 +160,8 @@ class Group:
                     raise errors.DamagedError(
                         f"the store member {name} exited unexpectedly: {self.members[name].output()}"
                     )
-            if time.monotonic() > ends:
-                raise TimeoutError(f"the store members did not agree on a leader in time: {lines}")
+            if time.monotonic() > deadline:
+                raise TimeoutError(f"the store members did not agree on a leader in time: {reports}")
             await asyncio.sleep(LOOK_S)
         raise AssertionError("never reached")
 
@@ -174,9 +174,9 @@ class Group:
 
     async def leader(self) -> str | None:
         """Return the member that claims leadership in the highest term, among those that answer."""
-        lines = [(name, await self.look(name)) for name, member in self.members.items() if member.running]
+        reports = [(name, await self.look(name)) for name, member in self.members.items() if member.running]
         leading = [
-            (item[0].term, name) for name, item in lines if item is not None and item[0].leader == name
+            (item[0].term, name) for name, item in reports if item is not None and item[0].leader == name
         ]
         return max(leading)[1] if leading else None
 

@@ -48,13 +48,13 @@ class Row(msgspec.Struct, frozen=True):
 
 async def measure(store: Puts, label: tuple[str, int], clients: int, size_bytes: int, seconds: float) -> Row:
     """Send puts for the given time, and return the measurement."""
-    ends = time.monotonic() + seconds
+    deadline = time.monotonic() + seconds
     latencies: list[float] = []
     value = bytes(size_bytes)
 
     async def client(number: int) -> None:
         position = 0
-        while (began := time.monotonic()) < ends:
+        while (began := time.monotonic()) < deadline:
             position += 1
             await store.put(b"/bench/%d/%d" % (number, position % KEYS), value)
             latencies.append(time.monotonic() - began)

@@ -41,7 +41,7 @@ class Random:
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """The configuration that every member's process reads."""
+    """The shared configuration of a store cluster, which every member's process reads."""
 
     addresses: dict[str, tuple[str, int]]
     identities: dict[str, authority.Identity]
@@ -102,7 +102,7 @@ class Ours:
 
 
 async def alone(directory: pathlib.Path) -> raft.RaftStore:
-    """Return a store with one member."""
+    """Create and open a store that has a single member."""
     return await raft.open_store(directory, cluster=CLUSTER, clock=Clock(), random=Random(), create=True)
 
 

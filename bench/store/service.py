@@ -37,7 +37,7 @@ class Scan(msgspec.Struct, frozen=True, array_like=True, tag=3):
 
 
 class Open(msgspec.Struct, frozen=True, array_like=True, tag=4):
-    """A request to open a session, within which the store detects repeated request ids."""
+    """A request to open a client session. Within a session, the store recognises a repeated request by its id."""
 
     number: int
 

@@ -178,11 +178,11 @@ def test_documents_have_the_size_asked_for_and_differ() -> None:
 
 
 def test_the_rounds_hold_all_revisions() -> None:
-    wish = run.ChangeRequest(
+    parameters = run.RunParameters(
         sites=1, agents=1, document_bytes=4096, changes=("full",), revisions=5, mode="propagation", tls=False,
         processes=1, directory=None,
     )  # fmt: skip
-    assert sum(wish.counted(turn) for turn in range(wish.rounds)) == 5
+    assert sum(parameters.counted(turn) for turn in range(parameters.rounds)) == 5
 
 
 def test_the_bench_of_the_api_measures_what_it_says() -> None:

@@ -46,8 +46,10 @@ class Curve(msgspec.Struct, frozen=True):
             Axis.SITES: f"{kind.sites} sites",
             Axis.DOCUMENT: results.size(kind.document_bytes),
         }
-        answer = ", ".join(words for axis, words in fixed.items() if axis is not self.axis)
-        return f"growth with {self.axis}: {answer}, {kind.change} change, mode {kind.mode}, {kind.transport}"
+        fixed_text = ", ".join(words for axis, words in fixed.items() if axis is not self.axis)
+        return (
+            f"growth with {self.axis}: {fixed_text}, {kind.change} change, mode {kind.mode}, {kind.transport}"
+        )
 
     @property
     def head(self) -> Sequence[str]:
@@ -77,10 +79,10 @@ class Curve(msgspec.Struct, frozen=True):
             "bytes to a site": (_down(first, MIC_HOP), _down(last, MIC_HOP)),
             "bytes to an agent": (_down(first, LAST_HOP), _down(last, LAST_HOP)),
         }
-        answer = [f"{name} x{b / a:.2g}" for name, (a, b) in grown.items() if a and b is not None]
+        factors = [f"{name} x{b / a:.2g}" for name, (a, b) in grown.items() if a and b is not None]
         loaded = " (loaded)" if first.loaded or last.loaded else ""
         times = self.value_of(last) / self.value_of(first)
-        return f"{self.axis} x{times:,.4g}: {', '.join(answer)}{loaded}"
+        return f"{self.axis} x{times:,.4g}: {', '.join(factors)}{loaded}"
 
     def series(self) -> Sequence[tuple[str, Sequence[float | None]]]:
         """Return the lines to plot. Each line has a name, and the milliseconds per revision at each point of the

@@ -159,11 +159,11 @@ def _notes(content: Told) -> str:
         for name in present
         if content.lacks.get(name)
     ]
-    away = dict.fromkeys(
+    missing_items = dict.fromkeys(
         f"<li><b>{_safe(missing.system)}</b>: {_safe(missing.missing)}</li>" for missing in content.missing
     )
     return (
-        f"<h2>What each does not do</h2>\n<ul>{''.join([*lines, *away])}</ul>\n"
+        f"<h2>What each does not do</h2>\n<ul>{''.join([*lines, *missing_items])}</ul>\n"
         f"<p class='faint'>{_safe(results.LOADED_WORDS)}</p>"
     )
 

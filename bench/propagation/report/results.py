@@ -11,7 +11,7 @@ import msgspec
 from bench.propagation import running_system
 
 LOADED = 0.1
-"""The share of the machine that other programs must use for a figure to be flagged as measured under load."""
+"""If unrelated programs use more than this share of all cores, a figure is flagged as measured under load."""
 
 
 LOADED_WORDS = f"loaded: others used more than {LOADED:.0%} of the machine; read the CPU, not the clock"
@@ -35,7 +35,9 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     payload_ms: float
     convergence_ms: float
     server_cpu_s: float
-    """The CPU time of all processes except the agents and, for systems without relays, the publisher's client."""
+    """The CPU time of the system's server processes. Clients are excluded: the agents and, in a system without
+    relays, the publisher.
+    """
     processes: tuple[running_system.Process, ...]
     hops: Mapping[str, running_system.Flow]
     foreign: float
@@ -110,7 +112,7 @@ class Row(msgspec.Struct, frozen=True):
     mic_after_us: float | None = None
     """The coordinator's CPU time from the last ack until it has stored the result. Only Tiercast reports it."""
     hops: Mapping[str, running_system.Flow] = {}
-    """The median traffic of each hop."""
+    """The median traffic between each pair of adjacent tiers."""
 
     @property
     def case(self) -> str:
@@ -189,7 +191,7 @@ HEAD = (
 
 
 def cells(row: Row) -> Sequence[str]:
-    """Return one row of the table."""
+    """Format a row of medians as the cells of the results table."""
     return (
         row.name, row.kind.change, size(row.kind.document_bytes), f"{row.publish_ms:.1f}", f"{row.payload_ms:.1f}",
         f"{row.convergence_ms:.1f}", f"{row.worst_ms:.1f}", f"{row.server_us_per_agent:.0f}",
@@ -207,5 +209,5 @@ def size(size_bytes: int) -> str:
 
 
 def line(missing: Result | Missing) -> str:
-    """Return the result in the format of saved results."""
+    """Encode a result, or the entry for a system that could not be measured, as one line of JSON."""
     return msgspec.json.encode(missing).decode()

@@ -87,8 +87,8 @@ def _linear(points: Sequence[tuple[float, float]], scale: _Scale) -> str:
 
 
 def _series(name: str, points: Sequence[tuple[float, float]], scale: _Scale, kind: str) -> str:
-    position = [(scale.x(x), scale.y(y)) for x, y in points]
-    path = " ".join(f"{x:.1f},{y:.1f}" for x, y in position)
-    dots = "".join(f'<circle class="{kind}" cx="{x:.1f}" cy="{y:.1f}" r="3"/>' for x, y in position)
-    label = f'<text x="{position[-1][0] + 10:.1f}" y="{position[-1][1] + 4:.1f}">{html.escape(name)}</text>'
+    pixels = [(scale.x(x), scale.y(y)) for x, y in points]
+    path = " ".join(f"{x:.1f},{y:.1f}" for x, y in pixels)
+    dots = "".join(f'<circle class="{kind}" cx="{x:.1f}" cy="{y:.1f}" r="3"/>' for x, y in pixels)
+    label = f'<text x="{pixels[-1][0] + 10:.1f}" y="{pixels[-1][1] + 4:.1f}">{html.escape(name)}</text>'
     return f'<polyline class="{kind}" points="{path}"/>{dots}{label}'

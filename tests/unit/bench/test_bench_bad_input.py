@@ -236,11 +236,11 @@ class Broken:
 async def test_a_peer_that_fails_is_said_once_and_left_out_of_the_other_rounds(
     tmp_path: pathlib.Path,
 ) -> None:
-    wish = run.ChangeRequest(
+    parameters = run.RunParameters(
         sites=1, agents=1, document_bytes=4096, changes=("full",), revisions=4, mode="propagation", tls=False,
         processes=1, directory=tmp_path,
     )  # fmt: skip
-    found = [one async for one in run.run(wish, (Broken(),), lambda _: None)]
+    found = [one async for one in run.run(parameters, (Broken(),), lambda _: None)]
     said = "failed in round 1: redis-server has ended address already in use"
     assert found == [results.Missing(system="redis", missing=said)]
     assert [one async for one in anyio.Path(tmp_path).iterdir()] == []
