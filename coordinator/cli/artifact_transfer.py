@@ -101,10 +101,10 @@ def upload(
     """Upload an artifact unless the coordinator already has its content, and return the coordinator's final
     response. `scratch` is the path of the temporary file into which the artifact is packed for the upload.
     """
-    line, uploads, announced = _Transfer(console, client), 0, ""
+    transfer, uploads, announced = _Transfer(console, client), 0, ""
     request = artifacts.Put(name=name, digest=manifest.digest(manifest.encode(source.entries)))
     while True:
-        answer = line.post(PATH, request)
+        answer = transfer.post(PATH, request)
         state = answer.as_(artifacts.Stored).state
         if state == artifacts.STORED:
             return answer
@@ -120,7 +120,10 @@ def upload(
             )
         if not uploads:
             _write_pack(console, source, scratch)
-        request, uploads = msgspec.structs.replace(request, pack=_send(console, line, scratch)), uploads + 1
+        request, uploads = (
+            msgspec.structs.replace(request, pack=_send(console, transfer, scratch)),
+            uploads + 1,
+        )
 
 
 def _write_pack(console: session.Session, source: sources.Source, path: pathlib.Path) -> None:
@@ -129,7 +132,7 @@ def _write_pack(console: session.Session, source: sources.Source, path: pathlib.
             pack.write(output, source, None, Bar(console, "compressing"))
     except errors.DamagedError as error:
         raise errors.UsageError(
-            f"{error.message} during the upload",
+            f"the artifact cannot be uploaded: {error.message}",
             hint="wait until the build has finished writing the files, and then upload them again",
         ) from error
 
@@ -151,11 +154,13 @@ def _send(console: session.Session, line: _Transfer, path: pathlib.Path) -> str:
 
 def download(console: session.Session, client: api_client.Client, name: str, path: pathlib.Path) -> str:
     """Download a packed artifact to a file, and return the artifact's digest."""
-    line, bar, pack_id = _Transfer(console, client), Bar(console, "downloading"), ""
+    transfer, bar, pack_id = _Transfer(console, client), Bar(console, "downloading"), ""
     with path.open("wb") as file:
         while True:
-            query = urllib.parse.urlencode({"name": name, "offset": file.tell(), "length": line.part_bytes})
-            part = line.call(api_client.Ask(path=f"{PATH}/content?{query}")).as_(artifacts.Content)
+            query = urllib.parse.urlencode(
+                {"name": name, "offset": file.tell(), "length": transfer.part_bytes}
+            )
+            part = transfer.call(api_client.Ask(path=f"{PATH}/content?{query}")).as_(artifacts.Content)
             if not part.pack:
                 console.progress("the coordinator is compressing the artifact")
             elif file.tell() and part.pack != pack_id:  # another coordinator has compressed it differently

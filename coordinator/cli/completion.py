@@ -73,7 +73,7 @@ def _ask(path: str) -> api_client.Ask:
 
 
 def _complete(
-    context: click.Context, begun: str, result: Callable[[api_client.Client], Iterable[str]]
+    context: click.Context, prefix: str, result: Callable[[api_client.Client], Iterable[str]]
 ) -> list[str]:
     console = context.find_object(session.Session)
     if console is None:
@@ -82,11 +82,11 @@ def _complete(
 
     def look() -> None:
         with contextlib.suppress(errors.TiercastError, msgspec.MsgspecError, OSError):
-            names.extend(name for name in result(console.client()) if name.startswith(begun))
+            names.extend(name for name in result(console.client()) if name.startswith(prefix))
 
-    looking = threading.Thread(
+    thread = threading.Thread(
         target=look, daemon=True
     )  # a daemon, so that a slow answer does not delay the exit
-    looking.start()
-    looking.join(PATIENCE_S)
-    return [] if looking.is_alive() else names[:NAMES]
+    thread.start()
+    thread.join(PATIENCE_S)
+    return [] if thread.is_alive() else names[:NAMES]

@@ -20,7 +20,9 @@ from coordinator.support import decoding, format_number, redaction
 
 FORMAT = 1
 WITH_OPTIONS = 2
-"""The format of a plan with rollout options. Older versions would ignore the options, so they must reject the file."""
+"""The format number of a plan file that contains rollout options. Older versions would ignore the options, so this
+number makes them reject the file.
+"""
 STEPS = "steps"
 """The verdict for a change that needs a migration."""
 PLAN_BYTES = 2 * limits.DOCUMENT_BYTES  # a document as JSON strings

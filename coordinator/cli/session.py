@@ -122,8 +122,8 @@ class Session:
     def data(self, value: bytes, *, alone: bool = False) -> None:
         """Write a binary value to stdout, and add a newline if the value does not end with one.
 
-        If `alone` is set and stdout is not a terminal, no newline is added. Control characters are never written to
-        a terminal.
+        Set `alone` if the value is the command's only output. No newline is then added unless stdout is a terminal.
+        Control characters are never written to a terminal.
         """
         stream, is_terminal = getattr(self._out, "buffer", None), self._out.isatty()
         end = b"" if value.endswith(b"\n") or (alone and not is_terminal) else b"\n"
@@ -217,8 +217,8 @@ class Session:
             context = known.contexts.get(name)
             if context is None or url in context.servers:
                 return known
-            wider = contexts.Context((url, *context.servers), context.ca, context.token)
-            return contexts.Contexts(known.current, {**known.contexts, name: wider})
+            updated = contexts.Context((url, *context.servers), context.ca, context.token)
+            return contexts.Contexts(known.current, {**known.contexts, name: updated})
 
         try:
             contexts.change(contexts.path(self.environment), edited)

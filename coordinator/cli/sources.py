@@ -15,7 +15,9 @@ from coordinator.support import decoding, wording
 
 _DRAFT = re.compile(r"d-[0-9a-z]+", re.ASCII)
 OBJECTS = 1_000_000
-"""The garbage collector's threshold. A document has millions of objects without cycles, and a command exits soon."""
+"""The number of allocations after which the garbage collector runs. The value is high because a large document
+creates millions of objects without reference cycles, and the command exits soon anyway.
+"""
 NAMED = 10  # skipped files of a folder that are listed by name
 _REVISION = re.compile(r"r?([1-9]\d{0,14})", re.ASCII)
 

@@ -21,9 +21,11 @@ def fields(text: str, wall: float) -> dict[str, float]:
     `wall` is the current Unix time. Raises `UsageError` if the value is neither a time nor a positive duration.
     """
     text = text.strip()
-    if clock := _TIME_OF_DAY.fullmatch(text):
+    if time_match := _TIME_OF_DAY.fullmatch(text):
         now = dt.datetime.fromtimestamp(wall)  # noqa: DTZ006 by the clock on the wall: tomorrow may have another offset
-        end = now.replace(hour=int(clock[1] or 0), minute=int(clock[2] or 0), second=0, microsecond=0)
+        end = now.replace(
+            hour=int(time_match[1] or 0), minute=int(time_match[2] or 0), second=0, microsecond=0
+        )
         return {"until": (end if end > now else end + dt.timedelta(days=1)).timestamp()}
     if _BARE.fullmatch(text):
         raise errors.UsageError(

@@ -22,11 +22,11 @@ def explained(error: click.ClickException, root: click.Group, arguments: Sequenc
     help_of = f"{path} --help"
     match error:
         case click.NoSuchCommand():
-            near = usage_hints.command(error, root, path, arguments)
-            return f"unknown command {error.command_name!r}", near or help_of
+            suggestion = usage_hints.command(error, root, path, arguments)
+            return f"unknown command {error.command_name!r}", suggestion or help_of
         case click.NoSuchOption():
-            near = usage_hints.option(error, root, path, arguments)
-            return f"unknown option {error.option_name}", near or help_of
+            suggestion = usage_hints.option(error, root, path, arguments)
+            return f"unknown option {error.option_name}", suggestion or help_of
         case click.MissingParameter():
             others = _missing_too(error, arguments)
             if others:
@@ -34,11 +34,11 @@ def explained(error: click.ClickException, root: click.Group, arguments: Sequenc
             return f"{_display_name(error.param)} is missing{_choices(error.param)}", help_of
         case click.BadParameter():
             chosen = _CHOSEN.match(error.message)
-            near = usage_hints.choice(error.param, chosen[1]) if chosen else ""
-            return f"{_display_name(error.param)}: {plain(error.message)}", near or help_of
+            suggestion = usage_hints.choice(error.param, chosen[1]) if chosen else ""
+            return f"{_display_name(error.param)}: {plain(error.message)}", suggestion or help_of
         case click.UsageError():
-            near = usage_hints.argument(error, root, path, arguments)
-            return plain(error.format_message()), near or help_of
+            suggestion = usage_hints.argument(error, root, path, arguments)
+            return plain(error.format_message()), suggestion or help_of
         case _:
             return plain(error.format_message()), help_of
 
@@ -88,11 +88,11 @@ def _path(root: click.Group, arguments: Sequence[str]) -> str:
     words, command = [root.name or ""], root
     context = click.Context(root)
     for word in arguments:
-        group = command.get_command(context, word)
-        if group is None:
+        subcommand = command.get_command(context, word)
+        if subcommand is None:
             break
         words.append(word)
-        if not isinstance(group, click.Group):
+        if not isinstance(subcommand, click.Group):
             break
-        command = group
+        command = subcommand
     return " ".join(words)

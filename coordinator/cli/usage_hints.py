@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 import click
 
 _GROUPS = ("server", "admin", "token", "store", "context", "domains", "kv")
-"""Groups whose subcommands are searched for an unknown command."""
+"""The command groups that are searched for a subcommand with the name of an unknown command."""
 _ELSEWHERE = {
     "undo": "rollback",
     "revert": "rollback",
@@ -90,7 +90,7 @@ _OF_A_SERVER = re.compile(
 """Matches a command in a hint that acts on the local server but has no `--dir`."""
 _LISTS = frozenset({"sites", "servers", "nodes", "roles", "events", "history", "audit", "freeze"})
 _LISTING_WORDS = frozenset({"list", "ls", "get", "show", "status"})
-"""Subcommands that users of other tools add to a command that already lists something."""
+"""Subcommands that users may add out of habit to a Tiercast command that already prints a list."""
 _KINDS = frozenset({"role", "roles", "server", "servers", "revision"})
 _EXTRA = re.compile(r"unexpected extra arguments? \((\S+?)[ )]")
 _FILE_OPTIONS = frozenset({"-f", "--file", "--filename"})

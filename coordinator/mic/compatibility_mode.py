@@ -21,8 +21,8 @@ _ON, _OFF = compatibility.MODE.encode(), b"off"
 
 
 async def settle(ctx: context.RequestContext) -> None:
-    """When this coordinator becomes the leader, decide whether the compatibility mode is on. Publish the decision
-    if the signed target does not contain it yet.
+    """Decide whether the compatibility mode is on, and send the decision to the servers unless it has been
+    published already. This runs when the coordinator becomes the leader.
     """
     if ctx.state.content.target is None:
         return
@@ -50,8 +50,8 @@ async def _ran_later_release(store: port.Store) -> bool:
 
 
 def _change(ctx: context.RequestContext, caller: context.Caller | None, *, enabled: bool) -> context.Change:
-    """Return the change that stores whether the compatibility mode is on, and that signs a new target for the
-    active revision.
+    """Build the change that turns the compatibility mode on or off in the store and announces the new mode to the
+    servers. The active revision stays the same.
     """
     current = ctx.state
     assert current.content.target is not None

@@ -27,7 +27,7 @@ def handler(route: routes.Route) -> Handler:
 
 def _verb(route: routes.Route) -> Verb:
     act = handler(route)
-    keys = permissions.area(route.verb) == permissions.area(base.Verb.KV_GET)
+    is_kv = permissions.area(route.verb) == permissions.area(base.Verb.KV_GET)
 
     async def done(ctx: context.RequestContext, caller: context.Caller, body: bytes) -> msgspec.Struct:
         try:
@@ -39,7 +39,7 @@ def _verb(route: routes.Route) -> Verb:
                 "a number in the request is too large", hint=f"use numbers from {-MOST} to {MOST - 1}"
             )
         response = await act(ctx, caller, request)
-        return response if keys else program_output.visible_part(ctx, caller, response)
+        return response if is_kv else program_output.visible_part(ctx, caller, response)
 
     return done
 

@@ -41,8 +41,8 @@ class PassingOn:
         self._act: Callable[[Iterable[object]], None] = _expect_no_outputs
         self._drained = anyio.Event()
         self.expected: frozenset[names.ServerId] = frozenset()
-        """The servers whose site relays were connected to the previous coordinator. Their sites learn the new
-        coordinator's address here.
+        """The servers whose site relays were connected when the coordinator stepped down. These relays must
+        reconnect once more to learn the new coordinator's address.
         """
 
     def attach(self, act: Callable[[Iterable[object]], None]) -> None:
@@ -53,7 +53,9 @@ class PassingOn:
         act(self.machine.serve(self._served, self._clock.monotonic()))
 
     def perform(self, output: object) -> None:
-        """Carry out an output of the state machine that does not concern connections."""
+        """Handle an output of the propagation state machine that the connection driver does not handle itself.
+        Every request gets an error that says that the coordinator is moving.
+        """
         match output:
             case requests.Asked(link, number):
                 now = self._clock.monotonic()

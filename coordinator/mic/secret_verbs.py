@@ -93,9 +93,13 @@ async def _new_version(
             return secret_pins.Rotation(secret, version)
     number = 1 + max([0 if active is None else active.version, *(one.number for one in secret.versions)])
     payload = secret_values.new_payload(arguments.value)
-    fits = b"\0" not in arguments.value and len(arguments.value) <= limits.SECRET_ENVIRONMENT_BYTES
+    fits_environment = (
+        b"\0" not in arguments.value and len(arguments.value) <= limits.SECRET_ENVIRONMENT_BYTES
+    )
     pin, key_id = secret_values.pin_of(number, payload), records.newest_key_id(ctx)
-    version = secret_index.Version(number, pin, key_id, len(payload), fits, caller.name, ctx.clock.wall())
+    version = secret_index.Version(
+        number, pin, key_id, len(payload), fits_environment, caller.name, ctx.clock.wall()
+    )
     in_use = {reference.pin for reference in await _live_references(ctx, secret.name)}
     oldest = secret.versions[: max(0, len(secret.versions) + 1 - limits.SECRET_VERSIONS)]
     dropped = [one for one in oldest if one != current and one.pin not in in_use]

@@ -152,7 +152,7 @@ class Mic:
 
     @property
     def fallen(self) -> errors.TiercastError | None:
-        """Why this coordinator is stepping down, or None."""
+        """The reason why this coordinator is stepping down, or None if it is not."""
         return self.ctx.step_down_reason
 
     def attach(self, act: Act) -> None:
@@ -166,7 +166,9 @@ class Mic:
         )
 
     def perform(self, output: object) -> None:
-        """Carry out an output of the state machine that does not concern connections."""
+        """Handle an output of the propagation state machine that the connection driver does not handle itself, such
+        as a request from a server or the response to a request.
+        """
         match output:
             case requests.Asked() | master.Released() | master.NewerAdmission():
                 self._inbox.append(output)
@@ -220,7 +222,7 @@ class Mic:
         children = self.ctx.master.publisher.children.values()
         self.relays = frozenset(child.peer for child in children if child.hello.kind is messages.ChildKind.IC)
         items = self.ctx.master.publisher.say_bye("this coordinator is no longer the leader", AGAIN_S)
-        self.ctx.act(tuple(close for close in items if isinstance(close, events.Send | events.Close)))
+        self.ctx.act(tuple(output for output in items if isinstance(output, events.Send | events.Close)))
 
     # --- periodic tasks -------------------------------------------------------------------------------------------
 

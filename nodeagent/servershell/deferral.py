@@ -107,7 +107,7 @@ class Deferral:
         """When to ask for a permit next. It is None before the server's turn, and infinite during a request."""
         self._requests = 0
         self._replicas_down = ""
-        """The replicas because of which the site relay last denied the permit."""
+        """The replicas that were down when the site relay last denied the restart permit."""
 
     @property
     def is_undecided(self) -> bool:
@@ -117,8 +117,8 @@ class Deferral:
         return self.schedule is not None and self._is_open is None
 
     def follow(self, wanted: Schedule | None, now: float) -> None:
-        """Replace the restart schedule after a new target has arrived. If the schedule has changed, this server's
-        wait for its turn starts again.
+        """Replace the restart schedule after the coordinator has sent new instructions. If the schedule has
+        changed, this server's wait for its turn starts again.
         """
         if wanted == self.schedule:
             return

@@ -299,16 +299,16 @@ def create(  # noqa: PLR0913 one parameter per option
         program_files.write(folder, issued, console.system())
     structured = printing.structured(form, answer.body)
     console.say(issued.token if structured is None else structured)
-    reach = ", ".join(issued.scopes) or "all operations of that role"
+    scope_text = ", ".join(issued.scopes) or "all operations of that role"
     console.message(
-        f"created token {issued.id} for {issued.name} in domain {issued.domain} (role {issued.role}, {reach}). "
+        f"created token {issued.id} for {issued.name} in domain {issued.domain} (role {issued.role}, {scope_text}). "
         f"The token expires at {printing.moment(issued.expires)} and is not shown again."
     )
     console.message(f"  To use the token, put it in the environment variable {session.TOKEN}.")
     if folder is not None:
-        renewed = f"tiercast admin token renew {shlex.quote(str(folder))}"
+        renew_command = f"tiercast admin token renew {shlex.quote(str(folder))}"
         console.message(
-            f"  The client certificate, its key and the CA are in {folder}. Before the token expires, run: {renewed}"
+            f"  The client certificate, its key and the CA are in {folder}. Before the token expires, run: {renew_command}"
         )
     return exits.Exit.OK
 

@@ -37,10 +37,10 @@ def whoami(form: str) -> int:
 
 def _description(account: base.Who) -> str:
     domain = f" of {account.domain}" if account.domain else ""
-    reach = f", limited to {', '.join(account.scopes)}" if account.scopes else ""
+    scope_suffix = f", limited to {', '.join(account.scopes)}" if account.scopes else ""
     sites = f", limited to the sites {account.site_limit}" if account.site_limit else ""
     until = f", valid until {printing.moment(account.expires)}" if account.expires else ""
-    return f"{account.name}, {account.role}{domain}, cluster {account.cluster}{sites}{reach}{until}"
+    return f"{account.name}, {account.role}{domain}, cluster {account.cluster}{sites}{scope_suffix}{until}"
 
 
 @click.group(cls=command_group.Group)

@@ -105,7 +105,7 @@ def _read_local_copy(console: session.Session, directory: str | None) -> api_cli
 def _row(domain: people.DomainView) -> tuple[str, ...]:
     name = f"{domain.domain} (master)" if domain.master else domain.domain
     things = ", ".join(
-        f"{thing.name} to {thing.role} on {thing.server or 'no server'}" for thing in domain.entities
+        f"{entity.name} to {entity.role} on {entity.server or 'no server'}" for entity in domain.entities
     )
     return (
         name if domain.configured else f"{name} (not in the document)",

@@ -69,23 +69,23 @@ def events(  # noqa: PLR0913 one parameter per option
         if after:
             raise errors.UsageError(
                 "--after can only be used with -f",
-                hint="to list past events, use --since: tiercast events --since 8h",
+                hint="to list past events, use --since, as in `tiercast events --since 8h`",
             )
         oldest = 0 if since is None else int(console.clock.wall() - since)
         return past_events.say(console, form, on, {"since": oldest, "site": site, "limit": limit})
     if on or site or since is not None:
         raise errors.UsageError(
             "-f cannot be combined with --since, --site or --on",
-            hint="omit -f to filter past events: tiercast events --since 8h --on n7",
+            hint="omit -f to filter past events, as in `tiercast events --since 8h --on n7`",
         )
     console.server = console.server or console.named
-    report = _EventPrinter(console, form, after)
+    printer = _EventPrinter(console, form, after)
     try:
         with console.streaming():
-            report.follow(console.client())
+            printer.follow(console.client())
     except KeyboardInterrupt:
         console.message(
-            f"to resume: tiercast events -f --after {report.last}" if report.last else "interrupted"
+            f"to resume: tiercast events -f --after {printer.last}" if printer.last else "interrupted"
         )
         return exits.Exit.INTERRUPTED
 

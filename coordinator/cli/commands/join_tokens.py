@@ -144,14 +144,14 @@ def accept(server_id: str, name: str, form: str) -> int:
     To find the server's ID, run `tiercast servers`.
     """
     console = session.current()
-    seat = _send_change(console, f"{_server_path(server_id)}/accept", {"name": name}, form)
-    if seat is not None:
-        report = (
-            f"assigned to site {seat.site}"
-            if seat.state == "placed"
+    membership = _send_change(console, f"{_server_path(server_id)}/accept", {"name": name}, form)
+    if membership is not None:
+        placement = (
+            f"assigned to site {membership.site}"
+            if membership.state == "placed"
             else "unassigned until the document lists it"
         )
-        console.message(f"{seat.server_id} is {seat.server}, {report}")
+        console.message(f"{membership.server_id} is {membership.server}, {placement}")
     return exits.Exit.OK
 
 
@@ -173,23 +173,23 @@ def expel(name: str, reason: str, form: str, *, yes: bool) -> int:
     if not yes and not console.confirmed(f"remove {name} permanently? Its programs will keep running."):
         console.message("nothing was changed")
         return exits.Exit.OK
-    seat = _send_change(console, f"{_server_path(name)}/expel", {"reason": reason}, form, client)
-    if seat is not None:
+    membership = _send_change(console, f"{_server_path(name)}/expel", {"reason": reason}, form, client)
+    if membership is not None:
         console.message(
-            f"expelled {seat.server} ({seat.server_id}); its name can now be given to another machine"
+            f"expelled {membership.server} ({membership.server_id}); its name can now be given to another machine"
         )
         console.message(
             "  if you can still reach the machine, run `tiercast server stop` there and delete the server's directory"
         )
-        if seat.secrets:
+        if membership.secrets:
             console.message("the removed server has received these secrets:")
-        for known in seat.secrets:
+        for secret in membership.secrets:
             advice = (
-                f"rotate it with `tiercast secret put {known.name}`"
-                if known.is_current
+                f"rotate it with `tiercast secret put {secret.name}`"
+                if secret.is_current
                 else "no longer current"
             )
-            console.message(f"  {known.name}, up to version {known.version}: {advice}")
+            console.message(f"  {secret.name}, up to version {secret.version}: {advice}")
     return exits.Exit.OK
 
 

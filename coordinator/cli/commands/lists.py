@@ -156,13 +156,14 @@ def _tree(console: session.Session, nodes: Sequence[views.NodeRow]) -> Iterator[
     for site, of_site in itertools.groupby(nodes, key=lambda row: row.site):
         yield session.clean(site)
         servers = [
-            (name, list(some)) for name, some in itertools.groupby(of_site, key=lambda row: row.server)
+            (name, list(server_nodes))
+            for name, server_nodes in itertools.groupby(of_site, key=lambda row: row.server)
         ]
-        for index, (server, some) in enumerate(servers):
+        for index, (server, server_nodes) in enumerate(servers):
             last = index == len(servers) - 1
             yield f"{'└─' if last else '├─'} {session.clean(server)}"
-            for number, node in enumerate(some):
-                twig = "└─" if number == len(some) - 1 else "├─"
+            for number, node in enumerate(server_nodes):
+                twig = "└─" if number == len(server_nodes) - 1 else "├─"
                 roles = session.clean(", ".join(node.roles))
                 yield f"{'   ' if last else '│  '}{twig} {session.clean(node.node)}  {console.coloured(node.state)}  {roles}"
 

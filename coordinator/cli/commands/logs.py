@@ -99,13 +99,13 @@ def logs(  # noqa: PLR0913 one parameter per option
     with console.streaming():
         for target in reachable:
             _print_existing(client, target, readers[target], offline)
-        partial = offline.finish(console, len(selected))
+        offline_code = offline.finish(console, len(selected))
         if follow:
             try:
                 _follow(console, client, list(readers.values()))
             except KeyboardInterrupt:
                 return exits.Exit.INTERRUPTED
-    return next((reader.code for reader in readers.values() if reader.code), partial)
+    return next((reader.code for reader in readers.values() if reader.code), offline_code)
 
 
 def _select(

@@ -43,7 +43,7 @@ def again(folder: pathlib.Path) -> str:
 
     key = disk.DirectoryDisk(folder.absolute()).read(KEY)
     if key is None:
-        raise errors.NotFoundError(f"there is no {folder / KEY}", hint=_CREATE_HINT)
+        raise errors.NotFoundError(f"the private key {folder / KEY} does not exist", hint=_CREATE_HINT)
     return certificates.signing_request(key, "program").decode()
 
 
@@ -65,7 +65,10 @@ def system(folder: pathlib.Path) -> contexts.Context:
     """
     known = contexts.read(folder / CONTEXTS)
     if known.current not in known.contexts or not (folder / CERTIFICATE).exists():
-        raise errors.NotFoundError(f"there is no {folder / CONTEXTS}", hint=_CREATE_HINT)
+        raise errors.NotFoundError(
+            f"{folder} does not contain both {CERTIFICATE} and a {CONTEXTS} with a current context",
+            hint=_CREATE_HINT,
+        )
     return known.contexts[known.current]
 
 

@@ -66,8 +66,8 @@ def restart(
         offline.report(console)
         return exits.Exit.OK
     code = Rolling(console, client, timeout, offline).run(reachable, at_once)
-    partial = offline.finish(console, len(selected))
-    return code or partial
+    offline_code = offline.finish(console, len(selected))
+    return code or offline_code
 
 
 def _without_unnamed_jobs(targets: Sequence[fleet.Target], words: Sequence[str]) -> list[fleet.Target]:
@@ -163,7 +163,7 @@ class Rolling:
         view = fleet.describe_role(self._client, target.role)
         if view.server != target.server:
             raise errors.RefusedError(
-                f"the role's instance on {target.server} was selected, but the coordinator would send the restart to {view.server or 'no server'}"
+                f"cannot restart {target.role} on {target.server}, because the coordinator would send the restart to {view.server or 'no server'}"
             )
         if view.state is None and view.reason:
             return False

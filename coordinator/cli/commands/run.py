@@ -121,11 +121,11 @@ class Runs:
         on offline servers are queued if `--when-back` was given, and are skipped otherwise.
         """
         remaining = [target.role for target in reachable]
-        absent = sorted(self.views.keys() - set(remaining))
-        for role in absent:
+        offline_roles = sorted(self.views.keys() - set(remaining))
+        for role in offline_roles:
             self.views[role] = msgspec.structs.replace(self.views[role], state=jobs.OFFLINE)
         if self._when_back_s:
-            self._start(absent)
+            self._start(offline_roles)
         began = self._console.clock.monotonic()
         while remaining or self._active:
             free = max(0, at_once - len(self._active))
@@ -209,12 +209,12 @@ class Runs:
         if jobs.QUEUED in states:
             waiting_for = durations.written(self._when_back_s)
             offline.report(self._console, f"queued for up to {waiting_for} on")
-            partial = exits.Exit.ABSENT
+            offline_code = exits.Exit.ABSENT
         else:
-            partial = offline.finish(self._console, total)
+            offline_code = offline.finish(self._console, total)
         if states & {*job_messages.FAILURES, jobs.REJECTED}:
             return exits.Exit.FAILED
-        return exits.Exit.TIMED_OUT if states & {*_IN_PROGRESS, NOT_STARTED} else partial
+        return exits.Exit.TIMED_OUT if states & {*_IN_PROGRESS, NOT_STARTED} else offline_code
 
 
 def describe(view: jobs.RunView) -> str:

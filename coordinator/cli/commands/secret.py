@@ -119,13 +119,13 @@ def _read(console: session.Session, name: str, file: str | None) -> bytes:
     """
     if file is None and console.terminal:
         return password_prompt.typed_twice(console, f"value of {name}: ")
-    enough = limits.SECRET_BYTES + len(b"\r\n") + 1
+    read_limit = limits.SECRET_BYTES + len(b"\r\n") + 1
     if file is None or file == "-":
-        value = console.stdin.read(enough)
+        value = console.stdin.read(read_limit)
     else:
         try:
             with pathlib.Path(file).open("rb") as stream:
-                value = stream.read(enough)
+                value = stream.read(read_limit)
         except OSError as problem:
             raise errors.UsageError(f"cannot read {file}: {redaction.reason(problem)}") from None
     line = _only_line(value)

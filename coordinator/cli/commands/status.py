@@ -152,12 +152,12 @@ def _watch(
     try:
         while True:
             waits = {"index": str(index), "wait": f"{WATCH_WAIT_S:.0f}s"} if index >= 0 else {}
-            words = urllib.parse.urlencode({**query, **waits})
+            query_string = urllib.parse.urlencode({**query, **waits})
             try:
                 patience_s = WATCH_WAIT_S + polling.SLACK_S
                 answer = client.call(
                     api_client.Ask(
-                        path=f"{api_client.CFG}/status?{words}", timeout_s=patience_s, patient=False
+                        path=f"{api_client.CFG}/status?{query_string}", timeout_s=patience_s, patient=False
                     )
                 )
             except errors.TiercastError as error:

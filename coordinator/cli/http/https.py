@@ -29,8 +29,8 @@ LINE_BYTES = 4 * 1024 * 1024  # of an event stream: the state of the largest sys
 
 
 _failed_proxies: dict[tuple[str, str], str] = {}
-"""Records why a proxy failed to reach a server that then responded to a direct connection. The key is the proxy
-and the server. Later requests to that server skip the proxy.
+"""Maps a pair of a proxy and a server to the reason why the proxy could not reach the server. An entry is added
+only if a direct connection then worked, and later requests to that server skip the proxy.
 """
 
 
@@ -98,8 +98,8 @@ class HttpsClient:
         either, raise the first error.
         """
         fallbacks: list[api_client.Answer | api_client.ProblemError] = []
-        silence = self._new_failures(ask)
-        for connection in self._connections(ask, silence):
+        failures = self._new_failures(ask)
+        for connection in self._connections(ask, failures):
             try:
                 answer = self._answer(connection, ask)
             except api_client.ProblemError as problem:
@@ -110,13 +110,13 @@ class HttpsClient:
                 self._try_last(connection)
                 if ask.method != "GET":
                     raise _unknown_outcome(_place(connection), error) from error
-                silence.because(connection, error)
+                failures.because(connection, error)
             else:
                 if not answer.as_of:
                     return answer
                 fallbacks.insert(0, answer)
         if not fallbacks:
-            raise silence.error()
+            raise failures.error()
         if isinstance(fallbacks[0], api_client.ProblemError):
             raise fallbacks[0]
         return fallbacks[0]
@@ -125,8 +125,8 @@ class HttpsClient:
         """Yield the lines of a streaming response from the first reachable server. If no data arrives for
         `ask.timeout_s` seconds, raises `UnreachableError`.
         """
-        silence = self._new_failures(ask)
-        for connection in self._connections(ask, silence):
+        failures = self._new_failures(ask)
+        for connection in self._connections(ask, failures):
             try:
                 response = self._request(connection, ask)
                 if response.status >= 400:
@@ -136,7 +136,7 @@ class HttpsClient:
             except (OSError, http.client.HTTPException) as error:
                 raise errors.UnreachableError(f"{_place(connection)}: {connection.explain(error)}") from error
             return
-        raise silence.error()
+        raise failures.error()
 
     def _try_last(self, connection: _Connection) -> None:
         """Move a server that failed to the end of the list, so that later requests do not wait for it."""
@@ -147,9 +147,9 @@ class HttpsClient:
         for_s = min(limits.CONNECT_PATIENCE_S, ask.timeout_s) if ask.patient else 0.0
         return _Failures(retry.Patience(self._clock, self._sleep, for_s))
 
-    def _connections(self, ask: api_client.Ask, silence: "_Failures") -> Iterator[_Connection]:
+    def _connections(self, ask: api_client.Ask, failures: "_Failures") -> Iterator[_Connection]:
         """Yield an open connection to each reachable server in turn. For each server that cannot be reached, record
-        the reason in `silence`.
+        the reason in `failures`.
         """
         servers, reached = self._servers, False
         while servers:
@@ -161,7 +161,7 @@ class HttpsClient:
                     _connect(connection)
                 except (OSError, http.client.HTTPException) as error:
                     self._try_last(connection)
-                    silence.because(connection, error)
+                    failures.because(connection, error)
                     retryable += [(host, port)] if isinstance(error, retry.PASSING) else []
                     continue
                 reached = True
@@ -169,7 +169,7 @@ class HttpsClient:
                     yield connection
                 finally:
                     connection.close()
-            servers = retryable if not reached and retryable and silence.patience.again() else []
+            servers = retryable if not reached and retryable and failures.patience.again() else []
 
     def _request(self, connection: _Connection, ask: api_client.Ask) -> http.client.HTTPResponse:
         connection.sock.settimeout(ask.timeout_s)
@@ -308,19 +308,19 @@ def shows(servers: Sequence[str], ca: str) -> str:
 
     Raises `IdentityError` if the certificate cannot be verified, and `UnreachableError` if no server responds.
     """
-    tls, silent = _pinned(ca), []
+    tls, failures = _pinned(ca), []
     for host, port in map(address, servers):
         connection = _Connection((host, port), CONNECT_S, tls, os.environ)
         try:
             _connect(connection)
         except (OSError, http.client.HTTPException) as error:
-            silent.append(f"{_place(connection)}: {connection.explain(error)}")
+            failures.append(f"{_place(connection)}: {connection.explain(error)}")
         else:
             return _place(connection)
         finally:
             connection.close()
     raise errors.UnreachableError(
-        f"no answer from {'; '.join(silent)}",
+        f"no answer from {'; '.join(failures)}",
         hint="try again when a server is reachable; the context was not changed",
     )
 

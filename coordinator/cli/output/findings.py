@@ -53,5 +53,5 @@ def _rendered(finding: faults.Finding, text: str) -> str:
 
 def summary(items: Sequence[faults.Finding]) -> str:
     """Return a count such as `invalid: 2 errors, 1 warning`."""
-    bad = sum(finding.severity == "error" for finding in items)
-    return f"invalid: {printing.count(bad, 'error')}, {printing.count(len(items) - bad, 'warning')}"
+    error_count = sum(finding.severity == "error" for finding in items)
+    return f"invalid: {printing.count(error_count, 'error')}, {printing.count(len(items) - error_count, 'warning')}"

@@ -26,8 +26,8 @@ DIGEST_CHARACTERS = 12
 
 
 def output(*forms: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """Return a decorator that adds the option `-o`, which chooses one of these output formats. The first format is
-    the default.
+    """Return a decorator that adds the option `-o`, with the given output formats as its choices. The first format
+    is the default.
     """
     return click.option(
         "-o",

@@ -80,7 +80,9 @@ def numbers(view: base.RolloutView | base.NextRevision) -> str:
 
 
 def _blocking(view: base.RolloutView, limit: int) -> str:
-    """List the reachable servers that are not ready. The view contains only a sample, so the total is computed."""
+    """Format up to `limit` of the reachable servers that are not ready, and say how many more there are. That
+    number comes from the rollout's counts, because the API lists only some of the servers.
+    """
     return wording.listing(
         map(blocker, view.blocking), limit, total=view.reachable - view.ready, separator="; "
     )

@@ -27,7 +27,7 @@ def headline(view: stages.StagesView) -> str:
 
 
 def progress(view: stages.StagesView) -> str:
-    """Return the progress line for a user who is waiting."""
+    """Return the line that shows a rollout's progress while a command waits for the rollout."""
     stage = view.stages[view.stage - 1]
     counted = (
         [stage] if stage.ready < stage.servers else view.stages[: view.stage]
@@ -54,7 +54,7 @@ def _downloads(view: stages.StagesView) -> list[str]:
 
 
 def lines(console: session.Session, view: stages.StagesView) -> list[str]:
-    """Return the headline, a table of the stages, and the details."""
+    """Format a rollout for `tiercast rollout`: a headline, a table of the stages, and further details."""
     rows = [
         (
             stage.stage,
@@ -86,7 +86,9 @@ def _details(view: stages.StagesView) -> Iterator[str]:
 
 
 def following(view: stages.StagesView) -> str:
-    """Return the commands with which an operator can continue, or an empty string if none is needed."""
+    """Return a hint with the commands that continue or abort a rollout, or an empty string if the rollout needs no
+    action.
+    """
     if view.outcome == "failed":
         return "see the causes with `tiercast status`, or restore the previous revision with `tiercast rollout abort`"
     if view.hint or view.state not in {"stopped", "paused"}:

@@ -77,8 +77,10 @@ def server_rows(view: base.StatusView) -> list[tuple[str, str, str, str, str]]:
         (blocking.server, blocking.sync, blocking.site, durations.written(blocking.since_s), blocking.reason)
         for blocking in _blocking_servers(view)[:NAMED]
     ]
-    odd = view.remarked[: NAMED - len(late)]
-    return late + [(server.server, server.sync, server.site, _span(server), server.reason) for server in odd]
+    with_warnings = view.remarked[: NAMED - len(late)]
+    return late + [
+        (server.server, server.sync, server.site, _span(server), server.reason) for server in with_warnings
+    ]
 
 
 def _blocking_servers(view: base.StatusView) -> list[base.Blocking]:
@@ -109,18 +111,18 @@ def remarks(view: base.StatusView, *, every: bool) -> Iterator[str]:
     """Yield the notes that `tiercast status` prints below its tables, for example about offline sites, failed jobs
     and freezes.
     """
-    settled = [site for site in view.sites if site.sync == "converged"]
-    if len(view.sites) > SITES_SHOWN and settled and not every:
-        count = sum(sum(site.counts.values()) for site in settled)
-        yield f"converged: {printing.count(len(settled), 'site')}, {printing.count(count, 'server')}"
+    converged_sites = [site for site in view.sites if site.sync == "converged"]
+    if len(view.sites) > SITES_SHOWN and converged_sites and not every:
+        count = sum(sum(site.counts.values()) for site in converged_sites)
+        yield f"converged: {printing.count(len(converged_sites), 'site')}, {printing.count(count, 'server')}"
     if offline_sites := [site for site in view.sites if away(site)]:
         yield f"offline: {wording.listing([_format_offline_site(view, site) for site in offline_sites])}"
     if len(view.programs) > 1:
-        kinds = [
+        version_counts = [
             f"{name or 'before 0.2.0'} on {wording.count(number, 'server')}"
             for name, number in view.programs.items()
         ]
-        yield f"Tiercast versions: {wording.listing(kinds)}; see `tiercast servers -o wide`"
+        yield f"Tiercast versions: {wording.listing(version_counts)}; see `tiercast servers -o wide`"
     if view.staged:
         hint = "; see `tiercast rollout`" if view.rollout else ""  # a limited account may not run it
         yield f"staged rollout of revision {view.staged}{_stages(view.next_revision)}{hint}"
@@ -139,8 +141,8 @@ def remarks(view: base.StatusView, *, every: bool) -> Iterator[str]:
         yield f"unassigned (parked): {wording.listing([server.server for server in view.parked])}"
     if view.expelled_count:
         more = view.expelled_count - len(view.expelled)
-        once = dict.fromkeys(server.server for server in view.expelled)  # a name may be given again
-        text = ", ".join(once) + (f" {wording.and_more(more)}" if more else "")
+        expelled_names = dict.fromkeys(server.server for server in view.expelled)  # a name may be given again
+        text = ", ".join(expelled_names) + (f" {wording.and_more(more)}" if more else "")
         yield f"expelled: {text}"
 
 

@@ -88,36 +88,36 @@ async def put(
     there is no space for another artifact, and `NoQuorumError` if too few coordinators have a copy.
     """
     _check(ctx, request)
-    known, admissions = catalogue.of(ctx), ctx.component(Uploads).admissions
+    known, imports = catalogue.of(ctx), ctx.component(Uploads).admissions
     for digest, earlier in tuple(
-        admissions.items()
+        imports.items()
     ):  # nobody has asked for the result, which may be outdated by now
         if earlier.ended_at is not None and ctx.clock.monotonic() - earlier.ended_at > 2 * ANSWER_S:
-            del admissions[digest]
-    admission = admissions.get(request.digest)
-    if admission is None:
-        admission = admissions[request.digest] = _Import()
-        key = (admission, request.digest)
-        admission.job = known.depot.start(
-            key, functools.partial(_verify_and_replicate, ctx, request, admission)
+            del imports[digest]
+    current_import = imports.get(request.digest)
+    if current_import is None:
+        current_import = imports[request.digest] = _Import()
+        key = (current_import, request.digest)
+        current_import.job = known.depot.start(
+            key, functools.partial(_verify_and_replicate, ctx, request, current_import)
         )
-    if not await admission.job.wait(ANSWER_S):
-        return artifacts.Stored(admission.state)
-    admissions.pop(request.digest, None)
-    if admission.job.error is not None:
-        raise admission.job.error
-    if admission.state != artifacts.STORED:
+    if not await current_import.job.wait(ANSWER_S):
+        return artifacts.Stored(current_import.state)
+    imports.pop(request.digest, None)
+    if current_import.job.error is not None:
+        raise current_import.job.error
+    if current_import.state != artifacts.STORED:
         return artifacts.Stored(artifacts.MISSING)
     async with ctx.write_lock:
         _check(ctx, request)
-        record, summary = known.records.get(request.name), admission.summary
+        record, summary = known.records.get(request.name), current_import.summary
         unchanged = record is not None and not record.removed
         if record is None or record.removed:
             record = catalogue.Record(
                 request.name, request.digest, summary.files, summary.size_bytes, caller.name, ctx.clock.wall()
             )
             await catalogue.commit(ctx, caller, record)
-    return artifacts.Stored(artifacts.STORED, known.view(record), admission.copies, unchanged)
+    return artifacts.Stored(artifacts.STORED, known.view(record), current_import.copies, unchanged)
 
 
 def _check(ctx: context.RequestContext, request: artifacts.Put) -> None:
@@ -143,16 +143,16 @@ def _check(ctx: context.RequestContext, request: artifacts.Put) -> None:
 
 
 async def _verify_and_replicate(
-    ctx: context.RequestContext, request: artifacts.Put, admission: _Import, _job: depot.Job
+    ctx: context.RequestContext, request: artifacts.Put, current_import: _Import, _job: depot.Job
 ) -> None:
     try:
         summary = await _store(catalogue.of(ctx).depot, request)
         if summary is not None:
-            admission.summary, admission.state = summary, artifacts.REPLICATING
-            admission.copies = await _replicate(ctx, request)
-            admission.state = artifacts.STORED
+            current_import.summary, current_import.state = summary, artifacts.REPLICATING
+            current_import.copies = await _replicate(ctx, request)
+            current_import.state = artifacts.STORED
     finally:
-        admission.ended_at = ctx.clock.monotonic()
+        current_import.ended_at = ctx.clock.monotonic()
 
 
 async def _store(artifact_depot: depot.Depot, request: artifacts.Put) -> content.Summary | None:

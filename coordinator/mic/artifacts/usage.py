@@ -143,10 +143,8 @@ def versions(roles: Iterable[Use]) -> artifacts.Versions:
 
 
 _OWN = frozenset({artifacts.OFFLINE, artifacts.FAILED})
-"""The states of a role that are reported for all of its artifacts.
-
-Any other state is reported only for an artifact that is being replaced. The role's remaining artifacts are
-reported as running.
+"""The states that describe a role as a whole, and are therefore reported for all of its artifacts. Any other state
+is reported only for the artifact that is being replaced, and the role's remaining artifacts count as running.
 """
 
 

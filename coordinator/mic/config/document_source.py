@@ -221,8 +221,8 @@ def _with_active_pins(ctx: context.RequestContext, ready: Prepared) -> Prepared:
 
 
 def as_written_now(ctx: context.RequestContext, ready: Prepared) -> Prepared:
-    """Rewrite a document to use the active document's notation wherever the two mean the same. A difference in
-    notation alone then does not count as a change.
+    """Wherever a new document and the active document express the same thing in different ways, make the new
+    document use the active document's form. Such differences then do not count as changes.
     """
     document = equivalence.kept(ctx.state.document, ready.document, (file.text for file in ready.texts))
     if document is ready.document:
@@ -311,7 +311,7 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> Prepared:
     ) or rollout.was_never_active(ctx, revision)
     if revision > ctx.state.version.revision and not is_known:
         raise errors.NotFoundError(
-            f"revision {revision} was prepared and withdrawn",
+            f"revision {revision} was withdrawn before it became active",
             hint="apply the document of that revision again",
         )
     document = model.decode(body)

@@ -115,11 +115,11 @@ async def history(
     if request.server not in {"", "*"}:
         return await _history_of(ctx, request.server, result, limit)
     page = result[:limit]
-    following = page[-1] if len(result) > limit else 0
+    next_cursor = page[-1] if len(result) > limit else 0
     revisions = [_revision(ctx, ctx.state.records[n]) for n in page]
     if request.server:
         revisions = [await _with_summary(ctx, revision) for revision in revisions]
-    return base.HistoryView(tuple(revisions), following, rollout.back(ctx), long_poll.index(ctx))
+    return base.HistoryView(tuple(revisions), next_cursor, rollout.back(ctx), long_poll.index(ctx))
 
 
 async def _with_summary(ctx: context.RequestContext, revision: base.RevisionView) -> base.RevisionView:
@@ -134,20 +134,20 @@ async def _history_of(
     that name.
     """
     entries: list[base.RevisionView] = []
-    following = 0
+    next_cursor = 0
     for number in revisions:
         changes = await revision_changes.of_revision(ctx, number)
         changed = "" if changes is None else changes.of(server)
         if not changed:
             continue
         if len(entries) == limit:
-            following = entries[-1].version.revision
+            next_cursor = entries[-1].version.revision
             break
         view = _revision(ctx, ctx.state.records[number])
         entries.append(msgspec.structs.replace(view, changed=changed))
     if not entries:
         revision_changes.check_server(ctx, server)
-    return base.HistoryView(tuple(entries), following, rollout.back(ctx), long_poll.index(ctx))
+    return base.HistoryView(tuple(entries), next_cursor, rollout.back(ctx), long_poll.index(ctx))
 
 
 def _revision(ctx: context.RequestContext, record: objects.Record) -> base.RevisionView:

@@ -76,10 +76,10 @@ async def current(ctx: context.RequestContext) -> Texts:
 
 
 async def last_source_revision(ctx: context.RequestContext) -> int:
-    """Return the number of the revision that holds the current `tiercast/2` source, or 0 if there is no such
-    source.
+    """Return the revision whose uploaded files are the current `tiercast/2` source.
 
-    Only the most recent upload up to and including the active revision is considered.
+    This is the newest revision with uploaded files, ignoring revisions after the active one. Return 0 if those
+    files are not a `tiercast/2` document.
     """
     for revision in sorted(ctx.state.records, reverse=True):
         if revision <= ctx.state.version.revision and (texts := await _stored(ctx, revision)):

@@ -124,7 +124,7 @@ async def live(ctx: context.RequestContext, target: model.Document) -> tuple[tra
 
 
 def absent(ctx: context.RequestContext, target: model.Document) -> frozenset[names.ServerName]:
-    """Return the servers of the active or the new document that are offline."""
+    """Return the offline servers among those that the active document or the new document (`target`) lists."""
     linked = {server for server, facts in ctx.master.convergence.facts.items() if facts.links}
     online = {
         admission.content.name
@@ -175,8 +175,8 @@ async def members(ctx: context.RequestContext) -> frozenset[names.ServerName]:
 
 
 async def _external_store_servers(ctx: context.RequestContext) -> frozenset[names.ServerName]:
-    """Return the servers that may run a coordinator if the store is external, because they were sent the store's
-    settings. If no server was sent the settings, return only this server.
+    """Return the servers that have been sent the settings of the external store, and can therefore run a
+    coordinator. If no server has been sent the settings, return only this server.
     """
     admissions = ctx.state.content.admissions
     result = {

@@ -118,8 +118,8 @@ def servers(ctx: context.RequestContext, prepared: state_state.Prepared) -> list
     """Return for every enrolled server whether it has stored the prepared revision, according to the responses so
     far.
     """
-    refusing = _failing_relays(ctx, prepared.record.digest)
-    return [_server(ctx, server, prepared.record.digest, refusing) for server in _enrolled_servers(ctx)]
+    failing_relays = _failing_relays(ctx, prepared.record.digest)
+    return [_server(ctx, server, prepared.record.digest, failing_relays) for server in _enrolled_servers(ctx)]
 
 
 def _failing_relays(ctx: context.RequestContext, digest: str) -> Mapping[names.LinkId, master.Relay]:
@@ -146,20 +146,20 @@ def _server(
     ctx: context.RequestContext,
     server: names.ServerId,
     digest: str,
-    refusing: Mapping[names.LinkId, master.Relay],
+    failing_relays: Mapping[names.LinkId, master.Relay],
 ) -> prepare.Checked:
-    own, links = ctx.master.convergence.asked[server], ctx.master.convergence.facts[server].links
+    entry, links = ctx.master.convergence.asked[server], ctx.master.convergence.facts[server].links
     if not links:
-        return prepare.Checked(own.name, own.site, "absent")
+        return prepare.Checked(entry.name, entry.site, "absent")
     answer = ctx.component(prepare_answers.Looks).servers.get(server)
     state = _state(answer, digest)
     if not isinstance(answer, prepare_answers.Answer):
-        return prepare.Checked(own.name, own.site, state, reason=answer or "not asked yet")
-    if state == "coming" and all(link in refusing for link in links):
-        relay = refusing[next(reversed(links))]
+        return prepare.Checked(entry.name, entry.site, state, reason=answer or "not asked yet")
+    if state == "coming" and all(link in failing_relays for link in links):
+        relay = failing_relays[next(reversed(links))]
         reason = f"its site relay {relay.role} on {relay.server} cannot store the revision"
-        return prepare.Checked(own.name, own.site, "blocked", reason=reason)
+        return prepare.Checked(entry.name, entry.site, "blocked", reason=reason)
     troubles = answer.troubles if state == "refused" else ()
     return prepare.Checked(
-        own.name, own.site, state, troubles, reason=answer.progress if state == "coming" else ""
+        entry.name, entry.site, state, troubles, reason=answer.progress if state == "coming" else ""
     )

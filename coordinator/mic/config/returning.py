@@ -17,7 +17,9 @@ from coordinator.propagation import convergence, server_facts
 
 PATIENCE_S = limits.SILENT_S
 LINKED_AGAIN_S = 2 * limits.SILENT_S
-"""A server notices within `limits.SILENT_S` that its parent is gone, and then soon finds another one."""
+"""How long a disconnected server counts as reconnecting. A server notices within `limits.SILENT_S` that its relay
+or coordinator is gone, and then needs a moment to connect to another one.
+"""
 LOOK_S = 0.5
 
 _Servers = frozenset[names.ServerName]

@@ -1,8 +1,8 @@
 """Warns in a plan if the new document would undo the changes of recent revisions.
 
-The check goes back from the active revision until it finds a revision whose changes are all present in the new
-document. If several revisions changed the same setting and the document has an older value, the newest of those
-revisions is reported.
+The revisions are checked from the active one backwards. The check stops at the first revision whose changes are all
+present in the new document. If the document resets a setting that several revisions changed, the warning names the
+newest of those revisions.
 """
 
 import functools

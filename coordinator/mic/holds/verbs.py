@@ -122,8 +122,8 @@ def _resolve_names(ctx: context.RequestContext, words: Iterable[str]) -> list[_S
                 [*servers, *known["site"]],
                 "run `tiercast servers` or `tiercast sites` to see the existing names",
             )
-            sort = " and no ".join(kinds if set(kinds) <= known.keys() else known)
-            raise errors.NotFoundError(f"there is no {sort} {name[:64]}", hint=hint)
+            kind_text = " and no ".join(kinds if set(kinds) <= known.keys() else known)
+            raise errors.NotFoundError(f"there is no {kind_text} {name[:64]}", hint=hint)
         result.append((name, "") if matches[0] == "server" else ("", name))
     if not result:
         raise errors.UsageError(

@@ -114,22 +114,22 @@ class _Collector:
         ctx = self._ctx
         async with ctx.write_lock:
             queued, key = servers.known(ctx).queue[run], job_table.QUEUE + run.encode()
-            left = {
+            undelivered = {
                 role: server
                 for role, server in queued.servers.items()
                 if (run, role) not in self._progress.delivered
             }
-            if left and ctx.clock.wall() < queued.until:
-                rest = msgspec.structs.replace(queued, servers=left)
+            if undelivered and ctx.clock.wall() < queued.until:
+                rest = msgspec.structs.replace(queued, servers=undelivered)
                 await self._commit([commands.put(key, msgspec.msgpack.encode(rest))], [])
                 servers.known(ctx).queue[run] = rest
             else:
                 text = f"the run that {queued.author} queued was not confirmed by the server in time"
-                expired = [(server, EXPIRED, f"job {role}: {text}") for role, server in left.items()]
+                expired = [(server, EXPIRED, f"job {role}: {text}") for role, server in undelivered.items()]
                 await self._commit([commands.delete(key)], expired)
                 del servers.known(ctx).queue[run]
-                left = {}
-        for role in queued.servers.keys() - left.keys():
+                undelivered = {}
+        for role in queued.servers.keys() - undelivered.keys():
             self._progress.delivered.discard((run, role))
             self._progress.delivery.pop((run, role), None)
 

@@ -29,5 +29,10 @@ class Compactions:
         cancel the watches of another.
         """
         return max(
-            (revision for own, revision in self._revisions.items() if prefix.startswith(own)), default=0
+            (
+                revision
+                for compacted_prefix, revision in self._revisions.items()
+                if prefix.startswith(compacted_prefix)
+            ),
+            default=0,
         )

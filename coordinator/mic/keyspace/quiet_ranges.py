@@ -54,8 +54,8 @@ class QuietRanges:
             del self._past[next(iter(self._past))]
 
     def reach(self, wanted: Range, revision: int) -> int:
-        """Return the last revision up to which a key range is known to have stayed unchanged since `revision`.
-        Return 0 if no watch has shown that the range was unchanged at `revision`.
+        """Return how long a key range is known to have stayed unchanged after `revision`, as the last revision
+        without a change. Return 0 if no watch covered the range at `revision`.
         """
         seen = [_QuietPeriod(*quiet()) for quiet in self._open.get(wanted, {}).values()]
         if wanted in self._past:

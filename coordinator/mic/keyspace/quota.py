@@ -102,21 +102,21 @@ class Usage:
         return self._reserve(puts)
 
     def _reserve(self, puts: dict[bytes, int]) -> "Held":
-        added, fresh, growth = {}, 0, 0
+        added, new_keys, growth = {}, 0, 0
         for key, size in puts.items():
             is_new, more_bytes = key not in self._sizes, max(0, len(key) + size - self._sizes.get(key, 0))
-            added[key], fresh, growth = (int(is_new), more_bytes), fresh + is_new, growth + more_bytes
+            added[key], new_keys, growth = (int(is_new), more_bytes), new_keys + is_new, growth + more_bytes
         if self.published.sites:
             self.published.check(added, (other.growth for other in self._held))
-        waiting = self._held_bytes
-        if growth and self.size_bytes + waiting + growth > limits.KV_QUOTA_BYTES:
+        reserved_bytes = self._held_bytes
+        if growth and self.size_bytes + reserved_bytes + growth > limits.KV_QUOTA_BYTES:
             raise errors.NoSpaceError(
-                f"the quota for keys under /kv/ is exhausted: the request needs {growth} more bytes, and {self.size_bytes + waiting} of {limits.KV_QUOTA_BYTES} are in use",
+                f"the quota for keys under /kv/ is exhausted: the request needs {growth} more bytes, and {self.size_bytes + reserved_bytes} of {limits.KV_QUOTA_BYTES} are in use",
                 hint="delete keys, or attach them to leases so that they expire; configuration changes are not affected",
             )
-        if fresh and self.keys + fresh > limits.KV_KEYS:
+        if new_keys and self.keys + new_keys > limits.KV_KEYS:
             raise errors.NoSpaceError(
-                f"too many keys under /kv/: the request adds {fresh} to the existing {self.keys} (limit {limits.KV_KEYS})",
+                f"too many keys under /kv/: the request adds {new_keys} to the existing {self.keys} (limit {limits.KV_KEYS})",
                 hint="delete keys, or attach them to leases so that they expire; configuration changes are not affected",
             )
         reservation = Held(added, growth)

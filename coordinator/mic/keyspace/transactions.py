@@ -89,8 +89,8 @@ class Keyspace:
         self._marker_lease = 0
         self._marker_made = 0.0
         self._remembered: deque[tuple[float, int]] = deque()
-        """For each lease that expires idempotency records (`_Marker`), its creation time and the number of
-        records attached to it.
+        """The leases that make idempotency records (`_Marker`) expire. Each lease has its creation time and the
+        number of records attached to it.
         """
         self.renewed: dict[int, float] = {}
         """The monotonic time of each lease's last renewal."""
@@ -182,12 +182,12 @@ class Keyspace:
             result, results = await self._try_success_branch(request, marker)
             if result is not None:
                 return result
-            still = (
+            unchanged_conditions = (
                 commands.compare_mod(key, 0 if item is None else item.mod_revision)
                 for key, item in results.items()
             )
             other = await self._commit_once(
-                (*_marker_is_absent(marker), *still),
+                (*_marker_is_absent(marker), *unchanged_conditions),
                 _with_marker(request.failure, marker, b"0"),
                 (commands.read(keys.TERM),),
             )
@@ -205,16 +205,18 @@ class Keyspace:
     async def _try_success_branch(
         self, request: Branches, marker: "_Marker | None"
     ) -> tuple[port.TxnResult | None, dict[bytes, port.KeyValue | None]]:
-        """Try to commit the success branch of a user's transaction. If that decides the transaction, return its
-        result. If the failure branch still has to run, return None and the current values of the compared keys.
+        """Try to commit the success branch of a user's transaction.
+
+        Return the transaction's result if nothing is left to do. If the conditions do not hold and the failure
+        branch needs a commit of its own, return None and the current values of the compared keys.
         """
         compared = tuple(dict.fromkeys(compare.key for compare in request.compare))
         reads = (commands.read(keys.TERM), *map(commands.read, (marker.key,) if marker else ()))
-        plain = (
-            not any(isinstance(delete, commands.Put | commands.Delete) for delete in request.failure)
+        needs_one_commit = (
+            not any(isinstance(operation, commands.Put | commands.Delete) for operation in request.failure)
             and not marker
         )
-        after = request.failure if plain else tuple(map(commands.read, compared))
+        after = request.failure if needs_one_commit else tuple(map(commands.read, compared))
         conditions = (*_marker_is_absent(marker), *request.compare)
         result = await self._commit_once(
             conditions, _with_marker(request.success, marker, b"1"), (*reads, *after)
@@ -226,7 +228,7 @@ class Keyspace:
         self._check_term(result.responses[0])
         if marker is not None and (known := _item(result.responses[1])) is not None:
             return marker.result(known), {}
-        if plain:
+        if needs_one_commit:
             return msgspec.structs.replace(result, responses=result.responses[len(reads) :]), {}
         results = dict(zip(compared, map(_item, result.responses[len(reads) :]), strict=True))
         assert not all(mvcc.holds(results[compare.key], compare) for compare in request.compare), (
@@ -333,7 +335,7 @@ class _Marker(msgspec.Struct, frozen=True):
         """
         if item.value[1:] != self.digest:
             raise errors.ReusedKeyError(
-                "this request id was already used for a different change",
+                "this idempotency key was already used for a different change",
                 hint="use a new Idempotency-Key for each distinct request",
             )
         return port.TxnResult(item.value[:1] == b"1", item.mod_revision, repeated=True)

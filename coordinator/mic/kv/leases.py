@@ -91,14 +91,14 @@ async def listed(
 def _writer(ctx: context.RequestContext, caller: context.Caller) -> operations.Access:
     """Return the caller's access to keys. Raises `NotAllowedError` if the caller may not write any key."""
     access = operations.Access(ctx, caller)
-    reach = [
+    prefixes = [
         scope.prefix.encode()
         for scope in caller.person.scopes
         if scope.area == key_access.AREA and scope.writes
     ]
     domain = caller.person.domain
     own = keys.KV if domain in {ctx.master_domain, ""} else key_access.of_domain(domain)
-    access.rights.may_write(next((data for data in reach if data), own))
+    access.rights.may_write(next((data for data in prefixes if data), own))
     return access
 
 

@@ -131,25 +131,25 @@ async def watch(
     access = Access(ctx, caller)
     exact = b"" if request.prefix else access.key(request.key, request.encoding, writes=False)
     prefix = exact or access.prefix(request.key, request.encoding, writes=False)
-    following: port.Watch
+    key_watch: port.Watch
     if prefix.startswith(ack_keys.PREFIX):
         after = request.revision or (await acks.current(ctx)).revision + 1
-        following = acks.Watch(ctx, prefix, after)
+        key_watch = acks.Watch(ctx, prefix, after)
     else:
         after = request.revision or (await access.space.store.status()).revision + 1
-        following = access.space.store.watch(prefix, after)
+        key_watch = access.space.store.watch(prefix, after)
     try:
         with anyio.move_on_after(min(max(request.wait_s, 0.0), WAIT_S)):
             while True:
-                batch = await following.next()
+                batch = await key_watch.next()
                 if batch.reset is not None:
                     return asked_of.Watched(revision=batch.revision, reset=True)
                 events = [event for event in batch.events if not exact or event.item.key == exact]
                 if events:
                     return _watch_response(events, batch.revision, request.encoding)
-        return asked_of.Watched(revision=max(following.revision, after - 1))
+        return asked_of.Watched(revision=max(key_watch.revision, after - 1))
     finally:
-        following.close()
+        key_watch.close()
 
 
 def _watch_response(
@@ -161,8 +161,8 @@ def _watch_response(
     size = 0
     for count, event in enumerate(events):
         size += len(event.item.key) + len(event.item.value)
-        fresh = count and event.item.mod_revision != events[count - 1].item.mod_revision
-        if fresh and (count >= EVENTS or size > limits.KV_PAGE_BYTES):
+        starts_transaction = count and event.item.mod_revision != events[count - 1].item.mod_revision
+        if starts_transaction and (count >= EVENTS or size > limits.KV_PAGE_BYTES):
             events, revision = events[:count], events[count - 1].item.mod_revision
             break
     items = tuple(
@@ -252,7 +252,7 @@ def check(branches: transactions.Branches) -> None:
             hint="add an operation to the list `success` or `failure`",
         )
     size = sum(len(compare.key) for compare in (*branches.compare, *operations))
-    size += sum(len(put.value) for put in operations if isinstance(put, commands.Put))
+    size += sum(len(operation.value) for operation in operations if isinstance(operation, commands.Put))
     if size > limits.KV_TXN_BYTES:
         raise errors.TooLargeError(
             f"the keys and values in the request are too large: {size} bytes (limit {limits.KV_TXN_BYTES})"
@@ -313,12 +313,12 @@ def _check_operand(compare: asked_of.Compare) -> None:
     if compare.target == "value":
         if compare.number and not compare.value:
             raise errors.UsageError(
-                f"a condition on the value must compare with a string, but it has the number {compare.number}",
+                f"a condition on a key's value needs a string as its operand, but the request gives the number {compare.number}",
                 hint=f'write "value": "{compare.number}"',
             )
     elif not compare.number and compare.value not in {"", "0"}:
         raise errors.UsageError(
-            f"a condition on {compare.target} must compare with a number, but it has the value {compare.value[:40]!r}",
+            f"a condition on {compare.target} needs a number as its operand, but the request gives the string {compare.value[:40]!r}",
             hint='put the operand in the field `number`, for example "number": 2',
         )
 

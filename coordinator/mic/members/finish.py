@@ -19,7 +19,9 @@ _LOG = logs.Log("mic")
 
 
 class _Wait:
-    """When the cleanup of the current move started waiting, and whether it has waited for `LATE_S`."""
+    """Tracks how long the cleanup after a move of the store has been waiting. The cleanup counts as late after
+    `LATE_S` seconds.
+    """
 
     since: float | None = None
     is_late = False

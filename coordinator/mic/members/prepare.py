@@ -125,10 +125,10 @@ async def ready(ctx: context.RequestContext) -> moves.Move | None:
 async def decision(
     ctx: context.RequestContext, expanded: expansion.Expanded
 ) -> tuple[commands.Operation, ...]:
-    """Return the operations that commit the prepared move of the store. They belong in the transaction that
-    activates the document `expanded`. The result is empty if the store does not move.
+    """Return the operations that commit the prepared move of the store, or none if the store does not move. The
+    caller must add them to the transaction that activates the document `expanded`.
 
-    Once the operations are committed, `ctx.moving` equals the result of `leaves` for them. Raises `RefusedError` if
+    If `leaves` returns true for these operations, `ctx.moving` is set after the commit. Raises `RefusedError` if
     the document would place the coordinator on too few members of the store.
     """
     live, wanted = membership.by_name(ctx.state.content), _coordinator_addresses(expanded)
@@ -141,9 +141,12 @@ async def decision(
         _check_quorum(present, by_id)
         return ()
     new = [seat.server for seat in move.seats if seat.server not in present.addresses]
-    boxes = await _encrypt_keys_for(ctx, new)
+    key_writes = await _encrypt_keys_for(ctx, new)
     decided = msgspec.structs.replace(move, decided=True)
-    operations: list[commands.Operation] = [*boxes, commands.put(keys.MOVE, msgspec.msgpack.encode(decided))]
+    operations: list[commands.Operation] = [
+        *key_writes,
+        commands.put(keys.MOVE, msgspec.msgpack.encode(decided)),
+    ]
     if move.external:
         operations += [commands.put(keys.member(seat.server), b"") for seat in move.seats]
     else:
@@ -153,10 +156,13 @@ async def decision(
 
 
 def leaves(decided: tuple[commands.Operation, ...]) -> bool:
-    """Return whether this coordinator must step down once a move of the store is committed. `decided` is the result
-    of `decision`. A coordinator that steps down does not publish the new revision.
+    """Return whether this coordinator must step down after it commits a move of the store. `decided` holds the
+    operations that commit the move, as returned by `decision`. A coordinator that steps down does not publish the
+    new revision.
     """
-    return any(isinstance(one, commands.Delete) and one.key == keys.LEASE for one in decided)
+    return any(
+        isinstance(operation, commands.Delete) and operation.key == keys.LEASE for operation in decided
+    )
 
 
 def _check_quorum(present: _CurrentMembers, placed: Mapping[names.ServerId, str]) -> None:
@@ -262,17 +268,17 @@ async def _pending_reasons(
     status_by_server = {_server(one): one for one in present.status.members}
     for seat in move.seats:
         name = ctx.state.content.admissions[seat.server].content.name
-        known = present.addresses.get(seat.server)
-        if known is None or (known not in {"", seat.address} and len(move.members) > 1):
-            waits = await _advance_copy(ctx, seat)
+        current_address = present.addresses.get(seat.server)
+        if current_address is None or (current_address not in {"", seat.address} and len(move.members) > 1):
+            problem = await _advance_copy(ctx, seat)
         elif seat.server == ctx.deps.server_id:
-            waits = await _check_own_member(ctx, move, seat)
+            problem = await _check_own_member(ctx, move, seat)
         else:
-            waits = (
+            problem = (
                 "" if move.external else _member_problem(present.status, status_by_server.get(seat.server))
             )
-        if waits:
-            result.append(f"{name} {waits}")
+        if problem:
+            result.append(f"{name} {problem}")
     return tuple(result)
 
 

@@ -125,10 +125,10 @@ def _updated(
 
 
 async def adopt_older_changes(ctx: context.RequestContext) -> None:
-    """Merge the revisions that a 0.1.0 coordinator issued during this migration. Release 0.1.0 does not support
-    migrations.
+    """Merge into the migration in progress any changes that were applied while a 0.1.0 coordinator was the leader.
+    Release 0.1.0 is unaware of migrations.
 
-    If those revisions overlap with the migration, the migration pauses before overwriting them.
+    If those changes overlap with the migration, the migration pauses before it overwrites them.
     """
     before = ctx.state.latest_rollout
     record, migration, documents = before.in_progress, before.migration, before.documents
@@ -153,8 +153,9 @@ async def adopt_older_changes(ctx: context.RequestContext) -> None:
 
 
 async def _last_known(ctx: context.RequestContext, start: int) -> int:
-    """Return the newest revision that was issued by a coordinator that supports migrations. Such a revision has a
-    trace, whereas release 0.1.0 stores no traces.
+    """Return the newest revision that was not issued by a 0.1.0 coordinator, but at least `start`.
+
+    Release 0.1.0 does not support migrations. Its revisions are recognised by their lack of a stored trace.
     """
     for revision in sorted(ctx.state.records, reverse=True):
         is_issued = revision <= ctx.state.version.revision

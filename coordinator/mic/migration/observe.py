@@ -84,7 +84,9 @@ def _live_without(
 def _live_only_on(
     stranded: frozenset[names.ServerName], live: Sequence[transition.Live]
 ) -> Iterator[transition.Live]:
-    """Yield the documents that the servers in `stranded` may still run."""
+    """Yield the documents that may still be running on the offline servers that the migration does not wait for
+    (`stranded`).
+    """
     for item in live:
         if item.servers & stranded:
             yield msgspec.structs.replace(item, servers=item.servers & stranded)

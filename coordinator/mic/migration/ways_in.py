@@ -16,7 +16,7 @@ class Access:
     """Records the API endpoints through which administrators have reached this coordinator."""
 
     endpoints: frozenset[tuple[str, int]] = frozenset()
-    """The addresses and ports of the administration API at which their requests have arrived."""
+    """The addresses and ports of the API at which requests from administrators have arrived."""
     followed_at = 0.0
     """The monotonic time at which a client last received the state of the migration."""
 

@@ -79,19 +79,21 @@ async def _of_server(ctx: context.RequestContext, name: names.ServerName) -> tup
             hint=f"run `tiercast describe {name}` to see the server's state",
         )
     if code:
-        runs = places.version(ctx, server) or "0.1.0"
+        release = places.version(ctx, server) or "0.1.0"
         raise errors.RefusedError(
-            f"{name} runs Tiercast {runs}, which cannot show its metrics", hint=f"upgrade {name} first"
+            f"{name} runs Tiercast {release}, which cannot show its metrics", hint=f"upgrade {name} first"
         )
     try:
         families = msgspec.json.decode(data, type=tuple[measurements.Family, ...])
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise errors.ProtocolError(f"the response from {name} cannot be read") from error
+        raise errors.ProtocolError(f"the metrics that server {name} sent cannot be read") from error
     return tuple(family for family in families if family.usable)
 
 
 async def _count(ctx: context.RequestContext) -> None:
-    """Fetch the restart counts from the servers whose acks have changed, until the time limit is reached."""
+    """Update the restart metrics by polling the servers that are due. The polling stops after `COUNTED_WITHIN_S`
+    seconds.
+    """
     facts, totals = ctx.master.convergence.facts, ctx.component(server_counts.Totals)
     limiter = anyio.CapacityLimiter(COUNTED_AT_ONCE)
 
@@ -184,9 +186,9 @@ def _of_rollout(ctx: context.RequestContext) -> Iterator[measurements.Family]:
 
 def _of_roles(roles: views.RolesView) -> measurements.Family:
     counts = {(kind, state): 0 for kind in roles.counts for state in _ROLE_STATES}
-    for kind, some in roles.counts.items():
-        for word, number in some.items():
-            counts[kind, ROLE_STATES_BY_WORD.get(word, "starting")] += number
+    for kind, by_state in roles.counts.items():
+        for role_state, number in by_state.items():
+            counts[kind, ROLE_STATES_BY_WORD.get(role_state, "starting")] += number
     numbers = [({"type": kind, "state": state}, number) for (kind, state), number in counts.items()]
     return _labelled("roles", "Enabled roles by type and state", numbers)
 
@@ -196,11 +198,11 @@ def _of_programs(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     yield _values(
         "program_restarts_total", text, "reason", dict(ctx.component(server_counts.Totals).restarts)
     )
-    ends = {"authority": certificates.validity(ctx.deps.authority.ca_pem)[1]}
+    expiries = {"authority": certificates.validity(ctx.deps.authority.ca_pem)[1]}
     if first := ctx.component(server_counts.Totals).certificate_until(ctx.master.convergence.asked):
-        ends["server"] = first
+        expiries["server"] = first
     text = "Expiry time of the certificate authority's certificate, and of the server certificate that expires first"
-    yield _values("certificate_end_timestamp_seconds", text, "certificate", ends)
+    yield _values("certificate_end_timestamp_seconds", text, "certificate", expiries)
 
 
 def _of_store(ctx: context.RequestContext, store: port.StoreStatus) -> Iterator[measurements.Family]:

@@ -88,7 +88,7 @@ async def trace(
 
 
 class _Stored:
-    """The rollout whose trace was stored last, and its state at that time."""
+    """Remembers which rollout's trace was stored last, and the state that the rollout had at that time."""
 
     rollout = ""
     state = ""
@@ -109,11 +109,11 @@ async def reconcile(ctx: context.RequestContext) -> None:
 async def _store_trace(ctx: context.RequestContext, entry: records.Rollout) -> None:
     revision = entry.version.revision
     try:
-        begun = await revision_traces.of_revision(ctx, revision) or records.Trace()
-        view = await _build_trace(ctx, entry, begun)
+        trace_record = await revision_traces.of_revision(ctx, revision) or records.Trace()
+        view = await _build_trace(ctx, entry, trace_record)
         async with ctx.write_lock:
             if revision in ctx.state.records:
-                put = revision_traces.ended(revision, begun, view)
+                put = revision_traces.ended(revision, trace_record, view)
                 await ctx.commit(context.Change((put,), ctx.state))
     except errors.TiercastError as problem:  # an error of the store ends this MIC elsewhere
         _LOG.warning("could not store the rollout trace", revision=revision, reason=problem.message)

@@ -48,8 +48,10 @@ def domain_meant(ctx: context.RequestContext, caller: context.Caller, domain: st
 
 
 def domain_kept(ctx: context.RequestContext, caller: context.Caller, domain: str) -> str:
-    """Return the domain that a request refers to, as `domain_meant` does. In addition, an account of the master
-    domain may name a domain that is no longer in the document, so that the domain's data can be cleaned up.
+    """Return the domain that a request refers to, or the caller's domain if the request names none.
+
+    Unlike `domain_meant`, this function lets an account of the master domain name a domain that is no longer in the
+    document, so that the domain's data can be cleaned up.
     """
     if caller.person.domain == ctx.master_domain and domain:
         return domain
@@ -62,8 +64,8 @@ def check_reach(caller: context.Caller, *ranks: accounts.Rank) -> None:
 
     The check is needed because a caller who sets an account's password gains all rights of that account.
     """
-    most = scopes.highest(caller.person.scopes, AREA)
-    if max(ranks, default=0) > most:
+    highest_rank = scopes.highest(caller.person.scopes, AREA)
+    if max(ranks, default=0) > highest_rank:
         needed = max(ranks).word
         scope_list = ", ".join(map(str, caller.person.scopes))
         raise errors.NotAllowedError(
@@ -130,7 +132,7 @@ async def commit(
 def puts(
     *records: accounts.PersonRecord | accounts.TokenRecord | accounts.EntityRecord,
 ) -> list[commands.Operation]:
-    return [commands.put(entity.key, msgspec.msgpack.encode(entity)) for entity in records]
+    return [commands.put(record.key, msgspec.msgpack.encode(record)) for record in records]
 
 
 async def followed(
@@ -146,7 +148,7 @@ async def followed(
 
 
 def drops(records: Iterable[accounts.TokenRecord | accounts.PersonRecord]) -> list[commands.Operation]:
-    return [commands.delete(person.key) for person in records]
+    return [commands.delete(record.key) for record in records]
 
 
 # --- the verbs --------------------------------------------------------------------------------------------------------

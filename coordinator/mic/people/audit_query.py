@@ -36,12 +36,12 @@ async def listed(
                 await ctx.notifier.wait()
     first, last = max(0, ctx.state.audit_next - limits.AUDIT_ENTRIES), ctx.state.audit_next - 1
     start = _start(request, first, last)
-    entries, ahead = await _page(
+    entries, next_number = await _page(
         ctx, request, range(start, last + 1) if request.oldest_first else range(start, first - 1, -1)
     )
-    following = ahead - 1 if request.oldest_first else ahead + 1
-    more = first <= ahead <= last
-    return people.AuditPage(tuple(entries), first, last, following, more)
+    cursor = next_number - 1 if request.oldest_first else next_number + 1
+    more = first <= next_number <= last
+    return people.AuditPage(tuple(entries), first, last, cursor, more)
 
 
 def _start(request: people.ListAudit, first: int, last: int) -> int:
@@ -58,14 +58,14 @@ async def _page(
     """
     limit = max(1, min(request.limit, limits.AUDIT_PAGE))
     entries: list[people.AuditView] = []
-    for passed in range(0, min(len(numbers), limits.AUDIT_LOOKED_AT), BLOCK):
-        for number, entry in await _read(ctx, numbers[passed : passed + BLOCK]):
+    for offset in range(0, min(len(numbers), limits.AUDIT_LOOKED_AT), BLOCK):
+        for number, entry in await _read(ctx, numbers[offset : offset + BLOCK]):
             if _matches(entry, request):
                 if len(entries) == limit:
                     return entries, number
                 entries.append(_view(number, entry))
-    ahead = numbers[limits.AUDIT_LOOKED_AT] if len(numbers) > limits.AUDIT_LOOKED_AT else numbers.stop
-    return entries, ahead
+    next_number = numbers[limits.AUDIT_LOOKED_AT] if len(numbers) > limits.AUDIT_LOOKED_AT else numbers.stop
+    return entries, next_number
 
 
 async def _read(ctx: context.RequestContext, numbers: range) -> list[_Found]:

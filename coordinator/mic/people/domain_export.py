@@ -82,16 +82,18 @@ async def take(
     new = _read(request.file, domain, ctx.clock.wall(), caller.name)
     async with ctx.write_lock:
         ctx.may_change()
-        judged = await _plan_import(ctx, domain, new)
-        if judged.conflicts and not request.replace and not request.dry_run:
-            conflict_list = ", ".join(judged.conflicts[:NAMED])
+        import_plan = await _plan_import(ctx, domain, new)
+        if import_plan.conflicts and not request.replace and not request.dry_run:
+            conflict_list = ", ".join(import_plan.conflicts[:NAMED])
             raise errors.ConflictError(
                 f"these entries already exist in domain {domain} and differ from the file: {conflict_list}",
                 hint="use --replace to overwrite them with the entries from the file",
             )
         if request.dry_run:
-            return msgspec.structs.replace(judged, dry_run=True)
-        wanted = [entity for entity in new if _display_name(entity) in {*judged.added, *judged.conflicts}]
+            return msgspec.structs.replace(import_plan, dry_run=True)
+        wanted = [
+            entity for entity in new if _display_name(entity) in {*import_plan.added, *import_plan.conflicts}
+        ]
         changed = [person for person in wanted if isinstance(person, accounts.PersonRecord)]
         before = {person.name: person.rank for person in await accounts.known(ctx.store, domain)}
         keeping.check_reach(
@@ -102,9 +104,9 @@ async def take(
         await last_administrator.still_enters(ctx, domain, changed)
         operations = keeping.puts(*wanted) + await keeping.followed(ctx, domain, changed)
         if operations:
-            text = f"imported domain {domain}: {len(judged.added)} added, {len(judged.conflicts)} replaced"
+            text = f"imported domain {domain}: {len(import_plan.added)} added, {len(import_plan.conflicts)} replaced"
             await keeping.commit(ctx, caller, operations, text)
-        return msgspec.structs.replace(judged, replaced=judged.conflicts, conflicts=())
+        return msgspec.structs.replace(import_plan, replaced=import_plan.conflicts, conflicts=())
 
 
 _Record = accounts.PersonRecord | accounts.EntityRecord
@@ -139,10 +141,10 @@ def _read(file: apitypes_people.Carried, domain: str, wall: float, by: str) -> l
         result.append(
             accounts.PersonRecord(domain, name, rank, carried_person.password, note, wall, by, sites=sites)
         )
-    for thing in file.entities:
-        name, role = keeping.name_meant(thing.name, "an entity"), keeping.name_meant(thing.role, "a role")
-        result.append(accounts.EntityRecord(domain, name, role, keeping.note_meant(thing.note), wall, by))
-    if len({_display_name(entity) for entity in result}) < len(result):
+    for entity in file.entities:
+        name, role = keeping.name_meant(entity.name, "an entity"), keeping.name_meant(entity.role, "a role")
+        result.append(accounts.EntityRecord(domain, name, role, keeping.note_meant(entity.note), wall, by))
+    if len({_display_name(record) for record in result}) < len(result):
         raise errors.UsageError("the export file contains two accounts or two entities with the same name")
     return result
 
@@ -197,5 +199,9 @@ def _display_name(entity: _Record) -> str:
 
 def _is_same(entity: _Record, other: _Record) -> bool:
     """Return whether two accounts or two entities are equal, apart from creation time and author."""
-    plain = {"made": 0.0, "by": ""} | ({"request": ""} if isinstance(entity, accounts.PersonRecord) else {})
-    return bool(msgspec.structs.replace(entity, **plain) == msgspec.structs.replace(other, **plain))
+    blank_fields = {"made": 0.0, "by": ""} | (
+        {"request": ""} if isinstance(entity, accounts.PersonRecord) else {}
+    )
+    return bool(
+        msgspec.structs.replace(entity, **blank_fields) == msgspec.structs.replace(other, **blank_fields)
+    )

@@ -129,8 +129,8 @@ async def detach(
 
 
 class Kept(msgspec.Struct, frozen=True):
-    """The accounts, entities and keys of the domains, which the change rules check because a change of the document
-    must not orphan them.
+    """The accounts, entities and keys that belong to each domain. The change rules reject a document that would
+    orphan this data.
     """
 
     attached: Mapping[names.RoleName, tuple[str, ...]]
@@ -140,8 +140,8 @@ class Kept(msgspec.Struct, frozen=True):
 
 
 async def kept(ctx: context.RequestContext, leaving: Iterable[str] = ()) -> Kept:
-    """Read the accounts and entities that can block a change of the document. Users' keys are also checked, but
-    only for the domains in `leaving`, which the change removes.
+    """Read the accounts and entities that a change of the document must not orphan. `leaving` lists the domains
+    that the change removes; for these domains, the result also says whether they have keys under `/kv/`.
 
     Hold the write lock if a decision depends on the result.
     """

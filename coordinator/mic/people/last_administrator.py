@@ -43,7 +43,7 @@ def _is_admin_with_password(ctx: context.RequestContext, person: accounts.Person
 async def still_enters(
     ctx: context.RequestContext, domain: str, new: Sequence[accounts.PersonRecord]
 ) -> None:
-    """Raise `RefusedError` if no administrator could log in after these accounts are imported."""
+    """Raise `RefusedError` if importing the accounts in `new` would leave no administrator who can log in."""
     after = {person.name: person for person in (*await accounts.known(ctx.store, domain), *new)}
     if (
         domain == ctx.master_domain

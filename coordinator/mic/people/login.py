@@ -57,8 +57,8 @@ def _authenticated_caller(
 async def _one_time_secrets_to_revoke(
     ctx: context.RequestContext, person: accounts.PersonRecord
 ) -> tuple[accounts.TokenRecord, ...]:
-    """Return the token records of the one-time secret of `server init` if a login of this account invalidates that
-    secret. Only a login of an administrator of the master domain does.
+    """Return the token records to revoke when this account logs in. The login of an administrator of the master
+    domain revokes the one-time secret of `server init`; other logins revoke nothing.
     """
     if person.domain != ctx.master_domain or person.rank is not accounts.Rank.ADMINISTRATOR:
         return ()

@@ -49,8 +49,8 @@ async def renew(
             raise errors.UnauthenticatedError("this token was revoked while the request was being processed")
         record, wall = accounts.TOKEN.decode(item.value), ctx.clock.wall()
         renewed = msgspec.structs.replace(record, made=wall, expires=wall + record.expires - record.made)
-        report = f"renewed token {record.id} of {record.name}@{record.domain}"
-        await keeping.commit(ctx, caller, keeping.puts(renewed), report)
+        detail = f"renewed token {record.id} of {record.name}@{record.domain}"
+        await keeping.commit(ctx, caller, keeping.puts(renewed), detail)
     ca_pem = ctx.deps.authority.ca_pem.decode()
     return apitypes_people.Renewed(renewed.id, renewed.expires, issue(ctx, renewed, public), ca_pem)
 
@@ -66,7 +66,7 @@ def _is_issued_for(ctx: context.RequestContext, token: str, pem: str) -> bool:
         result = certificates.program(x509.load_pem_x509_certificate(data))
         if result is None or result.token != token:
             return False
-        marked = hmac.compare_digest(result.mark, authority.program_mark(ctx.deps.authority, token))
-        return marked or any(certificates.is_of(data, root) for root in roots)
+        has_valid_mark = hmac.compare_digest(result.mark, authority.program_mark(ctx.deps.authority, token))
+        return has_valid_mark or any(certificates.is_of(data, root) for root in roots)
     except certificates.UNREADABLE:
         return False

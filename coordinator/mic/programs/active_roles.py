@@ -24,7 +24,7 @@ from coordinator.store import commands
 from coordinator.support import redaction
 
 EVERY_S = 1.5
-"""The interval between two polls of a server. Even the shortest lease lasts for several intervals."""
+"""The interval between two polls of a server. The interval is several times shorter than the shortest lease."""
 TURN_S = 0.25
 ANSWER_S = 3.0
 SETS_PER_COMMIT = 30
@@ -178,7 +178,9 @@ class ActiveRoles:
         ctx, leader, server = self._ctx, self._ctx.office, contact.server
         code, data = requests.TIMED_OUT, b""
         if leader is not None and leader.left_s:
-            decisions = tuple(decision for some in message.decisions for decision in some)
+            decisions = tuple(
+                decision for group_decisions in message.decisions for decision in group_decisions
+            )
             request = activity.Decisions(
                 contact.server_id, boot, self.number(leader), message.heard_s, decisions,
                 reports=records.encode(message.reports),

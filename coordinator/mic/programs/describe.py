@@ -31,8 +31,8 @@ async def describe(
         reason = error.message
     else:
         node, state, reason = await _state(ctx, place)
-        known = await histories.asked(ctx, place.server_id, place.role)
-        history = known.get(place.role, history)
+        by_role = await histories.asked(ctx, place.server_id, place.role)
+        history = by_role.get(place.role, history)
     described = _build_description(ctx, placed, (node, state, reason), history)
     if asked.with_params and visibility.sites(ctx, caller.person) is None:
         return msgspec.structs.replace(described, params=_without_secrets(placed.running_params))

@@ -51,7 +51,7 @@ async def read(
     try:
         page = msgspec.json.decode(data, type=programs.LogPage)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise errors.ProtocolError(f"the response from {place.server} cannot be read") from error
+        raise errors.ProtocolError(f"the log page that server {place.server} sent cannot be read") from error
     return programs.LogView(place.role, place.server, page.lines, page.next, page.more, page.lost)
 
 

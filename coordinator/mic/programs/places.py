@@ -14,7 +14,7 @@ AWAY = frozenset({"unreachable", "lost", "timed_out", "busy"})
 
 
 class Place(msgspec.Struct, frozen=True):
-    """A role and the server that receives the request."""
+    """A role, and the server to which a request about that role is sent."""
 
     role: names.RoleName
     server: names.ServerName
@@ -94,13 +94,14 @@ def refuse(ctx: context.RequestContext, place: Place, code: str, what: str) -> N
             hint=f"run `tiercast describe {place.server}` to see the server's state",
         )
     if code == "not_allowed":
-        runs = version(ctx, place.server_id) or "0.1.0"
-        if runs == program.VERSION:
+        release = version(ctx, place.server_id) or "0.1.0"
+        if release == program.VERSION:
             raise errors.RefusedError(
                 f"the worker process of {place.role} on {place.server} still runs an older version, which cannot {what}",
                 hint=f"on {place.server}, run `tiercast server refresh --all`",
             )
         raise errors.RefusedError(
-            f"{place.server} runs Tiercast {runs}, which cannot {what}", hint=f"upgrade {place.server} first"
+            f"{place.server} runs Tiercast {release}, which cannot {what}",
+            hint=f"upgrade {place.server} first",
         )
     raise errors.ProtocolError(f"{place.server} responded with the unexpected error {code[:SHOWN]}")

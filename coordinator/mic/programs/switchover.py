@@ -169,7 +169,7 @@ def _synced_target(
     if not homes:
         role, server = others[0].role, others[0].server
         raise errors.RefusedError(
-            f"cannot switch {role} over to {server}, because {role} is active on the server on which the document places it",
+            f"cannot switch {role} over to {server}, because an unforced switchover can only return the role to the server on which the document places it, and it is already active there",
             hint=f"place {role} on {server}, with its current server as `standby_on`, and apply the document",
         )
     synced = next((instance for instance in homes if states[instance] == succession.SYNCED), None)

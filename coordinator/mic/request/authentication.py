@@ -69,17 +69,19 @@ class Reception:
         return msgspec.structs.replace(caller, name=person.called(master), person=person)
 
     async def refused(self, caller: context.Caller, error: errors.TiercastError, *, mutates: bool) -> None:
-        """Audit a rejection, subject to the rate limit. Never raises."""
+        """Record a rejected request in the audit log, unless too many similar entries were just written. This
+        method never raises an error.
+        """
         if isinstance(error, DeniedError):
             caller = msgspec.structs.replace(caller, name=error.name)
         _LOG.info("refused", who=caller.name, source=caller.source, verb=caller.verb, code=error.code)
         if caller.name and not mutates and not isinstance(error, errors.NotAllowedError):
             return
-        more = self._apply_rate_limit(_kind(caller, error))
-        if more is None or self._ctx.recovery or self._ctx.step_down_reason is not None:
+        skipped_note = self._apply_rate_limit(_kind(caller, error))
+        if skipped_note is None or self._ctx.recovery or self._ctx.step_down_reason is not None:
             return
         with contextlib.suppress(errors.TiercastError):
-            await self._ctx.audit_refusal(caller, error.code, error.message + more)
+            await self._ctx.audit_refusal(caller, error.code, error.message + skipped_note)
 
     def _apply_rate_limit(self, kind: tuple[str, str, str]) -> str | None:
         """Apply the rate limit to the audit entry of a rejection. Return None if the entry must be skipped.
@@ -88,19 +90,21 @@ class Reception:
         if none were.
         """
         now = self._ctx.clock.monotonic()
-        due, passed = self._rate_limits.get(kind, (now, 0))
+        due, skipped = self._rate_limits.get(kind, (now, 0))
         if now < due:
-            self._rate_limits[kind] = (due, passed + 1)
+            self._rate_limits[kind] = (due, skipped + 1)
             return None
         self._rate_limits[kind] = (now + ALIKE_AUDITED_S, 0)
         self._rate_limits.move_to_end(kind)
         if len(self._rate_limits) > KINDS_KEPT:
             self._rate_limits.popitem(last=False)
-        return f"; {passed} similar requests before this one were not recorded" if passed else ""
+        return f"; {skipped} similar requests before this one were not recorded" if skipped else ""
 
 
 def _kind(caller: context.Caller, error: errors.TiercastError) -> tuple[str, str, str]:
-    """Return the rate limit key of a rejection. Unknown callers share a key, because they can send any name."""
+    """Return the key that groups similar rejected requests for the audit log's rate limit. Unauthenticated callers
+    are not told apart, because they can send any name.
+    """
     if caller.name:
         return caller.name, caller.verb, error.code
     return "", base.Verb.LOGIN if caller.verb == base.Verb.LOGIN else "", ""

@@ -91,7 +91,7 @@ class Caller(msgspec.Struct, frozen=True):
     arrived: float = 0.0
     """The monotonic time at which the request arrived, or 0 if the coordinator acts on its own."""
     entry: document_pair.Entry = document_pair.Entry()
-    """How the request reached the coordinator. A change must not remove that path."""
+    """The web role through which the request reached the coordinator. A change must not remove that path."""
 
 
 class Change(msgspec.Struct, frozen=True):
@@ -154,7 +154,9 @@ class RequestContext:
         self.step_down_reason: errors.TiercastError | None = None
         """Why this coordinator must step down."""
         self.mark = mark
-        """Records the latest revision outside the store, so that an outdated store is noticed."""
+        """The high-water mark file, which records the latest revision outside the store so that an outdated store
+        is detected.
+        """
         self.fallback = fallback
         """The record of the first administrator's token, which authenticates that administrator if the store has
         lost the record.
@@ -210,7 +212,9 @@ class RequestContext:
         return self.deps.authority.signer()
 
     def rekey(self, held: authority.Authority) -> None:
-        """Switch to the certificate authority `held`. The new authority is saved to disk before it signs anything."""
+        """Start signing with a new certificate authority, `held`. Its keys are saved to disk before they sign
+        anything.
+        """
         self.deps.save_authority(held)
         self.deps = msgspec.structs.replace(self.deps, authority=held)
         self.__dict__.pop("signer", None)
@@ -286,7 +290,7 @@ class RequestContext:
         Raises `NoSpaceError` and what `Office.commit` raises. After an `UnknownOutcomeError`, this coordinator
         steps down.
         """
-        term = self.may_change()
+        leader = self.may_change()
         operations = change.operations
         new_state = change.after
         if change.caller is not None:
@@ -296,7 +300,7 @@ class RequestContext:
             if new_state.content.target != self.state.content.target:
                 await self._prepare_mark(high_water_mark.mark_of(new_state.content))
             try:
-                revision = await term.commit(operations, change.compare)
+                revision = await leader.commit(operations, change.compare)
             except (leadership.DeposedError, errors.UnknownOutcomeError) as problem:
                 self.step_down(problem)
                 raise
@@ -413,7 +417,9 @@ class RequestContext:
         self._publication_is_owed = True
 
     def publish_owed(self) -> None:
-        """Publish a change that `publish_after_response` has postponed."""
+        """Send the servers a committed change that was held back until the API response had been sent (see
+        `publish_after_response`).
+        """
         if self._publication_is_owed:
             self._publication_is_owed = False
             self.publish()
@@ -449,8 +455,8 @@ def _cut(detail: str) -> str:
 
 
 def _no_driver(outputs: Iterable[object]) -> None:
-    """Stand in for the driver, which sends messages to servers, until `attach` is called. There must be nothing to
-    send before then.
+    """A placeholder for the callback that sends messages to servers, used until `attach` sets the real callback.
+    There must be nothing to send before then.
     """
     assert not tuple(outputs)
 

@@ -74,7 +74,7 @@ def remembered(
     """
     if not request:
         return (), current
-    earlier = records.Preparation(caller.request, caller.name, request, version, digest, current.version)
-    preparations = (*current.preparations, earlier)[-PREPARATIONS_KEPT:]
+    entry = records.Preparation(caller.request, caller.name, request, version, digest, current.version)
+    preparations = (*current.preparations, entry)[-PREPARATIONS_KEPT:]
     put = commands.put(keys.PREPARATIONS, msgspec.msgpack.encode(preparations))
     return (put,), msgspec.structs.replace(current, preparations=preparations)

@@ -40,7 +40,7 @@ class Notifier:
         await self.next_change().wait()
 
     def next_change(self) -> anyio.Event:
-        """Return the event that the next `notify` sets."""
+        """Return an `anyio.Event` that is set by the next call of `notify`."""
         if self._change is None:
             self._change = anyio.Event()
         return self._change

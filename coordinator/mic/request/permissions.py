@@ -55,11 +55,14 @@ PROVEN: Mapping[Proven, frozenset[str]] = {
     _P.RENEW: frozenset({messages.ChildKind.IC, messages.ChildKind.SHELL}),
     _P.SECRET: frozenset({messages.ChildKind.IC, messages.ChildKind.SHELL}),
 }
-"""The kinds of connection on which each of these operations is accepted."""
+"""For each operation that needs no token because it carries its own proof, the kinds of connection on which it is
+accepted.
+"""
 
 
 def proven(verb: str, over: str | None) -> Proven | None:
-    """Return the operation if it is authenticated by a signature or proof in the request instead of by a token.
+    """Look up an API operation that is authenticated by a signature or proof in the request instead of by a token.
+    Return None for any other operation.
 
     Raises `NotAllowedError` if the request arrived on the wrong kind of connection.
     """
@@ -90,7 +93,9 @@ def route(verb: str, link: str | None) -> routes.Route:
 
 
 def area(verb: str) -> str:
-    """Return the part of an operation's name before the dot, which token scopes refer to."""
+    """Return the part of an API operation's name before the dot, such as `kv`. A token's scopes grant access by
+    this area.
+    """
     return verb.partition(".")[0]
 
 

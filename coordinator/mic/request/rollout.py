@@ -45,7 +45,9 @@ def is_active(ctx: context.RequestContext, rollout: state_records.Rollout) -> bo
 
 
 def now(ctx: context.RequestContext, rollout: state_records.Rollout) -> state_records.Rollout:
-    """Return the rollout, with up-to-date counts if its revision is active."""
+    """Return a rollout's history entry. If the rollout's revision is active, the entry gets the current state and
+    server counts.
+    """
     if not is_active(ctx, rollout):
         return rollout
     summary = ctx.master.convergence.summary
@@ -69,24 +71,24 @@ def converged_ms(ctx: context.RequestContext, rollout: state_records.Rollout) ->
     """
     if rollout.converged_ms is not None:
         return rollout.converged_ms
-    reached = ctx.master.convergence.converged_at
-    if reached is None:
+    converged_at = ctx.master.convergence.converged_at
+    if converged_at is None:
         return None
-    begun = ctx.rollout_progress.activated_at.get(rollout.id)
-    if begun is not None:
-        return (reached - begun) * 1000
-    ago = ctx.clock.monotonic() - reached
+    activated_at = ctx.rollout_progress.activated_at.get(rollout.id)
+    if activated_at is not None:
+        return (converged_at - activated_at) * 1000
+    ago = ctx.clock.monotonic() - converged_at
     return max(0.0, ctx.clock.wall() - ago - rollout.started) * 1000
 
 
 def elapsed_s(ctx: context.RequestContext, rollout: state_records.Rollout) -> float:
     """Return the seconds since the activation, or the time that the rollout took if it has converged."""
-    ended = converged_ms(ctx, rollout) if is_active(ctx, rollout) else rollout.converged_ms
-    if ended is not None:
-        return ended / 1000
-    begun = ctx.rollout_progress.activated_at.get(rollout.id)
-    if begun is not None:
-        return ctx.clock.monotonic() - begun
+    duration_ms = converged_ms(ctx, rollout) if is_active(ctx, rollout) else rollout.converged_ms
+    if duration_ms is not None:
+        return duration_ms / 1000
+    activated_at = ctx.rollout_progress.activated_at.get(rollout.id)
+    if activated_at is not None:
+        return ctx.clock.monotonic() - activated_at
     return max(0.0, ctx.clock.wall() - rollout.started)
 
 
@@ -162,7 +164,7 @@ def was_never_active(ctx: context.RequestContext, revision: int) -> bool:
 def parent(ctx: context.RequestContext, revision: int) -> int:
     """Return the number of the revision that `revision` replaced, or 0 if that revision has been pruned.
 
-    A revision's record stores only the digest of its parent, so the result is the newest earlier revision with that
+    Only the digest of the replaced document is stored, so the result is the newest earlier revision with that
     digest.
     """
     record = ctx.state.records[revision]
@@ -173,10 +175,10 @@ def parent(ctx: context.RequestContext, revision: int) -> int:
 def _between_steps(ctx: context.RequestContext) -> range:
     """Return the intermediate revisions of the most recent migration."""
     latest, records = ctx.state.latest_rollout, ctx.state.records
-    head = latest.summaries.migration
-    if head is None or latest.migration is not None:
+    summary = latest.summaries.migration
+    if summary is None or latest.migration is not None:
         return range(0)
-    goal, base = head.before if head.back else head.goal, head.base.revision
+    goal, base = summary.before if summary.back else summary.goal, summary.base.revision
     last = max(
         (revision for revision, record in records.items() if revision > base and record.digest == goal),
         default=0,
@@ -187,10 +189,13 @@ def _between_steps(ctx: context.RequestContext) -> range:
 def back(ctx: context.RequestContext) -> int:
     """Return the revision that a rollback restores by default, or 0 if there is none before the active one.
 
-    The first choice is the newest revision that has a different document and ran on all reachable servers. The
-    second choice is the newest revision with a different document that did not fail, and was neither reverted nor
-    aborted. The last choice is the newest revision that was neither reverted nor aborted, preferably with a
-    different document. Intermediate steps of a migration are never chosen.
+    The newest revision of the first non-empty group is chosen:
+
+    - Revisions that have a different document and ran on all reachable servers.
+    - Revisions that have a different document and were not failed, reverted or aborted.
+    - Revisions that were neither reverted nor aborted, preferably with a different document.
+
+    Intermediate steps of a migration are never chosen.
     """
     active, records, between = ctx.state.version.revision, ctx.state.records, _between_steps(ctx)
     older = sorted((number for number in records if number < active and number not in between), reverse=True)

@@ -67,9 +67,10 @@ def divide(
 
 
 def _units(members: Collection[Member], version: names.Version, *, by_site: bool) -> list[_Unit]:
-    """Group the servers into the units that enter a stage together: single servers, or whole sites. The units are
-    sorted by hash position (`effective.position`), so that the signed target can describe a large stage as a range
-    of positions. Units that run a coordinator come last.
+    """Group the servers into the units that enter a stage together: single servers, or whole sites.
+
+    The units are sorted by a hash (`effective.position`), so that a large stage can be sent to the servers as a
+    range of hash values instead of a list. Units that run a coordinator come last.
     """
     ordered = sorted(members, key=lambda member: _position(version, member.id))
     grouped: dict[str, list[Member]] = {}
@@ -83,8 +84,8 @@ def _standbys_first(units: Sequence[_Unit], stage_size: int) -> Sequence[_Unit]:
     """Move the servers of active instances towards the end of the rollout order, so that standbys are updated
     first.
 
-    The order is left unchanged if the stage has too many servers to list by id. The signed target describes such a
-    stage as a range of hash positions, which requires the original order.
+    The order is left unchanged if the stage has too many servers to list by id. Such a stage is sent to the servers
+    as a range of hash values, so it must stay sorted by hash.
     """
     if stage_size > limits.EARLY_SERVERS:
         return units
@@ -139,11 +140,12 @@ def early(
     sites: Mapping[names.ServerId, names.SiteName],
     optional: Collection[names.ServerId] = (),
 ) -> Early:
-    """Encode the `released` servers, which run the new revision before it is active, compactly enough for the
-    signed target. `sites` maps every affected server to its site.
+    """Encode the `released` servers, which run the new revision before it is active, compactly enough to send to
+    all servers. `sites` maps every affected server to its site.
 
-    A small set is listed by id. A large set is described by whole sites and by a range of hash positions, and only
-    the remaining servers are listed by id. That range may include `optional` servers even if they are not released.
+    A small set is listed by id. A large set is described by whole sites and by a range of hash values
+    (`effective.position`), and only the remaining servers are listed by id. That range may include `optional`
+    servers even if they are not in `released`.
     """
     if len(released) <= limits.EARLY_SERVERS:
         return Early(servers=tuple(sorted(released)))
@@ -162,5 +164,7 @@ def early(
 
 
 def fits(description: Early) -> bool:
-    """Return whether this description of the released servers is small enough for the signed target."""
+    """Return whether this selection of servers is small enough for the signed message that tells servers which
+    revision to run (the target).
+    """
     return len(description.servers) <= limits.EARLY_SERVERS

@@ -174,7 +174,9 @@ def _show_action(ctx: context.RequestContext, action: kinds.Action, status: str)
 
 
 def _show(ctx: context.RequestContext, wait: decide.Wait) -> bool:
-    """Publish what the rollout is waiting for, and return whether that has changed."""
+    """Make the reason why the rollout is waiting visible in API responses, and return whether the reason has
+    changed.
+    """
     waiting = rollout_progress.Waiting(wait.code, wait.text, wait.hint, wait.gates)
     if waiting == ctx.rollout_progress.waiting:
         return False

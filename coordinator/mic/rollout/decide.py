@@ -54,13 +54,13 @@ class Server(msgspec.Struct, frozen=True):
     since: float = 0.0
     """The monotonic time at which the server entered this state."""
     released: bool = False
-    """Whether the signed target already tells the server to run the new revision."""
+    """Whether the server has been told to run the new revision."""
     healthy_s: float | None = None
     """The longest time for which the server was healthy on the new revision without a break, or None if it never was."""
     restarts: tuple[ReplicaSet, ...] = ()
     """The replica sets that lose a running replica while this server restarts its roles, with one entry per role."""
     has_started: bool = False
-    """The server has reported that it runs the new revision."""
+    """Whether the server has reported that it runs the new revision."""
     turn: int = 0
     """The position of the server in the order in which servers restart during a maintenance window."""
     code: str = ""
@@ -89,7 +89,7 @@ class Advance(msgspec.Struct, frozen=True):
 
 
 class Skip(msgspec.Struct, frozen=True):
-    """The decision to stop waiting for these servers."""
+    """The decision to continue the rollout without waiting for the listed servers."""
 
     servers: tuple[names.ServerId, ...]
     overrides_keep: bool = False
@@ -129,7 +129,7 @@ class Wait(msgspec.Struct, frozen=True):
     hint: str = ""
     """How an operator can end the wait."""
     override: Release | Activate | Advance | Skip | None = None
-    """What `tiercast rollout skip` does instead of waiting."""
+    """The decision that replaces this wait if an operator runs `tiercast rollout skip`."""
     gates: tuple[kinds.Gate, ...] = ()
 
 
@@ -154,8 +154,8 @@ class Observed(msgspec.Struct, frozen=True):
     next_step: steps.Outcome = steps.Done()
     """The migration planner's proposal for the step that follows the active document."""
     hold: objects.Hold | None = None
-    """The servers that the signed target currently forbids to restart, or None if the target does not contain the
-    rollout's maintenance window.
+    """The servers that are currently forbidden to restart, or None if the rollout's maintenance window has not been
+    sent to the servers.
     """
 
 
@@ -209,9 +209,9 @@ def _stage(record: Record) -> tuple[names.ServerId, ...]:
 
 def _next_action(record: Record, observed: Observed, now: float) -> Decision:
     if record.awaits_confirmation and observed.confirm_by is not None and now >= observed.confirm_by:
-        allowed = durations.written(record.policy.confirm_s)
+        confirm_time = durations.written(record.policy.confirm_s)
         return Revert(
-            f"revision {record.version.revision} was not confirmed within {allowed}", is_expired=True
+            f"revision {record.version.revision} was not confirmed within {confirm_time}", is_expired=True
         )
     if record.state is not State.RUNNING:
         return _while_halted(record, observed)
@@ -321,9 +321,11 @@ def _satisfies_keep(record: Record, observed: Observed, servers: Sequence[Server
 
 
 def _watch(step: rollout_record.Step, stage: Sequence[Server], now: float, *, needs_proof: bool) -> Decision:
-    """Decide whether the current stage is complete: advance once its servers have stayed healthy for the stage
-    time, and wait otherwise. If `needs_proof` is set, at least one server must have done so, even if all are
-    offline.
+    """Decide whether the rollout may leave the current stage. The stage's servers must first have stayed healthy
+    for the stage time.
+
+    If `needs_proof` is set, at least one server must have passed that test, so the rollout waits if the whole stage
+    is offline.
     """
     tested = [(server, server.healthy_s) for server in stage if server.healthy_s is not None]
     unproven = [server for server, healthy_s in tested if healthy_s < step.healthy_s]
@@ -384,10 +386,11 @@ def _batch(record: Record, observed: Observed, candidates: Sequence[Server]) -> 
 
 
 def _addressable(record: Record, observed: Observed, chosen: Sequence[Server]) -> tuple[names.ServerId, ...]:
-    """Shorten the batch of servers to update until it fits in the signed target.
+    """Return as many of the `chosen` servers as the coordinator can tell to update in one signed message, whose
+    size is limited.
 
-    In a rollout by site, also add a site's offline servers once all its online servers are updated or in the
-    batch.
+    In a rollout by site, a site's offline servers are added once all its online servers are updated or included in
+    the result.
     """
     servers = observed.servers.values()
     while chosen:
@@ -403,8 +406,8 @@ def _addressable(record: Record, observed: Observed, chosen: Sequence[Server]) -
 
 
 def early(record: Record, observed: Observed, batch: Sequence[names.ServerId]) -> cohorts.Early:
-    """Return the `early` field for the signed target, which selects the servers that run the new revision before it
-    is active. The field covers `batch` and the servers that were released earlier.
+    """Return the selection of servers that run the new revision before it is active, in the compact form that is
+    sent to the servers. The selection covers `batch` and the servers of earlier batches.
     """
     servers = observed.servers.values()
     released = {*batch, *(server.id for server in servers if server.released)}

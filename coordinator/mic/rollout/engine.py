@@ -79,8 +79,8 @@ async def _activate(txn: transaction.Transaction, record: Record, revision: tran
 
 
 def _window(txn: transaction.Transaction, record: Record) -> objects.Window | None:
-    """Return the rollout's maintenance window settings for the next signed target. The list of servers that must
-    not restart yet is carried over from the current target.
+    """Return the maintenance window settings to send to the servers with the rollout's next action. Servers that
+    are currently forbidden to restart stay forbidden.
     """
     return windows.instruction(record, None if txn.target.window is None else txn.target.window.hold)
 
@@ -124,7 +124,9 @@ def open_window(txn: transaction.Transaction) -> None:
 
 
 def exempt(txn: transaction.Transaction, servers: tuple[names.ServerId, ...]) -> tuple[names.ServerId, ...]:
-    """Let servers restart in their maintenance window even if that violates `--keep`. Return all exempt servers."""
+    """Allow these servers to restart in their maintenance window even if fewer than `--keep` replicas stay up.
+    Return all servers that now have this permission.
+    """
     earlier = () if txn.target.window is None else txn.target.window.exempt
     servers = tuple(dict.fromkeys((*earlier, *servers)))[-limits.EARLY_SERVERS :]
     txn.change_window(exempt=servers)
@@ -134,8 +136,8 @@ def exempt(txn: transaction.Transaction, servers: tuple[names.ServerId, ...]) ->
 def supersede(
     txn: transaction.Transaction, record: Record, successor: document_source.Prepared | None
 ) -> None:
-    """End a rollout in progress because `successor` replaces its document. If `successor` is None, the active
-    document stays in place.
+    """End the rollout in progress, because another change overrides it. `successor` is that change's document, or
+    None if the change keeps the active document.
     """
     if record.is_replaceable:
         txn.save(rollout_record.with_state(record, State.DONE))

@@ -34,20 +34,25 @@ class Guard(msgspec.Struct, frozen=True):
 
     check: Callable[[context.RequestContext, request.Proposal], None]
     in_plan: str | None = None
-    """How `plan` reports a rejection by this guard. A rule name produces a warning with that name, and None
-    produces an error. An empty string produces nothing, because the text of the plan already shows the cause.
+    """How `tiercast plan` reports a rejection by this guard. If the field is a rule name, the plan shows a warning
+    with that name. If it is None, the plan fails. If it is empty, nothing is added, because the plan's text already
+    shows the cause.
     """
     even_if_unchanged: bool = False
 
 
 def check(ctx: context.RequestContext, proposal: request.Proposal) -> None:
-    """Raise the error of the first guard that rejects the change."""
+    """Run the checks that every change must pass (`GUARDS`), and raise the error of the first check that rejects
+    the change.
+    """
     for guard in _applicable(proposal):
         guard.check(ctx, proposal)
 
 
 def warnings(ctx: context.RequestContext, proposal: request.Proposal) -> tuple[transition.Warned, ...]:
-    """Run the guards for a plan, and return the rejections that a plan reports as warnings."""
+    """Run the checks that an apply would have to pass, and return their rejections as warnings for a plan. Some
+    checks raise their error instead (see `Guard.in_plan`).
+    """
     rejections = []
     for guard in _applicable(proposal):
         try:
@@ -151,7 +156,7 @@ def _rules_of_change(_ctx: context.RequestContext, proposal: request.Proposal) -
         listed = (f"{number}. {rendering.text(step)}" for number, step in enumerate(migration.steps, 1))
         raise request.RuledOutError(
             refusals,
-            f"the change needs {len(migration.steps)} steps; use `tiercast apply`, or set `steps: -1` in the request: "
+            f"the change needs {len(migration.steps)} steps, but the request does not allow a migration (use `tiercast apply`, or set `steps: -1`): "
             f"{wording.listing(listed, separator='; ')}",
         )
 

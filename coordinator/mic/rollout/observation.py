@@ -41,7 +41,7 @@ Check = Callable[
 
 
 def is_released(ctx: context.RequestContext, record: Record, server: names.ServerId) -> bool:
-    """Return whether the signed target tells a server to run the revision of this rollout."""
+    """Return whether a server has been told to run the revision of this rollout."""
     target, entry = ctx.state.content.target, ctx.master.convergence.asked.get(server)
     if record.activated or target is None or entry is None or not record.in_progress:
         return record.activated
@@ -252,18 +252,20 @@ async def _no_freeze(
     if isinstance(step, steps.Step) and step.plan is not None:
         reason = freezes.forbidden(ctx, step.plan.difference, step.document)
         return decide.Wait("freeze", reason, hint) if reason else None
-    ahead = {server.site for server in observed.servers.values() if not server.has_started}
+    pending_sites = {server.site for server in observed.servers.values() if not server.has_started}
     for hold in holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE) if observed.servers else ():
         if not hold.site:
             return decide.Wait("freeze", f"all changes are frozen {holds.told(hold)}", hint)
-        if hold.site in ahead:
+        if hold.site in pending_sites:
             hint = f"end the freeze with `tiercast thaw --site {hold.site}`"
             return decide.Wait("freeze", f"site {hold.site} is frozen {holds.told(hold)}", hint)
     return None
 
 
 def needs_checks(ctx: context.RequestContext, record: Record) -> bool:
-    """Return whether the revision is prepared and no server runs it yet."""
+    """Return whether the servers must still check the rollout's revision. That is the case while the revision has
+    been distributed but no server has been told to run it.
+    """
     target = ctx.state.content.target
     is_untried = target is not None and target.content.early is None and ctx.state.prepared is not None
     return is_untried and record.current is not None and not record.activated

@@ -40,13 +40,15 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
     is_rollback: bool = False
     prepare_only: bool = False
     digest: str = ""
-    """The digest of the API request, by which a repetition is recognised."""
+    """The digest of the API request, which is used to recognise a retry."""
     rotation: secret_pins.Rotation | None = None
-    """If set, the change is the active document with this version of a secret, and `source` is ignored."""
+    """The secret version to roll out, if the change rotates a secret. The change then starts from the active
+    document and ignores `source`.
+    """
 
 
 class Proposal(msgspec.Struct, frozen=True, kw_only=True):
-    """A planned change, which the guards check and the engine starts."""
+    """A planned change that has not been checked or committed yet."""
 
     request: ChangeRequest
     caller: context.Caller
@@ -97,8 +99,8 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def refusals(self) -> tuple[transition.Refusal, ...]:
-        """The reasons why the change cannot be made in one step. If a migration is impossible too, only the reasons
-        that prevent the migration.
+        """The reasons why the change cannot be made in one step. If the change cannot be made by a migration
+        either, the result contains only the reasons that rule out the migration.
         """
         way, refusals = self.way, self.plan.refusals
         return steps.standing(way, refusals) if way and way.refusals else refusals

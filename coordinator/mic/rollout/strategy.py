@@ -211,17 +211,17 @@ def _stage_lines(ctx: context.RequestContext, record: Record) -> Iterator[str]:
 
 
 def _policy_lines(ctx: context.RequestContext, record: Record, document: model.Document) -> Iterator[str]:
-    policy, known = record.policy, ctx.master.convergence.asked
+    policy, targets = record.policy, ctx.master.convergence.asked
     if policy.window and (record.servers or record.migration):
-        sites = {known[server].site for server in record.servers} or document.sites.keys()
+        sites = {targets[server].site for server in record.servers} or document.sites.keys()
         zones = sorted({rollout_settings.zone_name(document, site) for site in sites})
         yield f"maintenance window: {policy.window} ({wording.listing(zones, LISTED)}); --now overrides it"
     if not policy.window and (waiting := windows.left_over(ctx)):
-        listed = wording.listing(sorted(known[server].name for server in waiting), LISTED)
+        listed = wording.listing(sorted(targets[server].name for server in waiting), LISTED)
         yield f"this change has no maintenance window, so the servers that are waiting for a window will restart now: {listed}"
     if policy.auto_revert:
-        watched = durations.written(policy.healthy_s)
-        yield f"auto-revert: the change is reverted if a server fails before it has been healthy for {watched}"
+        healthy_time = durations.written(policy.healthy_s)
+        yield f"auto-revert: the change is reverted if a server fails before it has been healthy for {healthy_time}"
     if policy.confirm_s:
-        allowed = durations.written(policy.confirm_s)
-        yield f"confirmation: the change is reverted unless it is confirmed within {allowed} of its start"
+        confirm_time = durations.written(policy.confirm_s)
+        yield f"confirmation: the change is reverted unless it is confirmed within {confirm_time} of its start"

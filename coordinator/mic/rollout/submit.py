@@ -262,8 +262,10 @@ async def _propose(
 def _may_merge(
     record: rollout_record.Record, change: request.ChangeRequest, requested: document_source.Prepared
 ) -> bool:
-    """Return whether a change may be merged into the migration in progress. That is allowed if the change resubmits
-    the migration's goal, or if it arrives between two steps and asks for no stages, window or confirmation.
+    """Return whether a change may be merged into the migration in progress.
+
+    A change that resubmits the migration's goal document can be merged at any time. Any other change must arrive
+    between two steps, and must not ask for stages, a maintenance window or a confirmation.
     """
     if record.migration is None or change.prepare_only or change.options.replace:
         return False
@@ -376,7 +378,9 @@ async def _prepare(txn: transaction.Transaction, revision: transaction.Revision)
 async def _join(
     txn: transaction.Transaction, record: rollout_record.Record, proposal: request.Proposal
 ) -> base.Applied:
-    """Handle a request that repeats the rollout in progress, or that makes another change during a migration."""
+    """Handle a request that becomes part of the rollout in progress instead of starting a new rollout. Such a
+    request either repeats that rollout's change, or is merged into a migration.
+    """
     document, merged = proposal.document, proposal.merged
     if record.migration is None or merged is None:
         return msgspec.structs.replace(_response(proposal.caller, record, txn.state.rollout), unchanged=True)
@@ -403,7 +407,9 @@ async def _join(
 async def _abort_migration(
     txn: transaction.Transaction, record: rollout_record.Record, change: request.ChangeRequest
 ) -> base.Applied:
-    """Treat a rollback to the start of the migration in progress, or to one of its steps, as an abort."""
+    """Abort the migration in progress in response to a rollback request. Raises `ConflictError` if the request
+    names a revision from before the start of the migration.
+    """
     start = record.base.revision
     if 0 < change.source.revision < start:
         raise guards.conflict(

@@ -1,8 +1,8 @@
 """Builds and commits the single store transaction of one rollout action.
 
-The transaction succeeds only if the signed target has not changed since the action was planned. A revision number
-is never issued twice, and a revision that any server may have run stays in the history. The caller must hold
-`write_lock`.
+The transaction succeeds only if the target (the signed message that tells servers which revision to run) has not
+changed since the action was planned. A revision number is never issued twice, and a revision that any server may
+have run stays in the history. The caller must hold `write_lock`.
 """
 
 from typing import Any
@@ -93,7 +93,9 @@ class Transaction:
         self._update(content=content)
 
     def change_window(self, **changes: object) -> None:
-        """Change fields of the target's maintenance window, if the target has one."""
+        """Change the maintenance window settings that are sent to the servers. Do nothing if the current rollout
+        has no window.
+        """
         window = self.target.window
         if window is not None and (changed := msgspec.structs.replace(window, **changes)) != window:
             self.retarget(window=changed)
@@ -150,8 +152,8 @@ class Transaction:
         self.detail = f"revision {record.revision}{self._trace}: {record.message}".removesuffix(": ")
 
     def unconfirmed(self, seconds: float) -> objects.Unconfirmed | None:
-        """Return the `unconfirmed` field for the signed target, which makes servers revert to the currently active
-        revision after `seconds`. Return None if `seconds` is 0.
+        """Return the instruction that makes servers revert to the currently active revision unless the new revision
+        is confirmed within `seconds`. Return None if `seconds` is 0.
         """
         active = objects.Pointer(self.state.version.revision, self.state.content.digest, len(self.state.body))
         return objects.Unconfirmed(active, seconds) if seconds else None

@@ -110,8 +110,8 @@ async def look(
 
 
 def view(ctx: context.RequestContext, record: Record, *, any_kind: bool) -> stages.StagesView:
-    """Describe a rollout. Unless `any_kind` is set, a rollout is reported as done as soon as its revision is
-    active.
+    """Return the API's description of a rollout. If `any_kind` is false, the client asked only about stages, so the
+    rollout is reported as done as soon as its revision is active.
     """
     outcome, waiting = _outcome(ctx, record), _waiting(ctx, record)
     state = _UNFINISHED.get(outcome, record.state)
@@ -152,28 +152,28 @@ def _waiting(ctx: context.RequestContext, record: Record) -> rollout_progress.Wa
 
 
 def _stage(ctx: context.RequestContext, record: Record, index: int, state: State) -> stages.Stage:
-    step, known = record.steps[index], ctx.master.convergence
+    step, observed = record.steps[index], ctx.master.convergence
     current = min(record.step, len(record.steps) - 1)
     if state is State.DONE or index < current or (record.current is None and record.in_progress):
         stage_state = "done"
     else:
         stage_state = state if index == current else "waiting"
-    servers = [server for server in step.servers if server in known.asked]
+    servers = [server for server in step.servers if server in observed.asked]
     runs = record.state is not State.ABORTED
     released = [
         server
         for server in servers
-        if runs and observation.is_released(ctx, record, server) and _is_updated(known, record, server)
+        if runs and observation.is_released(ctx, record, server) and _is_updated(observed, record, server)
     ]
-    online = sum(bool(known.facts[server].links) and server not in known.excused for server in servers)
+    online = sum(bool(observed.facts[server].links) and server not in observed.excused for server in servers)
     return stages.Stage(
         step.stage,
         stage_state,
         len(step.servers),
         len(released),
-        sum(known.facts[server].sync is convergence.Sync.CONVERGED for server in released),
+        sum(observed.facts[server].sync is convergence.Sync.CONVERGED for server in released),
         len(step.servers) - online,
-        tuple(known.asked[server].name for server in servers[:STAGE_NAMES]),
+        tuple(observed.asked[server].name for server in servers[:STAGE_NAMES]),
     )
 
 

@@ -20,8 +20,8 @@ from coordinator.support import wording
 
 
 def instruction(record: Record, hold: objects.Hold | None = None) -> objects.Window | None:
-    """Return the maintenance window settings that servers receive in the signed target, or None if the rollout has
-    no window. `hold` lists the servers that must not restart yet.
+    """Return the maintenance window settings to send to the servers, or None if the rollout has no window. `hold`
+    lists the servers that must not restart yet.
     """
     policy = record.policy
     if not policy.window:

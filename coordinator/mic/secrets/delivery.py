@@ -92,7 +92,9 @@ async def deliver(ctx: context.RequestContext, _caller: context.Caller, body: by
 async def release(
     ctx: context.RequestContext, server_id: names.ServerId, reference: secret_references.Reference
 ) -> bytes | None:
-    """Record that a server gets a secret, and return its payload. Returns None if the value has been lost."""
+    """Return a secret's payload for sending to a server, after recording the delivery in the store. Return None if
+    the store has lost the value.
+    """
     deliveries = ctx.component(_Deliveries)
     payload = await _payload(ctx, deliveries, reference.pin)
     if payload is not None:

@@ -122,9 +122,8 @@ def _is_ahead(version: int, current: int) -> bool:
 
 
 def _progress(ack: messages.AckState, role_name: names.RoleName) -> tuple[str, str]:
-    """Return a role's state and its detail text according to the server's ack. The state is `pending`, `failed` or
-    `unknown` if the role might not be running with the parameters of the acknowledged revision, and is empty
-    otherwise.
+    """Return whether a role is known to run the revision that its server has acknowledged, as a state and a detail
+    text. The state is empty if the role runs that revision, and `pending`, `failed` or `unknown` otherwise.
     """
     own = next((reported for reported in ack.roles if reported.role == role_name), None)
     if own is not None:

@@ -35,6 +35,6 @@ def change(
     """Build a change that stores only these membership records. Hold `ctx.write_lock` until the change is
     committed.
     """
-    seats = signed(ctx, admissions)
-    new_state = msgspec.structs.replace(ctx.state, content=ctx.state.content.take_all(seats))
-    return context.Change(puts(seats), new_state, caller=caller, detail=detail, publish=True)
+    signed_admissions = signed(ctx, admissions)
+    new_state = msgspec.structs.replace(ctx.state, content=ctx.state.content.take_all(signed_admissions))
+    return context.Change(puts(signed_admissions), new_state, caller=caller, detail=detail, publish=True)

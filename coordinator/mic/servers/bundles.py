@@ -144,8 +144,8 @@ async def take_receipt(
         detail = (
             f"receipt from {author.name} with {wording.count(len(acks), 'ack')} of the site {author.site}"
         )
-        remember = commands.put(keys.public_key(author.server_id), statement.public_pem)
-        await ctx.commit(context.Change((remember,), ctx.state, caller=caller, detail=detail))
+        key_write = commands.put(keys.public_key(author.server_id), statement.public_pem)
+        await ctx.commit(context.Change((key_write,), ctx.state, caller=caller, detail=detail))
     servers = sorted(
         (_record(ctx, server, members[server], ack) for server, ack in acks.items()),
         key=lambda one: one.server,

@@ -59,8 +59,8 @@ def requested(pem: str) -> tuple[bytes, str]:
 
 
 def proven_key(request: x509.CertificateSigningRequest) -> ec.EllipticCurvePublicKey:
-    """Return the public key of a signing request. Raises `UsageError` if the key is not P-256 or the signature is
-    invalid, and passes on the library's exceptions.
+    """Return the public key of a certificate signing request. Raises `UsageError` if the key is not P-256 or the
+    signature is invalid. Exceptions from the `cryptography` package are not caught.
     """
     key = request.public_key()
     if not request.is_signature_valid:
@@ -96,8 +96,8 @@ def admission(ctx: context.RequestContext, name: names.ServerName, key_digest: s
     state = objects.AdmissionState.PARKED if place is None else objects.AdmissionState.PLACED
     site = names.SiteName("") if place is None else place.site
     parents = bootstrap.coordinator_addresses(current.expanded)
-    called = name or membership.unnamed(server_id)
-    new = objects.Admission(0, 0, server_id, key_digest, state, called, site, parents)
+    server_name = name or membership.unnamed(server_id)
+    new = objects.Admission(0, 0, server_id, key_digest, state, server_name, site, parents)
     return membership.numbered(current.content, (new,))[0]
 
 

@@ -51,9 +51,9 @@ async def create(
         line_id = ctx.deps.random.token(join_lines.ID_BYTES)
         token = join_tokens.Join(line_id, name, caller.name, wall, wall + request.ttl_s)
         detail = f"created join token {line_id} for {name or 'any server'}"
-        fresh = commands.absent(token.key)
+        key_is_absent = commands.absent(token.key)
         await ctx.commit(
-            context.Change((*deletes, join_tokens.put(token)), ctx.state, (fresh,), caller, detail)
+            context.Change((*deletes, join_tokens.put(token)), ctx.state, (key_is_absent,), caller, detail)
         )
     line = _line(ctx, line_id)
     return servers.LineMade(line_id, line.text, name, token.expires, _coordinator_addresses(ctx))
@@ -190,22 +190,23 @@ def _check_usable(token: join_tokens.Join | None, key_digest: str, wall: float) 
     """Return the join token if the machine with this public key may use it. Otherwise raise `NotAllowedError`
     with the reason.
     """
-    again = "create a new join token with `tiercast token create`"
+    create_hint = "create a new join token with `tiercast token create`"
     if token is None:
-        raise errors.NotAllowedError("this join token is unknown or was deleted", hint=again)
+        raise errors.NotAllowedError("this join token is unknown or was deleted", hint=create_hint)
     if token.key_digest == key_digest:
         return token
     match token.state(wall):
         case "used":
             raise errors.NotAllowedError(
                 f"this join token was used by another machine {durations.written(max(0.0, wall - token.used))} ago (server {token.server_id})",
-                hint=f"{again}; if you do not recognise that server, remove it with `tiercast server expel {token.server_id}`",
+                hint=f"{create_hint}; if you do not recognise that server, remove it with `tiercast server expel {token.server_id}`",
             )
         case "revoked":
-            raise errors.NotAllowedError("this join token was revoked", hint=again)
+            raise errors.NotAllowedError("this join token was revoked", hint=create_hint)
         case "expired":
             raise errors.NotAllowedError(
-                f"this join token expired {durations.written(max(0.0, wall - token.expires))} ago", hint=again
+                f"this join token expired {durations.written(max(0.0, wall - token.expires))} ago",
+                hint=create_hint,
             )
         case _:
             return token
@@ -224,8 +225,8 @@ async def _admit(
     )
     detail = f"server {new.name} joined with token {token.id}, created by {token.author}"
     change = admissions.change(ctx, (new,), caller, detail)
-    both = (*change.operations, join_tokens.put(used))
-    await ctx.commit(msgspec.structs.replace(change, operations=both))
+    all_operations = (*change.operations, join_tokens.put(used))
+    await ctx.commit(msgspec.structs.replace(change, operations=all_operations))
     return new.server_id
 
 
@@ -290,19 +291,19 @@ def _by_id(ctx: context.RequestContext, wanted: str) -> objects.Admission:
     and `ConflictError` if the prefix is ambiguous.
     """
     live = membership.by_name(ctx.state.content).values()
-    fits = [admission for admission in live if admission.server_id == wanted]
-    if not fits and len(wanted) >= ID_SHORT:
-        fits = [admission for admission in live if admission.server_id.startswith(wanted)]
-    if len(fits) > 1:
+    matches = [admission for admission in live if admission.server_id == wanted]
+    if not matches and len(wanted) >= ID_SHORT:
+        matches = [admission for admission in live if admission.server_id.startswith(wanted)]
+    if len(matches) > 1:
         raise errors.ConflictError(
             f"the id prefix {wanted[:64]} matches several servers", hint="use a longer prefix"
         )
-    if not fits:
+    if not matches:
         raise errors.NotFoundError(
             f"no server has the id {wanted[:64]!r}",
             hint="run `tiercast servers` to see the servers that are waiting for a name",
         )
-    return fits[0]
+    return matches[0]
 
 
 def _seat(admission: objects.Admission) -> servers.Seat:

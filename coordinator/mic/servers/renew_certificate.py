@@ -59,7 +59,7 @@ def _updated_admission(admission: objects.Admission, wanted: certificate_renewal
         return msgspec.structs.replace(admission, former="") if done else admission
     if wanted.signer != admission.key_digest:
         raise errors.UnauthenticatedError(
-            "the renewal request is signed with a key that has already been replaced, which cannot authorise another key"
+            "the request for a new key is signed with the server's previous key, but must be signed with its current key"
         )
     return msgspec.structs.replace(admission, key_digest=wanted.digest, former=admission.key_digest)
 

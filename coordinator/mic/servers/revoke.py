@@ -41,8 +41,10 @@ def change(
     signed: list[mirror.AnySigned] = [trust(ctx, msgspec.structs.replace(body, revoked=revoked))]
     admission = content.admissions.get(server)
     if admission is not None:
-        out = objects.AdmissionState.EXPELLED
-        expelled = msgspec.structs.replace(admission.content, state=out, site=names.SiteName(""), parents=())
+        expelled_state = objects.AdmissionState.EXPELLED
+        expelled = msgspec.structs.replace(
+            admission.content, state=expelled_state, site=names.SiteName(""), parents=()
+        )
         signed += admissions.signed(ctx, membership.numbered(content, (expelled,)))
     new_state = msgspec.structs.replace(ctx.state, content=content.take_all(tuple(signed)))
     return context.Change(puts(signed), new_state, caller=caller, detail=detail, publish=True)

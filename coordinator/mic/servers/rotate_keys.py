@@ -69,10 +69,10 @@ class _Shown(msgspec.Struct, frozen=True):
 
 async def publics(ctx: context.RequestContext, members: Iterable[names.ServerId], own_pem: bytes) -> Publics:
     """Request the public keys of all coordinator servers, and verify them against their membership records.
-    `own_pem` is this server's key.
+    `own_pem` is this server's public key.
 
-    Raises `UnreachableError` if a server does not respond, because that server could not decrypt the new CA and
-    signing keys, and would stop working as a coordinator.
+    Raises `UnreachableError` if a server does not respond. Without that server's public key, the new CA and signing
+    keys cannot be encrypted for it, and it would stop working as a coordinator.
     """
     result = {ctx.deps.server_id: own_pem}
     for server in members:
@@ -149,13 +149,13 @@ async def _announce(
     detail: str,
 ) -> None:  # signed by the old key: servers that trust only that one must be able to verify this object
     signed = revoke.trust(ctx, body)
-    boxes = tuple(
+    key_writes = tuple(
         commands.put(state_keys.sealed(server), sealing.sealed(public, after.encode(), server))
         for server, public in publics.items()
     )
     new_state = msgspec.structs.replace(ctx.state, content=ctx.state.content.take(signed))
     change = context.Change(
-        (*boxes, *revoke.puts([signed])), new_state, caller=caller, detail=detail, publish=True
+        (*key_writes, *revoke.puts([signed])), new_state, caller=caller, detail=detail, publish=True
     )
     await ctx.commit(change)
     ctx.rekey(after)
@@ -196,8 +196,8 @@ def _sign_target_again(ctx: context.RequestContext, target: objects.Target) -> l
     record = ctx.state.content.record
     assert record is not None
     signed = mirror.SignedRecord(ctx.sign(objects.Kind.RECORD, record.content), record.content)
-    again = msgspec.structs.replace(target, seq=target.seq + 1)
-    return [signed, signed_revision.sign_target(ctx.signer, again, signed)]
+    next_target = msgspec.structs.replace(target, seq=target.seq + 1)
+    return [signed, signed_revision.sign_target(ctx.signer, next_target, signed)]
 
 
 async def _sign_records_again(ctx: context.RequestContext) -> None:
@@ -282,8 +282,8 @@ async def retire(ctx: context.RequestContext) -> bool:
         if progress(ctx).waiting:
             return False
         body = ctx.state.content.trust.content
-        alone = msgspec.structs.replace(body, roots=(ctx.deps.authority.ca_pem,), retired=retired)
-        signed = revoke.trust(ctx, alone)
+        new_trust = msgspec.structs.replace(body, roots=(ctx.deps.authority.ca_pem,), retired=retired)
+        signed = revoke.trust(ctx, new_trust)
         new_state = msgspec.structs.replace(ctx.state, content=ctx.state.content.take(signed))
         await ctx.commit(context.Change(revoke.puts([signed]), new_state, publish=True))
     _LOG.info("old keys retired", roots=1, retired=len(retired))

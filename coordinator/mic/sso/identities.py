@@ -12,7 +12,7 @@ class Identity(msgspec.Struct, frozen=True):
     """A user whom the identity provider has authenticated."""
 
     name: str
-    """The name in Tiercast, including its prefix."""
+    """The user's name in Tiercast, which is the name from the identity provider with `sso.NAME_PREFIX` in front."""
     subject: str
     """The provider's permanent id of the user."""
     groups: tuple[str, ...]

@@ -100,7 +100,8 @@ def _code(query: str, pending: tickets.Pending, issuer: str) -> str:
         )
     if values.get("iss", issuer) != issuer:  # RFC 9207
         raise errors.UnauthenticatedError(
-            "the response comes from another identity provider", hint="log in again"
+            "the login response comes from another identity provider, not from the configured one",
+            hint="log in again",
         )
     if "error" in values or "code" not in values:
         error = values.get("error", "")

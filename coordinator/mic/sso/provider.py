@@ -125,7 +125,8 @@ class Provider:
         claims = _decode(response, dict[str, Any], "user information")
         if claims.get("sub") != subject:
             raise errors.UnauthenticatedError(
-                "the identity provider sent the information of another user", hint="log in again"
+                "the identity provider sent information about another user, not about the user in the ID token",
+                hint="log in again",
             )
         return claims
 
@@ -143,7 +144,7 @@ async def discover(settings: sso.Settings) -> Provider:
 def _check_metadata(metadata: _Metadata, issuer: str) -> None:
     if metadata.issuer != issuer:
         raise errors.ProtocolError(
-            f"the identity provider calls itself {metadata.issuer[:200]!r}, but the issuer is set to {issuer!r}",
+            f"the identity provider reports the issuer {metadata.issuer[:200]!r}, but the configured issuer is {issuer!r}",
             hint="set the issuer exactly as the provider writes it, including a trailing slash",
         )
     required = (metadata.authorization_endpoint, metadata.token_endpoint, metadata.jwks_uri)
@@ -151,7 +152,7 @@ def _check_metadata(metadata: _Metadata, issuer: str) -> None:
         if not urls.is_secure(endpoint) or not (endpoint.startswith("https:") or issuer.startswith("http:")):
             raise errors.ProtocolError(
                 f"the identity provider names an endpoint that does not use HTTPS: {endpoint[:200]!r}",
-                hint="correct the provider's public address",
+                hint="configure the identity provider to publish https:// addresses for all its endpoints",
             )
 
 

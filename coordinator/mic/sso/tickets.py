@@ -26,7 +26,9 @@ class Pending(msgspec.Struct, frozen=True):
     """The code verifier of PKCE (RFC 7636)."""
     redirect_uri: str
     identity_source: tuple[str, ...]
-    """The value of `Settings.identity_source` when the login started."""
+    """The issuer, client id and claim names that were configured when the login started. The login fails if these
+    settings have changed since.
+    """
     expires: float
 
     def __repr__(self) -> str:

@@ -24,7 +24,7 @@ RESPONSE_BYTES = 1024 * 1024  # the largest response, an ID token with many grou
 
 
 class Response(msgspec.Struct, frozen=True):
-    """A response of the provider, and the address from which it came."""
+    """An HTTP response of the identity provider, and the URL from which it came."""
 
     url: str
     status: int
@@ -87,7 +87,7 @@ def _failure(url: str, cause: object) -> errors.TiercastError:
 
 
 def unavailable(url: str, cause: str) -> errors.UnreachableError:
-    """Return the error for a provider that is down."""
+    """Return the error that says that the identity provider cannot be reached."""
     return errors.UnreachableError(
         f"the coordinator cannot reach the identity provider at {url}: {cause}",
         hint="try again later; local accounts can still log in with a password",

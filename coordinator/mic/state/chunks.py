@@ -25,8 +25,8 @@ def split(prefix: bytes, data: bytes) -> tuple[commands.Put, ...]:
 
 
 def joined(items: Iterable[port.KeyValue]) -> bytes | None:
-    """Reassemble the ordered chunks of one prefix, or return None if there are none. Raises `DamagedError` if the
-    chunks are incomplete or corrupt.
+    """Join and decompress the chunks of one stored value, which must be in key order. Return None if there are no
+    chunks. Raises `DamagedError` if the chunks are incomplete or corrupt.
     """
     packed = b"".join(item.value for item in items)
     if not packed:

@@ -52,7 +52,7 @@ class Inspected(msgspec.Struct, frozen=True):
     signed: int
     bodies: int
     version: names.Version
-    """The configuration version that the stored target makes active."""
+    """The version of the active revision, according to the store."""
     findings: tuple[str, ...] = ()
 
 
@@ -140,8 +140,8 @@ def _check_target(signed: Iterable[mirror.AnySigned], problems: list[str]) -> na
             f"the target record and the record of revision {record.revision} refer to different documents"
         )
     prepared = target.prepared
-    waiting = None if prepared is None else records.get(prepared.revision)
-    if prepared is not None and (waiting is None or waiting.digest != prepared.digest):
+    prepared_record = None if prepared is None else records.get(prepared.revision)
+    if prepared is not None and (prepared_record is None or prepared_record.digest != prepared.digest):
         problems.append(
             f"the target record refers to the prepared revision {prepared.revision}, but no record matches its document"
         )

@@ -65,14 +65,16 @@ class Journal:
         return f"{self._term}.{self._number}"
 
     def look(self, now: Look, reasons: Mapping[names.ServerId, str]) -> None:
-        """Record the differences from the previous observation. The first observation only sets the baseline."""
+        """Add an event for each difference between this snapshot of the system and the previous snapshot. The first
+        snapshot produces no events.
+        """
         before, self._last = self._last, now
         if before is not None:
             for event in _differences(before, now, reasons):
                 self.add(event)
 
     def add(self, event: views.Event) -> None:
-        """Give an event the next id, and keep it."""
+        """Append an event to the journal under the next id."""
         self._number += 1
         self._kept.append(msgspec.structs.replace(event, id=self.last))
 

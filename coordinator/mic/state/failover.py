@@ -38,8 +38,8 @@ class Board(msgspec.Struct):
     """The standby groups whose failed handover to another instance is to be retried."""
 
     def dependent_groups(self, sites: Container[str] | None) -> dict[str, str]:
-        """Return the groups whose active instance depends on the coordinator, each with the reason. If `sites` is
-        None, all sites are included.
+        """Return the standby groups whose active instance stops if the coordinator becomes unreachable, each with
+        the reason. Only groups at `sites` are included, unless `sites` is None.
         """
         return {
             standby.title(name): reason
@@ -54,8 +54,8 @@ class Board(msgspec.Struct):
         self.retries |= {name for name, (record, _view) in self.sets.items() if record.failure}
 
     def failure(self, name: str) -> str:
-        """Return why the last handover of a standby group was abandoned, unless another attempt has been
-        requested.
+        """Return why a standby group's last handover to another instance was abandoned. Return an empty string if
+        no handover failed, or if another attempt has been requested.
         """
         if name not in self.sets or name in self.retries:
             return ""

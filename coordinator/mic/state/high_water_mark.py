@@ -35,7 +35,9 @@ class Mark(msgspec.Struct, frozen=True, array_like=True):
 
 @runtime_checkable
 class Staging(Protocol):
-    """A disk on which a file can be written before it replaces the old one."""
+    """A disk that can replace a file in two steps: first write the new content to a staging file, and later swap
+    that file in.
+    """
 
     def stage(self, name: str, data: bytes) -> None: ...
 
@@ -130,12 +132,16 @@ class HighWater:
 
 
 def mark_of(content: mirror.Content) -> Mark:
-    """Return the high-water mark that applies after this content has been issued."""
+    """Return the high-water mark (the greatest version ever issued) to record once this configuration has been
+    issued.
+    """
     return Mark(content.version, content.numbers.target)
 
 
 def outdated(content: mirror.Content, version: names.Version, reason: str) -> Mark:
-    """Return a high-water mark that makes a store with this content count as outdated."""
+    """Return a high-water mark that is higher than the store's configuration, `content`. Once that mark is saved,
+    the store counts as outdated and needs recovery.
+    """
     serial = content.numbers.target
     return Mark(version, names.Serial(serial.generation, serial.seq + 1), reason)
 

@@ -31,8 +31,8 @@ class Queued(msgspec.Struct, frozen=True):
     until: float
     """When the request expires, as Unix time."""
     servers: Mapping[names.RoleName, names.ServerName]
-    """The jobs that have not been sent to their servers yet, each with the server that it was placed on when the
-    request was made.
+    """Maps each job that has not been sent yet to the server on which the job was placed when the run was
+    requested.
     """
 
 

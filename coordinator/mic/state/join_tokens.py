@@ -35,7 +35,7 @@ class Join(msgspec.Struct, frozen=True, array_like=True):
         return PREFIX + self.id.encode()
 
     def state(self, wall: float) -> str:
-        """Return the token's state as one word."""
+        """Return the join token's state: `used`, `revoked`, `expired` or `open`."""
         if self.key_digest:
             return "used"
         if self.revoked:
@@ -65,11 +65,11 @@ def pruned(every: list[Join], wall: float) -> tuple[commands.Operation, ...]:
     """Return the operations that remove old join tokens to make space for a new one. Raises `NoSpaceError` if the
     limit is reached and all tokens are still usable.
     """
-    over = [join for join in every if join.state(wall) != "open"]
-    obsolete = [join for join in over if wall - max(join.expires, join.used) > KEPT_S]
+    unusable = [join for join in every if join.state(wall) != "open"]
+    obsolete = [join for join in unusable if wall - max(join.expires, join.used) > KEPT_S]
     missing = len(every) - len(obsolete) - KEPT + 1
     if missing > 0:
-        obsolete += [join for join in reversed(over) if join not in obsolete][:missing]
+        obsolete += [join for join in reversed(unusable) if join not in obsolete][:missing]
     if len(every) - len(obsolete) >= KEPT:
         raise errors.NoSpaceError(
             f"too many join tokens are still usable (limit {KEPT})",

@@ -95,10 +95,10 @@ class Log:
 
     @property
     def unwell(self) -> AbstractSet[str]:
-        """Return the names of the servers that have not converged according to the log.
+        """The names of the servers that have not converged according to the event log.
 
-        An observation that is passed to `look` must include these servers, and may omit any other server that has
-        converged.
+        Callers of `look` must pass the current state of these servers, so that the log can record their recovery.
+        Any other server may be omitted if it has converged.
         """
         return self._unwell
 
@@ -110,8 +110,8 @@ class Log:
     def look(
         self, now: event_log.Look, reasons: Mapping[names.ServerId, str], changed: str
     ) -> tuple[records.Event, ...]:
-        """Compare an observation of the system with the log, and return the events that the log lacks. `changed`
-        describes what the active revision changed.
+        """Compare the current state of the system with the state that the event log records, and return an event
+        for each difference. `changed` is a summary of what the active revision changed.
         """
         new_events: list[records.Event] = []
         if now.version != self._revision:
@@ -161,8 +161,8 @@ class Log:
         for one in moved.values():
             counts.setdefault(one.site, Counter())[one.sync] += 1
             self._note(one.name, one.sync)
-        for site, some in sorted(counts.items()):
-            summary = ", ".join(f"{number} {sync}" for sync, number in sorted(some.items()))
+        for site, by_state in sorted(counts.items()):
+            summary = ", ".join(f"{number} {sync}" for sync, number in sorted(by_state.items()))
             yield records.Event(now.wall, "site", now.version, site, reason=summary)
 
 

@@ -19,7 +19,7 @@ CHANGES = b"/private/changes/"
 TRACES = b"/private/traces/"
 """The trace of each revision's rollout. Release 0.1.0 ignores these keys."""
 MEMBERS = b"/members/"
-"""The prefix that lists the servers that may run a coordinator if the store is external."""
+"""The key prefix for the servers that may run a coordinator. These keys are used only with an external store."""
 MOVE = b"/private/move"
 """The key for the record of the store move that is in progress, if there is one."""
 TERM = b"/private/term"
@@ -38,7 +38,7 @@ Release 0.2.0 does not read this key, so the rollout is also summarised under `M
 MIGRATION = b"/private/migration"
 """The current or most recent migration. Release 0.1.0 ignores this key."""
 MIGRATION_DOCUMENTS = b"/private/migration-documents/"
-"""A migration's goal document, its original document, and the uploaded files of the goal."""
+"""The key prefix for a migration's starting document, its goal document, and the uploaded files of the goal."""
 STAGED = b"/private/staged"
 """The current or most recent staged rollout. Release 0.1.0 ignores this key."""
 TRIAL = b"/private/trial"
@@ -152,9 +152,7 @@ def public_key(server: names.ServerId) -> bytes:
 
 
 def sealed(server: names.ServerId) -> bytes:
-    """Return the key under which the certificate authority's keys are stored, encrypted for one coordinator's
-    server.
-    """
+    """Return the store key for one coordinator server's encrypted copy of the certificate authority's private keys."""
     return b"/private/authority/" + server.encode()
 
 

@@ -252,8 +252,8 @@ class Office:
         )
 
     async def _raise_failed_condition(self) -> None:
-        """Raise the error for a failed transaction condition: either the term has changed, or the caller's own
-        condition failed.
+        """Find out why a transaction's conditions failed. Raises `DeposedError` if another coordinator has become
+        the leader, and `ConflictError` otherwise.
         """
         item = await self._store.get(keys.TERM)
         if item is None or item.value != self._value:
@@ -266,7 +266,7 @@ class Office:
 
 
 def replaced() -> DeposedError:
-    """Return the error for a coordinator that has found a later term in the store."""
+    """Return the error that says that another coordinator has become the leader."""
     return DeposedError(
         "another coordinator has become the leader",
         hint="send the request again, and the new leader will respond",

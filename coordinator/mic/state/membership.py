@@ -83,10 +83,11 @@ class LastAsked:
 
 
 def seated(content: mirror.Content, expanded: expansion.Expanded) -> tuple[objects.Admission, ...]:
-    """Return the membership records that this document changes, with new serial numbers.
+    """Return the membership records that must be updated when a document becomes active, each with a new serial
+    number.
 
-    A record changes if the document newly places its server or moves the server to another site. The record of an
-    unassigned server also changes if the coordinator's addresses change.
+    A server's record is updated if the document adds the server to a site or moves it to another site. The record
+    of an unassigned server is also updated if the coordinator's addresses change.
     """
     places = topology.places(expanded.document)
     parents = bootstrap.coordinator_addresses(expanded)
@@ -113,8 +114,8 @@ def parked(content: mirror.Content, server: names.ServerId) -> tuple[objects.Adm
 def readmitted(
     content: mirror.Content, expanded: expansion.Expanded, shown: objects.Admission
 ) -> objects.Admission:
-    """Replace a membership record that the store has lost but the server still has. The new record has a higher
-    serial number and the site that this document specifies.
+    """Return a replacement for a membership record that the store has lost. `shown` is the copy that the server
+    still has. The replacement has a higher serial number, and the site that the document gives the server.
     """
     place = topology.place(expanded.document, shown.name)
     if place is not None:

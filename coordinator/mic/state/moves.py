@@ -1,9 +1,10 @@
-"""The record that the store keeps while it is being moved to other members.
+"""Defines the record that tracks a move of the store to other servers.
 
-The record is written before the new members start copying. It is marked as decided in the same transaction as the
-revision that places `mic` on the new members. From then on, any coordinator that finds the record shuts down the
-old group, and nothing is issued until the new group runs. The record is deleted after all new members have copied
-the data and the former members have deleted their copies.
+- The record is written before the new members start copying the store.
+- The record is marked as decided in the same transaction as the revision that places the coordinator (`mic`) on the
+  new members. From then on, any coordinator that finds the record shuts down the old Raft group, and no revision is
+  issued until the new group runs.
+- The record is deleted after all new members have copied the data and the former members have deleted their copies.
 """
 
 from typing import Protocol
@@ -16,12 +17,12 @@ from coordinator.store import membership
 
 class Move(msgspec.Struct, frozen=True, array_like=True):
     members: tuple[str, ...]
-    """The member ids of the new group, each containing a server and an address. With etcd as the store, they
-    contain only the server.
+    """The ids of the store's members after the move. An id consists of a server and an address, or only of a server
+    if the store is in etcd.
     """
     former: tuple[names.ServerId, ...]
-    """The servers that must delete their data, because they leave the group or have copied the store for another
-    move.
+    """The servers that must delete their copy of the store: the members that leave, and the servers of an abandoned
+    earlier move.
     """
     decided: bool = False
     external: bool = False
@@ -53,7 +54,7 @@ class Progress(Protocol):
 
     @property
     def whole(self) -> bool:
-        """Return whether all data is on the server's disk."""
+        """Return whether the server has copied all of the store's data to its disk."""
         ...
 
     @property

@@ -33,8 +33,8 @@ class Looks:
         self.turn = anyio.Lock()
 
     def of(self, digest: str) -> None:
-        """Select the prepared revision with this digest, and discard the responses if they refer to a different
-        revision.
+        """Start collecting responses about the prepared revision with this digest. Any responses about another
+        revision are discarded.
         """
         if self.digest != digest:
             self.digest, self.servers, self.relays, self.time = digest, {}, {}, float("-inf")

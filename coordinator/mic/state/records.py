@@ -96,7 +96,7 @@ class Holder(msgspec.Struct, frozen=True, array_like=True):
     server: names.ServerName
     role: names.RoleName
     next_server: str = ""
-    """The instance that takes over once this one has stopped, if any."""
+    """The server of the instance that takes over once the active instance has stopped, or an empty string."""
     next_role: str = ""
 
     @property
@@ -144,8 +144,8 @@ class Staged(msgspec.Struct, frozen=True, array_like=True):
     """The request's id, which is used to detect retries."""
     request_digest: str = ""
     rollout: names.RolloutId = names.RolloutId("")
-    """The id that the rollout gets once the revision is active everywhere. It is chosen early so that the caller
-    can trace it.
+    """The rollout id that the revision gets once it is active everywhere. The id is chosen in advance, so that the
+    caller can use it for tracing.
     """
 
 
@@ -279,8 +279,8 @@ class UserLease(msgspec.Struct, frozen=True, array_like=True):
     ttl_s: float
     holder: str
     scopes: tuple[str, ...] = ()
-    """The scopes of the token that created the lease. The lease's keys may be outside the scopes of the account's
-    other tokens.
+    """The scopes of the token that created the lease. They are recorded because the account's other tokens may not
+    be allowed to delete the lease's keys.
     """
 
 

@@ -34,7 +34,9 @@ class Progress:
         self._deadline: object = None
 
     def follow(self, record: rollout_record.Record | None, clock: effects.Clock) -> None:
-        """Update the timers after the record was loaded or committed."""
+        """Update the step timer and the confirmation deadline to match a rollout record that was just loaded or
+        committed.
+        """
         position = record and (record.id, record.version, record.step, record.state, record.activated)
         if position != self._position:
             self._position, self.since = position, clock.monotonic()

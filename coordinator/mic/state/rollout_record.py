@@ -52,14 +52,14 @@ class Policy(msgspec.Struct, frozen=True, array_like=True):
 
     stages: tuple[str, ...] = ()
     lenient: bool = False
-    """Whether the stages come from a default. If so, stages that do not fit the change are dropped instead of
-    rejected.
+    """Whether the stages are defaults that the user did not ask for explicitly. If so, a stage that cannot be used
+    for the change is dropped instead of causing an error.
     """
     by_site: bool = False
     healthy_s: float = 0.0
     keep: int = 0
     keep_per: str = ""
-    """Where replicas are counted; see `config.replica_sets.keys`."""
+    """Whether `keep` applies to each site or to the whole system. If the field is empty, both apply."""
     window: str = ""
     confirm_s: float = 0.0
     auto_revert: bool = False
@@ -107,10 +107,10 @@ class Migration(msgspec.Struct, frozen=True, array_like=True):
     before: names.Digest
     done: int = 0
     total: int = 0
-    """The number of steps that the planner foresaw."""
+    """The number of steps that the migration is expected to take."""
     pause_after: int = 0
     stranded: tuple[names.ServerName, ...] = ()
-    """Offline servers that no step waits for."""
+    """The offline servers that the migration does not wait for (`--strand`)."""
     back: bool = False
     """Whether the migration was aborted and is returning to the document that it started from."""
 
@@ -136,20 +136,22 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     step: int = 0
     """The index of the current step, or `len(steps)` when all steps are complete."""
     previous: names.Version = names.NO_VERSION
-    """The revision that was active before the revision that `steps` rolls out."""
+    """The revision that was active before the current one was issued. During a migration, this can be newer than
+    `base`.
+    """
     activated: bool = False
-    """Whether the revision that `steps` rolls out has become the active one."""
+    """Whether the revision that is being rolled out has become the active one."""
     rollout: names.RolloutId = names.RolloutId("")
-    """The id under which the history lists the rollout of the revision in `steps`."""
+    """The id under which the revision history lists the rollout of the current revision."""
     restarts: Mapping[names.ServerId, tuple[str, ...]] = {}
     """For each server, the replica set of every role that restarts there."""
     already_failing: tuple[names.RoleName, ...] = ()
-    """Roles that were failing beforehand and that the revision does not change."""
+    """The roles that were failing before the rollout began, and that the revision does not change."""
     skipped: tuple[names.ServerId, ...] = ()
     """Servers that an operator has told the rollout not to wait for."""
     released_offline: tuple[names.ServerId, ...] = ()
-    """Servers that were already offline when they were told to run the revision, so the revision cannot be why
-    they disconnected.
+    """The servers that were already offline when they were told to run the revision. The revision cannot have
+    caused their outage.
     """
     retried: bool = False
     """Whether an operator has retried the current step. If so, failed servers get time to recover."""
@@ -159,9 +161,11 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     """The active revision when the record was last written."""
     reverted_automatically: bool = False
     ignores_window: bool = False
-    """An operator has allowed the remaining servers to restart at any time of day."""
+    """Whether an operator has allowed the remaining servers to restart at any time of day."""
     promoted: tuple[names.ServerName, ...] = ()
-    """The value of `objects.Window.promoted`. It is fixed when the steps are chosen, so that the turns stay stable."""
+    """The servers on which a standby has become the active instance, which therefore restart after the other
+    instances. The list is fixed when the steps are chosen, so that the restart order does not change.
+    """
     exempt: tuple[names.ServerId, ...] = ()
     """Servers that an operator has allowed to restart in their maintenance window even if that violates `--keep`."""
 
@@ -175,7 +179,9 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def version(self) -> names.Version:
-        """Return the version that the steps roll out, or `base` if a migration has not issued a revision yet."""
+        """The version that is being rolled out. If a migration has not issued a revision yet, this is the version
+        from which the migration started.
+        """
         return self.steps[0].version if self.steps else self.base
 
     @property

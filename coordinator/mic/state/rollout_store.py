@@ -81,8 +81,9 @@ async def _read(store: port.Store, key: bytes, decoder: msgspec.msgpack.Decoder[
 
 
 def _reconciled(record: rollout_record.Record, target: objects.Target) -> rollout_record.Record:
-    """Bring a stored rollout record up to date with the signed target. An older coordinator that did not know about
-    the rollout may have activated, replaced or withdrawn its revision.
+    """Update a stored rollout record to match the revisions that are really active and prepared (`target`). An
+    older coordinator that did not know about the rollout may have activated, replaced or withdrawn the rollout's
+    revision.
     """
     is_prepared = target.prepared is not None and target.prepared.revision == record.version.revision
     if is_prepared or not record.steps or (record.current is None and not record.awaits_confirmation):

@@ -127,8 +127,8 @@ def imported(summaries: Summaries, active: names.Digest) -> Record | None:
 
 
 def from_staged(summaries: Summaries) -> Record | None:
-    """Rebuild the record of the most recent staged rollout from its summary, or return None if there has been no
-    staged rollout.
+    """Rebuild the record of the most recent staged rollout from the summary that is stored for 0.2.0 coordinators.
+    Return None if there has been no staged rollout.
     """
     staged = summaries.staged
     if staged is None:
@@ -167,8 +167,8 @@ def from_staged(summaries: Summaries) -> Record | None:
 
 
 def from_trial(summaries: Summaries, digest: names.Digest) -> Record | None:
-    """Rebuild the record of the most recent rollout that used `--confirm` from its summary. The caller must supply
-    the document's `digest`, because the summary does not store it.
+    """Rebuild the record of the most recent rollout that used `--confirm`, from the summary that is stored for
+    0.2.0 coordinators. `digest` is the digest of the rollout's document, which the summary does not contain.
     """
     trial = summaries.trial
     if trial is None:
@@ -191,20 +191,20 @@ def from_trial(summaries: Summaries, digest: names.Digest) -> Record | None:
 
 
 def from_migration(summaries: Summaries) -> Record | None:
-    """Rebuild the rollout record of the most recent migration from its summary, or return None if there has been no
-    migration.
+    """Rebuild the rollout record of the most recent migration from the summary that is stored for 0.2.0
+    coordinators. Return None if there has been no migration.
     """
-    head = summaries.migration
-    if head is None:
+    summary = summaries.migration
+    if summary is None:
         return None
     return Record(
-        id=head.id,
-        author=head.author,
-        message=head.message,
-        started=head.begun,
-        base=head.base,
-        request=head.request,
-        request_digest=head.request_digest,
-        state=State.ABORTED if head.state == "cancelled" else State(head.state),
-        migration=msgspec.convert(head, rollout_record.Migration, from_attributes=True),
+        id=summary.id,
+        author=summary.author,
+        message=summary.message,
+        started=summary.begun,
+        base=summary.base,
+        request=summary.request,
+        request_digest=summary.request_digest,
+        state=State.ABORTED if summary.state == "cancelled" else State(summary.state),
+        migration=msgspec.convert(summary, rollout_record.Migration, from_attributes=True),
     )

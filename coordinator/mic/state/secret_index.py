@@ -23,10 +23,9 @@ class Secret(msgspec.Struct, frozen=True, array_like=True):
 
     name: str
     current: int
-    """The version that a role gets when it starts to use a secret that the active revision does not use yet.
-
-    While the active revision uses the secret, the version in that revision applies instead, and this field may
-    refer to an aborted rotation. `upkeep.on_activation` corrects the field when the last use of the secret ends.
+    """The version that roles get when a revision starts to use the secret. The field is ignored while the active
+    revision uses the secret, because that revision specifies the version. During that time the field may refer to
+    an aborted rotation, so `upkeep.on_activation` corrects it when the secret is no longer used.
     """
     versions: tuple[Version, ...]
     """The versions of the secret, oldest first."""

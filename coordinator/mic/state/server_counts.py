@@ -21,7 +21,7 @@ RETRY_S = 10.0  # of a server that did not answer
 
 class _Known(msgspec.Struct, frozen=True):
     epoch: names.Epoch | None
-    """The epoch of the server's ack at its last response, or None if it has never responded."""
+    """The sequence number of the server's ack when the server last reported its metrics, or None if it never has."""
     tried: float
     counts: measurements.Counts | None
 
@@ -39,20 +39,22 @@ class Totals:
         for server, one in facts.items():
             if one.links and one.ack is not None:
                 known = self._known.get(server)
-                moved = known is None or known.epoch != one.ack.epoch
-                if known is None or now - known.tried >= (RETRY_S if moved else AGAIN_S):
+                ack_changed = known is None or known.epoch != one.ack.epoch
+                if known is None or now - known.tried >= (RETRY_S if ack_changed else AGAIN_S):
                     candidates.append((0.0 if known is None else known.tried, server))
         return [server for _, server in sorted(candidates)]
 
     def missed(self, server: names.ServerId, now: float) -> None:
-        """Record that a server did not respond."""
+        """Record that a server did not respond to the request for its metrics."""
         known = self._known.get(server, _Known(None, now, None))
         self._known[server] = _Known(None, now, known.counts)
 
     def take(
         self, server: names.ServerId, epoch: names.Epoch, counts: measurements.Counts, now: float
     ) -> None:
-        """Record a server's response. `epoch` is the epoch of its ack before it was polled."""
+        """Add the restarts that a server has counted since its previous report to the totals. `epoch` is the
+        sequence number of the server's latest ack at the time of the poll.
+        """
         known = self._known.get(server)
         self._known[server] = _Known(epoch, now, counts)
         if known is None or known.counts is None:
@@ -60,11 +62,11 @@ class Totals:
         for role, reasons in counts.restarts.items():
             before = known.counts.restarts.get(role, {})
             for reason, number in reasons.items():
-                more = number - before.get(reason, 0)
-                self.restarts[reason if reason in measurements.RESTARTS else OTHER] += max(0, more)
+                increase = number - before.get(reason, 0)
+                self.restarts[reason if reason in measurements.RESTARTS else OTHER] += max(0, increase)
 
     def certificate_until(self, servers: Iterable[names.ServerId]) -> float:
-        """Return when the first certificate of these servers expires, or 0 if that is unknown."""
+        """Return the earliest expiry time among these servers' certificates, or 0 if it is unknown."""
         known = (self._known.get(server) for server in servers)
         ends = (one.counts.certificate_until for one in known if one is not None and one.counts is not None)
         return min((end for end in ends if end), default=0.0)

@@ -70,9 +70,9 @@ NOBODY = expansion.Expanded(
 
 
 async def load(store: port.Store, cluster: names.ClusterId) -> State | None:
-    """Load the whole state, or return None if nothing was ever issued from this store.
+    """Load the coordinator's state from the store, or return None if the store has never had a revision.
 
-    Raises `SignatureError` or `DamagedError` if the content is not what a coordinator would have written.
+    Raises `SignatureError` if a signature is invalid, and `DamagedError` if data is missing or corrupt.
     """
     target, trust = await store.get(keys.TARGET), await store.get(keys.TRUST)
     if target is None:
@@ -94,7 +94,7 @@ async def load(store: port.Store, cluster: names.ClusterId) -> State | None:
     if data is None:
         raise errors.DamagedError(f"the store is damaged: the document of {content.version} is missing")
     assert content.target is not None
-    numbered = await store.get(keys.AUDIT_NEXT)
+    audit_counter = await store.get(keys.AUDIT_NEXT)
     return State(
         content=content,
         target_mod=target.mod_revision,
@@ -104,7 +104,7 @@ async def load(store: port.Store, cluster: names.ClusterId) -> State | None:
         rollouts=await _rollouts(store),
         drafts=await _drafts(store),
         seen=await _seen(store),
-        audit_next=0 if numbered is None else int(numbered.value),
+        audit_next=0 if audit_counter is None else int(audit_counter.value),
         prepared=await _prepared(store, content, keyring),
         preparations=await _preparations(store),
         latest_rollout=await rollout_store.load(store, content.target.content),
@@ -195,8 +195,8 @@ def prune(past: State, held: frozenset[int]) -> tuple[tuple[commands.Operation, 
 
 
 def forget_unused(after: State, active: int, new: int) -> tuple[tuple[commands.Operation, ...], State]:
-    """Remove the revisions after `active` that were prepared and then withdrawn. Call this when the higher
-    revision `new` is issued.
+    """Return the operations that delete the revisions that were prepared and then withdrawn, and the resulting
+    state. Call this function when revision `new` is issued. Only revisions newer than `active` are deleted.
 
     An aborted revision is kept, because servers may have run it.
     """

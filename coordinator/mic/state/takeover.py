@@ -30,8 +30,8 @@ async def until_change(store: port.Store, timeout_s: float) -> None:
 
 
 async def evict_failed_leader(store: port.Store) -> names.ServerId | None:
-    """Revoke the leader lease if its holder has failed, and return that server. Errors of the store are passed on
-    to the caller.
+    """If the leader has failed, revoke its leadership lease and return its server's id. Otherwise return None.
+    Errors of the store are passed on to the caller.
 
     The timers of all leases are restarted, because users could not renew their leases while the leader was down.
     """

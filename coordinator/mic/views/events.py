@@ -24,8 +24,8 @@ LOOK_S = 0.25  # observing 10,000 servers takes a few ms
 
 
 async def _refresh_journal(ctx: context.RequestContext) -> event_log.Journal:
-    """Return the up-to-date event journal. If the state was inspected recently, first wait until `LOOK_S` has
-    passed.
+    """Add any new events to the in-memory journal, and return the journal. The system is checked for events at most
+    once every `LOOK_S` seconds, so the call may wait.
     """
     book = ctx.component(event_log.Book)
     if book.journal is None:
@@ -55,11 +55,11 @@ def observe(
     now = None if rollout_entry is None else rollout.now(ctx, rollout_entry)
     facts, good, targets = observed.facts, observed.is_good, observed.asked
     if unwell is not None:
-        well = convergence.Sync.CONVERGED
+        converged = convergence.Sync.CONVERGED
         targets = {
             server: item
             for server, known in facts.items()
-            if known.sync is not well and (item := known.asked)
+            if known.sync is not converged and (item := known.asked)
         }
         if unwell:  # as hardly ever once all have converged
             targets |= {server: item for server, item in observed.asked.items() if item.name in unwell}
@@ -67,8 +67,8 @@ def observe(
         server: event_log.Server(item.name, item.site, facts[server].sync.value)
         for server, item in targets.items()
     }
-    waited = [server for server in targets if not good(server)]
-    reasons = {server: status.reason(ctx, server) for server in waited[: event_log.SERVERS_AT_ONCE * 10]}
+    unconverged = [server for server in targets if not good(server)]
+    reasons = {server: status.reason(ctx, server) for server in unconverged[: event_log.SERVERS_AT_ONCE * 10]}
     snapshot = event_log.Look(
         ctx.clock.wall(),
         current.version,

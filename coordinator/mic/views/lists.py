@@ -85,7 +85,7 @@ async def servers(
     if unfiltered and not request.not_converged and visible_sites is None:
         result += [(f"{LAST}/{server.server}", server) for server in unplaced.views(ctx)]
     result.sort(key=_first)
-    page, following = _page(result, _first, request.after, request.limit)
+    page, next_cursor = _page(result, _first, request.after, request.limit)
     server_views = tuple(
         server if isinstance(server, base.ServerView) else status.server_view(ctx, server)
         for _, server in page
@@ -96,7 +96,7 @@ async def servers(
         for view in server_views
         if (site := sites.get(names.SiteName(view.site))) and site.labels
     }
-    return views.ServersView(ctx.state.version, server_views, following, labels)
+    return views.ServersView(ctx.state.version, server_views, next_cursor, labels)
 
 
 def _selector(request: views.Servers | views.Nodes | views.Roles) -> selection.Selector:
@@ -170,15 +170,15 @@ async def roles(ctx: context.RequestContext, caller: context.Caller, request: vi
             for row in _roles(ctx, place, request.type):
                 counts.setdefault(row.type, collections.Counter())[row.state] += 1
     rows = (row for place in _from_cursor(places, request.after) for row in _roles(ctx, place, request.type))
-    page, following = _paged(rows, _role_key, request.after, request.limit)
-    counted = {kind: dict(some) for kind, some in sorted(counts.items())}
-    total = sum(number for some in counted.values() for number in some.values())
+    page, next_cursor = _paged(rows, _role_key, request.after, request.limit)
+    counted = {kind: dict(by_state) for kind, by_state in sorted(counts.items())}
+    total = sum(number for by_state in counted.values() for number in by_state.values())
     matching = (
         _role_key(row)[1:] for place in (places if uses else ()) for row in _roles(ctx, place, request.type)
     )
     versions = usage.versions(uses[key] for key in matching if key in uses)
     page = tuple(_with_artifacts(row, uses.get((row.server, row.role))) for row in page)
-    return views.RolesView(ctx.state.version, total, counted, page, following, versions)
+    return views.RolesView(ctx.state.version, total, counted, page, next_cursor, versions)
 
 
 def _with_artifacts(row: views.RoleRow, use: usage.Use | None) -> views.RoleRow:
@@ -238,9 +238,9 @@ async def nodes(ctx: context.RequestContext, caller: context.Caller, request: vi
         else:
             counts[_state(place, None)[0]] += len(placement_index.on(ctx, place.server).nodes)
     rows = (row for place in _from_cursor(places, request.after) for row in _nodes(ctx, place))
-    page, following = _paged(rows, _node_key, request.after, request.limit)
+    page, next_cursor = _paged(rows, _node_key, request.after, request.limit)
     counted = {state: number for state, number in counts.items() if number}
-    return views.NodesView(ctx.state.version, sum(counted.values()), counted, page, following)
+    return views.NodesView(ctx.state.version, sum(counted.values()), counted, page, next_cursor)
 
 
 def _node_key(row: views.NodeRow) -> _Key:
@@ -258,7 +258,9 @@ def _nodes(ctx: context.RequestContext, place: _Place) -> Iterator[views.NodeRow
 
 
 def _from_cursor(places: Sequence[_Place], after: str) -> Iterable[_Place]:
-    """Return the servers in order, starting with the server that the cursor refers to."""
+    """Skip the servers that earlier pages of a list have covered. The result starts with the server that the
+    pagination cursor `after` refers to.
+    """
     if not after:
         return places
     return places[
@@ -278,9 +280,9 @@ def _paged(
     """Return the page of rows that follows the cursor `after`, and the cursor for the next page. `rows` is consumed
     lazily, so the rows beyond the page are not built.
     """
-    begun = (row for row in rows if not after or key(row) > _cursor(after))
-    page = tuple(itertools.islice(begun, min(max(limit, 1), PAGE)))
-    more = next(begun, None) is not None
+    remaining = (row for row in rows if not after or key(row) > _cursor(after))
+    page = tuple(itertools.islice(remaining, min(max(limit, 1), PAGE)))
+    more = next(remaining, None) is not None
     return page, "/".join(key(page[-1])) if more and page else ""
 
 
@@ -297,9 +299,9 @@ async def state(
         for server, item in observed.asked.items()
         if not status.good(ctx, server) or _reports_problems(observed.facts[server])
     )
-    page, following = _page(deviating, _first, request.after, request.limit)
+    page, next_cursor = _page(deviating, _first, request.after, request.limit)
     result = tuple(row for _, server in page for row in _deviations(ctx, server))
-    return views.StateView(ctx.state.version, status.coordinator(ctx), len(deviating), result, following)
+    return views.StateView(ctx.state.version, status.coordinator(ctx), len(deviating), result, next_cursor)
 
 
 def _reports_problems(facts: convergence.Facts) -> bool:

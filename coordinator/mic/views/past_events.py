@@ -30,7 +30,7 @@ async def past(
     stored_log = await log(ctx)
     limit = min(max(request.limit, 1), PAGE)
     matches: list[views.Event] = []
-    following = 0
+    next_cursor = 0
     for number, event in list(stored_log.events()):
         if event.wall < request.since:
             break
@@ -40,13 +40,13 @@ async def past(
         if match is None:
             continue
         if len(matches) == limit:
-            following = int(matches[-1].id)
+            next_cursor = int(matches[-1].id)
             break
         matches.append(_view(number, match))
     if request.server and not any(one.kind != "hold" or one.server for one in matches):
         revision_changes.check_server(ctx, request.server)
     first = stored_log.batches[0][1][0].wall if stored_log.batches else 0.0
-    return views.PastEventsView(tuple(reversed(matches)), following, first)
+    return views.PastEventsView(tuple(reversed(matches)), next_cursor, first)
 
 
 async def _matching(

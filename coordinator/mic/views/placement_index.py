@@ -38,7 +38,7 @@ def on(ctx: context.RequestContext, server: names.ServerName) -> Laid:
 
 
 class _Cache:
-    """The index of the active document."""
+    """Caches the servers, worker processes and roles of the active document in list order."""
 
     expanded: expansion.Expanded | None = None
     index: tuple[Sequence[Laid], Mapping[names.ServerName, Laid]] = ((), {})

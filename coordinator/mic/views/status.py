@@ -123,11 +123,11 @@ def _waiting_for_window(ctx: context.RequestContext) -> int:
 def _missing(
     ctx: context.RequestContext, *, ahead: bool
 ) -> tuple[tuple[base.Blocking, ...], tuple[base.Blocking, ...]]:
-    """Return two lists, each ordered by severity: the reachable servers that are not ready, and the offline
-    servers.
+    """Return the servers that a rollout is waiting for, as two lists: the reachable servers that are not ready, and
+    the offline servers. Each list is ordered by severity.
 
-    If `ahead` is set, only the servers that should already run the next revision are considered. Otherwise, only
-    the remaining servers are considered.
+    If `ahead` is set, the lists cover the servers that a staged rollout has already told to run its revision.
+    Otherwise, they cover all other servers.
     """
     observed = ctx.master.convergence
     reachable: dict[convergence.Sync, list[names.ServerId]] = {}
@@ -333,9 +333,9 @@ def _site(
     counts = {str(sync): number for sync, number in counted.items()}
     listed: list[names.ServerId] = []
     if request.details or request.not_converged:
-        waited = [s for s in servers if not (request.not_converged and good(ctx, s))]
-        waited.sort(key=lambda s: (RANK[observed.facts[s].sync], observed.asked[s].name))
-        listed = budget.of(waited)
+        candidates = [s for s in servers if not (request.not_converged and good(ctx, s))]
+        candidates.sort(key=lambda s: (RANK[observed.facts[s].sync], observed.asked[s].name))
+        listed = budget.of(candidates)
     download = "" if worst is convergence.Sync.CONVERGED else usage.downloads(ctx, servers).get(site, "")
     return base.SiteView(site, str(worst), counts, tuple(server_view(ctx, s) for s in listed), download)
 
@@ -348,8 +348,8 @@ def good(ctx: context.RequestContext, server: names.ServerId) -> bool:
 def _expelled(ctx: context.RequestContext) -> tuple[objects.Admission, ...]:
     """Return the expelled servers, most recent first."""
     admissions = [admission.content for admission in ctx.state.content.admissions.values()]
-    out = [admission for admission in admissions if admission.state is objects.AdmissionState.EXPELLED]
-    return tuple(sorted(out, key=lambda admission: admission.serial, reverse=True))
+    expelled = [admission for admission in admissions if admission.state is objects.AdmissionState.EXPELLED]
+    return tuple(sorted(expelled, key=lambda admission: admission.serial, reverse=True))
 
 
 def _expelled_view(admission: objects.Admission) -> base.ServerView:
@@ -388,8 +388,8 @@ def server_view(ctx: context.RequestContext, server: names.ServerId) -> base.Ser
 
 
 def _parent(ctx: context.RequestContext, links: Iterable[names.LinkId]) -> str:
-    """Return the site relay of the server's newest connection, or an empty string if the server is connected
-    directly.
+    """Return the name of the site relay through which a server has most recently connected, or an empty string if
+    the server is connected directly to the coordinator.
     """
     children = ctx.master.publisher.children
     hellos = [children[link].hello for link in links if link in children]

@@ -130,9 +130,9 @@ class Change:
             plan_text.tell(self._console, page, applied.left_out, self._whole)
         if not self._confirm_s or applied.unchanged or self._choice.dry_run:
             return self._wait_for_change(answer, applied)
-        allowed = durations.written(self._confirm_s)
+        confirm_time = durations.written(self._confirm_s)
         self._console.message(
-            f"the change is reverted unless you run `tiercast rollout confirm` within {allowed}"
+            f"the change is reverted unless you run `tiercast rollout confirm` within {confirm_time}"
         )
         code = self._wait_for_change(answer, applied)
         if code == exits.Exit.OK and self._choice.level is not rollout_wait.Level.NONE:
@@ -188,7 +188,9 @@ class Change:
         return waited.exit
 
     def _wait_for_stages(self, answer: api_client.Answer, applied: base.Applied) -> int:
-        """Wait for the stages, and then for the remaining servers."""
+        """Wait until a rollout has passed through its stages and the remaining servers run the revision too, and
+        return the exit code.
+        """
         revision, choice, clock = applied.version.revision, self._choice, self._console.clock
         kind = "staged rollout" if applied.staged else "rollout"
         action = "joined the" if applied.unchanged else "started a"
@@ -242,7 +244,7 @@ class Change:
         return waiter.wait(self._choice.level, self._choice.timeout)
 
     def _report_not_prepared(self, answer: api_client.Answer, line: str) -> int:
-        """Print the response to a request that prepared no revision."""
+        """Print the result of `apply --prepare` if the command did not prepare a revision, and return exit code 0."""
         printing.say_structured(self._console, self._choice.form, prepared.whole(answer.body, b"null"))
         self._console.message(line)
         return exits.Exit.OK
@@ -257,8 +259,8 @@ class Change:
                 return plan.judged(self._client, ask, source)
             except errors.TiercastError as error:
                 code = api_client.code_of(error)
-                if (plain := _without_unknown_field(ask, error)) is not None:
-                    ask = plain
+                if (fallback := _without_unknown_field(ask, error)) is not None:
+                    ask = fallback
                     continue
                 lost = error if code == "unknown_outcome" else lost
                 if lost is None or code not in _RETRYABLE_CODES:

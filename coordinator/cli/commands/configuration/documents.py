@@ -51,8 +51,8 @@ def _report(result: reading.Reading) -> str:
     )
     if not result.valid:
         return f"{text}\n{findings.summary(result.findings)} in {counts}"
-    warned = f", {printing.count(len(result.findings), 'warning')}" if result.findings else ""
-    return f"{text}\nvalid: {counts}{warned}".lstrip("\n")
+    warning_suffix = f", {printing.count(len(result.findings), 'warning')}" if result.findings else ""
+    return f"{text}\nvalid: {counts}{warning_suffix}".lstrip("\n")
 
 
 @click.command(epilog=options.examples("tiercast fmt system/", "tiercast fmt --upgrade old.yaml > new.yaml"))

@@ -62,8 +62,8 @@ def edit(**given: Any) -> int:  # noqa: ANN401 click's options, each typed where
 def _files(active: base.Shown) -> Sequence[sources.File]:
     """Return the files of the active revision. A revision that has no uploaded files is converted to YAML."""
     assert active.revision is not None
-    own = f"revision-{active.revision.version.revision}.json"
-    if [file.name for file in active.files] == [own]:
+    file_name = f"revision-{active.revision.version.revision}.json"
+    if [file.name for file in active.files] == [file_name]:
         document = model.decode(active.files[0].text.encode())
         return (sources.File("system.yaml", document_text.yaml_text(document)),)
     return tuple(sources.File(file.name, file.text) for file in active.files)

@@ -45,17 +45,17 @@ def _with_parents(revisions: Sequence[base.RevisionView]) -> Sequence[base.Revis
 
 def _say(console: session.Session, client: api_client.Client, view: base.RevisionView) -> None:
     revision, state = view.version.revision, console.coloured(view.state)
-    report = ", ".join(
+    details = ", ".join(
         part for part in (view.outcome, printing.moment(view.issued), f"by {view.author}") if part
     )
     message = f": {view.message}" if view.message else ""
-    console.say_coloured([f"revision {revision}  {state}, {session.clean(report + message)}"])
+    console.say_coloured([f"revision {revision}  {state}, {session.clean(details + message)}"])
     if not view.parent:
         console.say("the previous revision is no longer kept" if revision > 1 else "the first revision")
         return
     result = _difference(client, view).as_(views.Differs)
-    whole = f"tiercast diff {view.parent} {revision} --full"
-    plan_text.say(console, result.text, result.left_out, whole)
+    diff_command = f"tiercast diff {view.parent} {revision} --full"
+    plan_text.say(console, result.text, result.left_out, diff_command)
 
 
 def _difference(client: api_client.Client, revision: base.RevisionView) -> api_client.Answer:

@@ -48,18 +48,20 @@ def fields(planned: base.Planned | None, step: int | None, strand: tuple[str, ..
 
 def question(planned: base.Planned, step: int | None) -> str:
     """Return the wording for a migration's confirmation prompt, such as `take these 3 steps`."""
-    many = len(planned.steps)
-    if step is not None and step < many:
+    step_count = len(planned.steps)
+    if step is not None and step < step_count:
         return (
-            f"take the first {step} of these {many} steps"
+            f"take the first {step} of these {step_count} steps"
             if step > 1
-            else f"take the first of these {many} steps"
+            else f"take the first of these {step_count} steps"
         )
-    return f"take these {many} steps"
+    return f"take these {step_count} steps"
 
 
 def check(planned: base.Planned) -> None:
-    """Raise `RefusedError` if the migration should not start without an explicit `--step`."""
+    """Raise `RefusedError` if a migration would wait for offline servers or cannot be undone. Such a migration
+    starts only with an explicit `--step`.
+    """
     offline = dict.fromkeys(server for step in planned.steps for server in step.waits_for)
     final = next((step.final for step in planned.steps if step.final), "")
     count = len(planned.steps)

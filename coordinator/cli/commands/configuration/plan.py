@@ -120,7 +120,9 @@ def _offline(console: session.Session, source: tuple[str, ...], base: tuple[str,
 
 
 def judged(client: api_client.Client, ask: api_client.Ask, named: sources.Named) -> api_client.Answer:
-    """Send a request with a document. Validation errors are raised together with the lines that they refer to."""
+    """Send a request that contains a document. If the coordinator rejects the document, raise an error that quotes
+    the offending source lines.
+    """
     try:
         return client.call(ask)
     except api_client.ProblemError as error:

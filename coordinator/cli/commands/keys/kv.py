@@ -158,10 +158,12 @@ def put(  # noqa: PLR0913 one for each option
         raise errors.UsageError(
             "--if-absent and --if-revision cannot be used together", hint="use only one of the two conditions"
         )
-    most = limits.STORE_VALUE_BYTES
-    data = console.stdin.read(most + 1) if value in {None, "-"} else value.encode(errors="surrogateescape")
-    if len(data) > most:
-        raise errors.TooLargeError(f"the value is too large (limit {most} bytes)")
+    max_bytes = limits.STORE_VALUE_BYTES
+    data = (
+        console.stdin.read(max_bytes + 1) if value in {None, "-"} else value.encode(errors="surrogateescape")
+    )
+    if len(data) > max_bytes:
+        raise errors.TooLargeError(f"the value is too large (limit {max_bytes} bytes)")
     request = {"key": key, "value": key_requests.text_of(data), "lease": lease}
     if request["value"] is None:
         coded = [key_requests.coded(part) for part in (key.encode(), data)]
@@ -374,11 +376,11 @@ def usage(form: str) -> int:
     console = session.current()
     answer = console.client().call(api_client.Ask(path=f"{key_requests.KV}/usage"))
     used = answer.as_(apitypes_kv.Usage)
-    plain = (
+    summary = (
         f"{used.keys} of {used.quota_keys} keys, {printing.size(used.size_bytes)} of "
         f"{printing.size(used.quota_bytes)}, revision {used.revision}"
     )
-    console.say(printing.structured(form, answer.body) or plain)
+    console.say(printing.structured(form, answer.body) or summary)
     return exits.Exit.OK
 
 

@@ -66,8 +66,8 @@ def export(prefix: str) -> int:
                 continue
             count += 1
             console.raw(msgspec.json.encode(_line(key_requests.key_bytes(item), item.data)).decode() + "\n")
-    left = f"; skipped {printing.count(leased, 'key')} attached to a lease" if leased else ""
-    console.message(f"exported {printing.count(count, 'key')}{left}")
+    skipped_note = f"; skipped {printing.count(leased, 'key')} attached to a lease" if leased else ""
+    console.message(f"exported {printing.count(count, 'key')}{skipped_note}")
     return exits.Exit.OK
 
 
@@ -199,13 +199,13 @@ def _batches(pairs: Iterable[Pair]) -> Iterator[tuple[Pair, ...]]:
     """Yield the keys in batches that each fit into one transaction."""
     batch: list[Pair] = []
     size = 0
-    for one in pairs:
-        more = 2 * len(AREA + one.key) + len(one.value)
-        if batch and (len(batch) == AT_ONCE or size + more > limits.KV_TXN_BYTES):
+    for pair in pairs:
+        pair_bytes = 2 * len(AREA + pair.key) + len(pair.value)
+        if batch and (len(batch) == AT_ONCE or size + pair_bytes > limits.KV_TXN_BYTES):
             yield tuple(batch)
             batch, size = [], 0
-        batch.append(one)
-        size += more
+        batch.append(pair)
+        size += pair_bytes
     if batch:
         yield tuple(batch)
 
@@ -238,16 +238,16 @@ def _write(console: session.Session, batch: Sequence[Pair], before: int) -> None
     since the import compared it with the file. `before` is the number of keys already written, for the error
     message.
     """
-    wanted = {
+    request = {
         "compare": [
-            {"key": key_requests.coded(one.key), "target": "mod", "number": one.found} for one in batch
+            {"key": key_requests.coded(pair.key), "target": "mod", "number": pair.found} for pair in batch
         ],
         "success": [
-            {"op": "put", "key": key_requests.coded(one.key), "value": key_requests.coded(one.value)}
-            for one in batch
+            {"op": "put", "key": key_requests.coded(pair.key), "value": key_requests.coded(pair.value)}
+            for pair in batch
         ],
     }
-    if not _txn(console, wanted).succeeded:
+    if not _txn(console, request).succeeded:
         raise errors.ConflictError(
             f"another client changed a key during the import, so the import stopped after writing {before} of the keys",
             hint="run the import again; keys that were already written are skipped",

@@ -110,17 +110,17 @@ class _Deadline:
         terminate = threading.Timer(max(0.0, left_s - grace_s), self._terminate)
         kill = threading.Timer(left_s, self._command.kill)
         self._timers = (terminate, kill)
-        for one in self._timers:
-            one.daemon = True
-            one.start()
+        for timer in self._timers:
+            timer.daemon = True
+            timer.start()
 
     def _terminate(self) -> None:
         self.passed = True
         self._command.send_signal(signal.SIGTERM)
 
     def clear(self) -> None:
-        for one in self._timers:
-            one.cancel()
+        for timer in self._timers:
+            timer.cancel()
 
 
 @click.command(cls=kv_programs.Runner)
