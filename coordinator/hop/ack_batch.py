@@ -72,10 +72,10 @@ class AckBatch:
         self._timer: asyncio.TimerHandle | None = None
         self._due = 0.0
         self._split: dict[bytes, Parts] = {}
-        """The waiting split acks, grouped by the bytes that precede their per-server part."""
+        """The waiting compact acks (see `split_acks`), grouped by the bytes that they have in common."""
         self._whole: _Frames = []
         self._arrivals: list[float] = []
-        """The arrival times of the waiting acks, whole and split."""
+        """The arrival times of all waiting acks, whether complete or compact."""
         self._beats: dict[names.LinkId, tuple[bytes, float]] = {}
         """The waiting heartbeats, at most one per connection."""
         self.counters = link.Counters()

@@ -34,7 +34,7 @@ _LOG = logs.Log("bundle")
 
 
 class Receiver(msgspec.Struct, frozen=True):
-    """The server agent or site relay to which a courier passes imported bundles."""
+    """The interface of a server agent or site relay through which a `Courier` delivers an imported bundle."""
 
     name: str
     server_id: names.ServerId
@@ -51,7 +51,9 @@ class Courier:
 
     def __init__(self, server_directory: pathlib.Path, receiver: Receiver) -> None:
         self.bundle: bundles.Bundle | None = None
-        """The current bundle, unless the receiver has something newer."""
+        """The most recently imported bundle, or None if there is none or the receiver already has a newer
+        configuration.
+        """
         self._root = server_directory
         self._receiver = receiver
         self._file: tuple[int, int] | None = None
@@ -63,8 +65,8 @@ class Courier:
     async def adopt(self) -> tuple[str, bytes]:
         """Verify the bundle that `tiercast server import` has supplied, and make it the server's current bundle.
 
-        On failure, return an error code and an error message. On success, return an empty code and the encoded
-        bundle without its signed objects, documents, secrets and published keys.
+        On failure, return an error code and an error message. On success, return an empty code and the bundle's
+        encoded metadata, which is the bundle without its signed objects, documents, secrets and published keys.
         """
         try:
             bundle = await self._read(INCOMING)

@@ -31,10 +31,11 @@ class Credentials:
         self._watching: list[Callable[[], None]] = []
         self.revoked: frozenset[names.ServerId] = frozenset()
         self.pins: dict[names.ServerId, Callable[[str], bool]] = {}
-        """For the server of each store member, a function that checks the digest of that server's public key.
+        """For each server that is a member of the coordinator's store, a function that checks the digest of that
+        server's public key.
 
-        Other peers prove their key with the membership record in their hello, but store members send no such
-        hello.
+        Other peers present a membership record in their hello, against which their key is checked. Store members
+        send no such hello.
         """
 
     def renew(self, identity: authority.Identity) -> None:

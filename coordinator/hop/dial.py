@@ -45,10 +45,10 @@ async def dial(
         async with asyncio.timeout(longest_s):
             await tls_transport.start(connected, client, connection, server_side=False, response_s=timeout_s)
     except tls_transport.BusyError as error:
-        raise BusyError(f"{address}:{port} is busy with other connections") from error
+        raise BusyError(f"the server at {address}:{port} is too busy to accept another connection") from error
     except ssl.SSLCertVerificationError as error:
         raise errors.IdentityError(
-            f"{address}:{port} does not belong to this cluster: {error.verify_message}"
+            f"the server at {address}:{port} does not belong to this cluster: {error.verify_message}"
         ) from error
     except TimeoutError as error:
         raise errors.UnreachableError(f"{address}:{port} did not respond within {timeout_s:.1f} s") from error

@@ -46,7 +46,7 @@ class Machine(Protocol):
 
 @typing.runtime_checkable
 class AckTable(Protocol):
-    """A state machine with many children that can handle their acks and heartbeats in batches."""
+    """The interface of a state machine that can handle the acks and heartbeats of many children in batches."""
 
     @property
     def awaited(self) -> int:
@@ -381,24 +381,24 @@ class Driver:
             self._write(links, frame, wire.encode(frame))
 
     def _write(self, links: tuple[names.LinkId, ...], frame: messages.AnyFrame, encoded: bytes) -> None:
-        known = self._links
+        connections = self._links
         if isinstance(frame, messages.Rollup):
-            for uplink in filter(None, map(known.get, links)):
+            for uplink in filter(None, map(connections.get, links)):
                 is_plain = uplink.local or uplink.id in self._older
                 (uplink.send_encoded if is_plain else uplink.send_packed)(encoded)
             return
-        bulk, piece = isinstance(frame, link.BULK), isinstance(frame, messages.Chunk)
-        if not bulk and not piece:
-            sent = link.send_to_all(map(known.get, links), encoded)
+        bulk, is_chunk = isinstance(frame, link.BULK), isinstance(frame, messages.Chunk)
+        if not bulk and not is_chunk:
+            sent = link.send_to_all(map(connections.get, links), encoded)
             self.counters.frames_out += sent
             self.counters.bytes_out += sent * len(encoded)
             return
         for link_id in links:
-            connection = known.get(link_id)
+            connection = connections.get(link_id)
             if connection is None:
                 continue
             connection.send_encoded(encoded, bulk=bulk)
-            if piece and link_id not in self._watched:
+            if is_chunk and link_id not in self._watched:
                 self._watched.add(link_id)
                 self._spawn(self._watch(connection))
 

@@ -62,7 +62,7 @@ class Door:
         self._clock = clock
         self._sources = rate_limit.Buckets(SOURCES)
         self._quiet = connection_limit.Crowd(ROOM)
-        """Connections that have not sent their request."""
+        """The connections that have not sent their join request yet."""
         self._asking = 0
         self._full = False
 
@@ -94,8 +94,9 @@ class Door:
         self._full = True
 
     async def _run_exchange(self, connected: socket.socket, source: str, inside: tuple[int, float]) -> None:
-        """Perform the TLS handshake with a joining machine, read its request and send the response. `inside`
-        contains the connection's ticket in the connection limiter, and the deadline for the request.
+        """Perform the TLS handshake with a joining machine, read its request and send the response. `inside` is a
+        pair: the number under which the connection limiter counts this connection, and the deadline for the
+        request.
         """
         presented, (ticket, until) = self._shown(), inside
         async with asyncio.timeout_at(until):

@@ -16,7 +16,7 @@ _LOG = logs.Log("hop")
 
 
 class Listener(Protocol):
-    """A server that listens at one address."""
+    """A listener that accepts connections on one address."""
 
     async def close(self, reason: str) -> None:
         """Stop listening and close the open connections."""

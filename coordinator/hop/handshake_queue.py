@@ -33,7 +33,9 @@ class Verdict(enum.Enum):
 
     COMPUTE = "compute"
     REJECT = "reject"
-    """The client is likely to give up before the response arrives, so it is told to try again later."""
+    """Reject the handshake, so that the client tries again later. The client would probably time out before the
+    response arrived.
+    """
 
 
 class HandshakeQueue(Generic[Handshake]):
@@ -48,8 +50,8 @@ class HandshakeQueue(Generic[Handshake]):
         self._sources: dict[Handshake, str] = {}
         self._overloaded_until = -math.inf
         self._is_rejecting = False
-        """Whether the last handshake was rejected while others were waiting. If so, the process still counts as
-        overloaded.
+        """Whether the last handshake was rejected while other handshakes were waiting. If so, the process still
+        counts as overloaded.
         """
 
     def __len__(self) -> int:

@@ -232,7 +232,9 @@ class Link(asyncio.Protocol):
         """The batch in which this connection's acks are collected, if any."""
         self._transport: asyncio.Transport
         self.write: Callable[[bytes], None]
-        """Writes an encoded frame without any checks. Unless frames are packed, this is the transport's own method."""
+        """A function that writes an encoded frame without any checks. Unless the connection compresses its frames,
+        this is the transport's own `write` method.
+        """
 
     def __repr__(self) -> str:
         return f"Link({self.id})"
@@ -253,11 +255,11 @@ class Link(asyncio.Protocol):
         )
 
     def authenticated(self, *, documents: bool = False) -> None:
-        """Mark the peer as authorized, which allows the peer to send large frames. If `documents` is set, the peer
-        may also send whole documents.
+        """Mark the peer as authorized, which allows the peer to send large frames.
 
-        `documents` also turns off the connection's rate limit. Such a connection forwards the requests of many
-        users, and those requests are rate-limited per account instead.
+        Set `documents` for a peer that forwards the requests of many users, such as a web role. Such a peer may
+        send whole documents. Its connection has no rate limit, because the requests are rate-limited per account
+        instead.
         """
         self._limit_bytes = limits.FRAME_BYTES
         if documents:
@@ -354,9 +356,9 @@ class Link(asyncio.Protocol):
                     if self._taken > self._free:
                         self._pace()
                     return
-                if several := wire.acks_in(data):  # a server that gets from `accepted` to `ready` quickly
-                    for one in several:
-                        self.data_received(one)
+                if ack_frames := wire.acks_in(data):  # a server that gets from `accepted` to `ready` quickly
+                    for ack_frame in ack_frames:
+                        self.data_received(ack_frame)
                     return
             acks.end()
         self.take(data)

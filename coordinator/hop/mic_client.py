@@ -44,14 +44,14 @@ class Asker:
         server's own membership record.
         """
         own = content.admissions.get(me.server_id)
-        seats = {} if own is None else {me.server_id: own}
-        taking = intake.Intake(
-            mirror.Content(content.trust, admissions=seats),
+        admissions = {} if own is None else {me.server_id: own}
+        receiver = intake.Intake(
+            mirror.Content(content.trust, admissions=admissions),
             encoding.BodyCache(),
             me.cluster,
             _accept_any_document,
         )
-        self.subscriber = subscriber.Subscriber(me, taking, boot=0)
+        self.subscriber = subscriber.Subscriber(me, receiver, boot=0)
         self.asks = requests.Asks()
 
     @property
@@ -95,9 +95,9 @@ class Asker:
             self.subscriber,
             self.subscriber.intake.offered(_NO_LINK, messages.Offer(objects, None)),
         )
-        stored = [store.ticket for store in intake_outputs if isinstance(store, events.Store)]
-        outputs = [changed for changed in intake_outputs if not isinstance(changed, events.Store)]
-        for ticket in stored:
+        tickets = [store.ticket for store in intake_outputs if isinstance(store, events.Store)]
+        outputs = [output for output in intake_outputs if not isinstance(output, events.Store)]
+        for ticket in tickets:
             outputs += subscriber_.handle(events.Stored(ticket), now)  # type: ignore[arg-type]
         return self._filter_outputs(tuple(outputs))
 
@@ -109,13 +109,13 @@ class Asker:
 
     def _filter_outputs(self, inner: tuple[subscriber.Output | requests.Output, ...]) -> tuple[Output, ...]:
         outputs: list[Output] = []
-        for down in inner:
-            if isinstance(down, events.Authenticated):
-                self.asks.accepted = versions.requests_accepted(down.protocol)
-            if isinstance(down, requests.Asked):
-                outputs += self._filter_outputs(self.asks.answer(down.link, down.id, "not_allowed", b""))
-            elif isinstance(down, _INNER | requests.Answered | subscriber.Up | subscriber.Down):
-                outputs.append(down)
+        for output in inner:
+            if isinstance(output, events.Authenticated):
+                self.asks.accepted = versions.requests_accepted(output.protocol)
+            if isinstance(output, requests.Asked):
+                outputs += self._filter_outputs(self.asks.answer(output.link, output.id, "not_allowed", b""))
+            elif isinstance(output, _INNER | requests.Answered | subscriber.Up | subscriber.Down):
+                outputs.append(output)
         return tuple(outputs)
 
 
@@ -152,8 +152,8 @@ class Upstream:
 
     @property
     def may_wait(self) -> int:
-        """Return the number of long-polling requests that may be pending without making the coordinator reject
-        other requests.
+        """Return how many long-polling requests this connection can have pending. With more, the coordinator could
+        reject the connection's other requests.
         """
         accepted = self._machine.asks.accepted
         return max(accepted // 2, accepted - limits.ASKS_UNDER_WAY)
@@ -201,9 +201,9 @@ class Upstream:
     def _perform(self, output: object) -> None:
         match output:
             case requests.Answered(number, code, data):
-                answered = self._answers.get(number)
-                if answered is not None:
-                    answered(code, data)
+                callback = self._answers.get(number)
+                if callback is not None:
+                    callback(code, data)
             case subscriber.Up():
                 self.away_since = None
                 self._up.set()
@@ -215,5 +215,5 @@ class Upstream:
 
     async def close(self) -> None:
         await self.driver.close("stopped")
-        for answered in list(self._answers.values()):
-            answered(requests.LOST, b"")
+        for callback in list(self._answers.values()):
+            callback(requests.LOST, b"")

@@ -141,7 +141,7 @@ class Server:
             return
         if not unix_socket.there(self._path):
             try:
-                fresh = _bind_unix_socket(self._path)
+                listener = _bind_unix_socket(self._path)
             except OSError as error:
                 _LOG.warning(
                     "cannot recreate the socket file", path=self._path, reason=redaction.reason(error)
@@ -150,8 +150,8 @@ class Server:
                 _LOG.warning("recreated the socket file after it was removed", path=self._path)
                 self._loop.remove_reader(self._listener.fileno())
                 self._listener.close()
-                self._listener = fresh
-                self._loop.add_reader(fresh.fileno(), self._accept)
+                self._listener = listener
+                self._loop.add_reader(listener.fileno(), self._accept)
         self._loop.call_later(unix_socket.LOOK_S, self._check_socket_file)
 
     def _accept(self) -> None:

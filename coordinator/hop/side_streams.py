@@ -28,8 +28,9 @@ class Router:
 def admitted(
     content: mirror.Content, peer: peers.PeerIdentity, admission: bytes, *, may_be_unassigned: bool = False
 ) -> objects.Admission:
-    """Authorize a client of the artifact or published-keys service, and return its membership record. The rules are
-    those that apply to a server agent. Raises `NotAllowedError` if the client is not authorized.
+    """Authorize a client of the artifact service or the published-keys service, and return its membership record.
+    The client must meet the same conditions as a connecting server agent. Raises `NotAllowedError` if the client is
+    not authorized.
     """
     situation = authorization.Situation(content, signing.Keyring(peer.cluster, content.trust.content), None)
     as_agent = messages.Hello(

@@ -252,8 +252,9 @@ class _Transport(asyncio.Transport, asyncio.Protocol):
             self._timer = asyncio.get_running_loop().call_later(self._response_s, self._expire)
 
     def _expire(self) -> None:
-        """Time out the TLS handshake, but only after the event loop has polled the socket once more. If this
-        process was starved of CPU time, the peer's response may already be waiting in the socket.
+        """Time out the TLS handshake, but only after the event loop has polled the socket once more. The extra poll
+        matters if this process was starved of CPU time, because the peer's response may already be waiting in the
+        socket.
         """
         problem = TimeoutError("the peer did not respond to the TLS handshake")
         self._timer = asyncio.get_running_loop().call_later(LAST_POLL_S, self._fail, problem)

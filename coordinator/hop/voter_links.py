@@ -83,9 +83,7 @@ async def connect(contact: records.Contact, own: link.Own, local_address: str | 
     connection = Connection(reader, writer, own)
     if contact.server_id not in {"", connection.peer.server_id}:
         connection.close()
-        raise errors.IdentityError(
-            f"expected {contact.server} at {contact.address}, but a different server responded"
-        )
+        raise errors.IdentityError(f"the server that responded at {contact.address} is not {contact.server}")
     return connection
 
 

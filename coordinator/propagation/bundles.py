@@ -14,7 +14,9 @@ from coordinator.trust import signing
 
 KIND = "bundle"
 IMPORT = "import"
-"""Asks the local server agent to verify and adopt the bundle that a command has put into its directory."""
+"""Asks the local server agent to verify and adopt the bundle that `tiercast server import` has put into the
+server's directory.
+"""
 _NO_LINK = names.LinkId(0)
 
 
@@ -24,30 +26,34 @@ class Bundle(msgspec.Struct, frozen=True):
     site: names.SiteName
     version: names.Version
     serial: names.Serial
-    """The serial number of the target."""
+    """The serial number of the signed target in the bundle."""
     objects: tuple[bytes, ...]
     """The signed trust bundle, membership records, revision record and target."""
     bodies: tuple[messages.Chunk, ...]
-    """The active document and a prepared one, each as a single chunk."""
+    """The documents of the active revision and of any prepared revision, each as a single chunk."""
     servers: dict[names.ServerId, names.ServerName]
     """The servers of the site."""
     relays: dict[names.RoleName, names.ServerName] = {}
-    """The site's relays and their servers."""
+    """The site's relays, each with the server that it runs on."""
     artifacts: dict[str, str] = {}
-    """The name of each artifact that the site's roles use, by digest. Their content follows in the bundle's file."""
+    """The name of each artifact that the site's roles use, keyed by digest. The artifacts themselves are stored
+    later in the bundle file.
+    """
     secrets: dict[str, bytes] = {}
-    """The coordinator's responses to the servers' requests for secrets. Only the server concerned can decrypt one."""
+    """The coordinator's responses to the servers' requests for secrets. Each response can be decrypted only by the
+    server that it is for.
+    """
     keys: bytes = b""
     """The keys that are published to the site, encoded as a single update that contains all of them."""
     created: float = 0.0
-    """When the bundle was created, in seconds since 1970. The time gives the age of the keys, and is never used
-    for ordering.
+    """When the bundle was created, as a Unix time. It is used to compute the age of the published keys, and never
+    to decide which bundle is newer.
     """
 
 
 class Signed(msgspec.Struct, frozen=True, array_like=True):
-    """A signed bundle in its stored form. `trust` is the trust bundle, with which a server can extend its trust
-    from the signing keys that it knows to the key that signed `bundle`.
+    """A signed bundle in its stored form. It includes the current list of signing keys (`trust`), so that a server
+    can verify `bundle` even if the signing key has been rotated since the server's last update.
     """
 
     trust: bytes
@@ -105,8 +111,8 @@ def feed(bundle: Bundle, receiver: intake.Intake) -> list[intake.Output]:
 
 
 def is_taken(bundle: Bundle, receiver: intake.Intake) -> bool:
-    """Return whether a server's `Intake` has finished processing a bundle. That is the case if it has stored the
-    whole bundle, already has a newer configuration, or has rejected the bundle's configuration.
+    """Return whether a server has finished processing a bundle. That is the case if the server has stored the whole
+    bundle, already has a newer configuration, or has rejected the bundle's configuration.
     """
     serial = receiver.content.numbers.target
     is_complete = serial == bundle.serial and all(body.digest in receiver.shelf for body in bundle.bodies)

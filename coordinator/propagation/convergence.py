@@ -62,7 +62,7 @@ class Convergence:
         self.activated = 0.0
         self.converged_at: float | None = None
         self.index = 0
-        """A counter that increases with every visible change."""
+        """A counter that increases with every visible change to the rollout status."""
         self.excused: frozenset[names.ServerId] = frozenset()
         """The servers in maintenance. Unless they have converged, they count as offline whatever their actual
         state.
@@ -73,8 +73,8 @@ class Convergence:
         self._duplicate_since: dict[names.ServerId, float] = {}
         """The servers that have more than one connection, each with the time at which that began."""
         self._duplicates: set[names.ServerId] = set()
-        """The servers whose duplicate connection persists: two machines share the identity, or a relay reports a
-        connection that does not exist.
+        """The servers that have had two connections for longer than `TWOFOLD_S`. Either two machines share one
+        identity, or a site relay reports a connection that does not exist.
         """
         self._by_link: dict[names.LinkId, dict[names.ServerId, Facts]] = {}
         """For each connection, the servers that are reported as connected through it."""
@@ -166,8 +166,11 @@ class Convergence:
         self._recount(now, keep_since=True)
 
     def remember(self, server: names.ServerId, ack: messages.AckState | None, last: float) -> Seen:
-        """Return the state of a server that the coordinator commits to the store for the next leader. `ack` is the
-        server's last ack in its stored form, and `last` is the wall-clock time of the server's last message.
+        """Return the summary of a server's state that the coordinator writes to the store, so that the next leader
+        can continue to track the server.
+
+        `ack` is the server's last ack in its stored form, and `last` is the wall-clock time of the server's last
+        message.
         """
         facts = self.facts[server]
         owes = server in self.asked and facts.latched and not facts.done and not facts.silent
@@ -316,14 +319,14 @@ class Convergence:
         for server, facts in self.facts.items():
             if anew:
                 facts.latched, facts.done, facts.silent = bool(facts.links), False, False
-            before, wanted, ack = facts.sync, facts.asked, facts.ack
+            before, expectation, ack = facts.sync, facts.asked, facts.ack
             if (  # fast path for the usual case after an activation; the result equals that of `_sync`
                 not staged
                 and server not in excused
                 and ack is not None
                 and facts.links
-                and wanted is not None
-                and not wanted.leaving
+                and expectation is not None
+                and not expectation.leaving
                 and ack.version != version
                 and not ack.code
             ):
@@ -332,15 +335,17 @@ class Convergence:
                 facts.sync, facts.reachable = _APPLYING, True
                 applying += 1
                 continue
-            sync = facts.sync = Sync.PARKED if wanted is None else self._sync(server, facts, wanted, now)
+            sync = facts.sync = (
+                Sync.PARKED if expectation is None else self._sync(server, facts, expectation, now)
+            )
             if not keep_since:
                 self._update_since(facts, before, now)
-            facts.reachable = wanted is not None and self._is_reachable(facts)
-            if wanted is not None:
+            facts.reachable = expectation is not None and self._is_reachable(facts)
+            if expectation is not None:
                 counts[sync] += 1
                 reachable += facts.reachable
                 if staged:
-                    self.expected.count(server, wanted.site, facts)
+                    self.expected.count(server, expectation.site, facts)
         counts[_APPLYING] += applying
         self.expected.keep(self.asked)
         self._counts, self._reachable = counts, reachable + applying
@@ -372,11 +377,11 @@ class Convergence:
 
     @staticmethod
     def _update_since(facts: Facts, before: Sync, now: float) -> None:
-        """Update the time at which a server entered its current state. For an offline server, this stays the time
-        of its last message.
+        """Update the time at which a server entered its current rollout state. An offline server keeps the time of
+        its last message instead.
         """
-        counts = bool(facts.links) or facts.sync is Sync.UNKNOWN
-        if facts.since == 0.0 or (facts.sync is not before and counts):
+        may_update = bool(facts.links) or facts.sync is Sync.UNKNOWN
+        if facts.since == 0.0 or (facts.sync is not before and may_update):
             facts.since = now
 
     def _sync(self, server: names.ServerId, facts: Facts, request: Asked, now: float) -> Sync:
@@ -413,8 +418,9 @@ class Convergence:
     def _staged_state(
         self, server: names.ServerId, ack: messages.AckState | None, request: Asked, reached: Sync
     ) -> Sync:
-        """Return a server's rollout state while a staged rollout or an unconfirmed revision is in progress.
-        `reached` is the state that the server would have if it were expected to run the active revision.
+        """Return a server's rollout state during a staged rollout, or while a revision is unconfirmed. `reached` is
+        the server's state measured against the active revision, which is not the revision that every server should
+        run then.
         """
         if self.expected.reverted(ack):
             return Sync.REVERTED
@@ -505,8 +511,8 @@ class Convergence:
         return no_warning or not self.remark(server)
 
     def remarked(self) -> list[names.ServerId]:
-        """Return the servers in the current rollout that have a warning. The scan is cheap, because it reads only
-        three fields of a server that has no warning.
+        """Return the servers in the current rollout that have a warning. The scan is fast, because it reads only
+        three fields of each server without a warning.
         """
         return [
             server
@@ -573,8 +579,10 @@ def _is_warning(ack: messages.AckState) -> bool:
 
 
 def _oldest_version(ack: messages.AckState, before: names.Version) -> names.Version:
-    """Return the oldest configuration version that a server can still have after it has sent this ack. `before` is
-    the previous result, which is kept if the ack proves nothing newer.
+    """Return the oldest configuration version that a server may be running, given its latest ack.
+
+    If the ack shows that the server has accepted a version, the result is that version. If the server has released
+    its roles, the result is `NO_VERSION`. Otherwise the previous result, `before`, still applies.
     """
     if ack.level is messages.Level.RELEASED:
         return names.NO_VERSION

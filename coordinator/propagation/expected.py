@@ -27,7 +27,7 @@ class Expected:
         staged = target is not None and (target.early is not None or target.unconfirmed is not None)
         self._target = target if staged else None
         self._ahead: dict[names.ServerId, tuple[sync_words.Sync, bool]] = {}
-        """The servers that should run the next revision: their state, and whether they are reachable."""
+        """The servers that a staged rollout has reached, each with its rollout state and whether it is reachable."""
         self._counts: dict[sync_words.Sync, int] = dict.fromkeys(sync_words.WORST_FIRST, 0)
         self._reachable = 0
 
@@ -53,8 +53,8 @@ class Expected:
     def changed(
         self, before: "Expected", servers: Iterable[tuple[names.ServerId, names.SiteName]]
     ) -> tuple[names.ServerId, ...]:
-        """Return the servers that should now run a different revision than under the previous expectations,
-        `before`.
+        """Return the servers whose expected revision has changed. `before` is the `Expected` object for the
+        previous signed target.
         """
         if not self and not before:
             return ()
@@ -103,8 +103,8 @@ class Expected:
         return sync_words.summary(self._counts, self._reachable, len(self._ahead))
 
     def others(self, counts: Mapping[sync_words.Sync, int], reachable: int, asked: int) -> sync_words.Summary:
-        """Return a rollout summary for the servers that should still run the active revision. The arguments are the
-        totals for all servers, from which the servers that a staged rollout has reached are subtracted.
+        """Return a rollout summary for the servers that a staged rollout has not reached yet, which should still
+        run the active revision. The arguments are the counts for all servers.
         """
         if not self._ahead:
             return sync_words.summary(counts, reachable, asked)

@@ -26,8 +26,8 @@ _NO_LINK = names.LinkId(0)
 
 
 class Released(msgspec.Struct, frozen=True):
-    """Tells the caller that a server which was removed from the document no longer runs any earlier revision. The
-    server can now become unassigned.
+    """Tells the caller that a server which was removed from the document has stopped its roles. The server can now
+    become unassigned.
     """
 
     server: names.ServerId
@@ -62,7 +62,7 @@ class Served(msgspec.Struct, frozen=True):
     rollout: names.RolloutId
     asked: Mapping[names.ServerId, convergence.Asked]
     excused: frozenset[names.ServerId] = frozenset()
-    """Servers in maintenance."""
+    """The servers that are in maintenance."""
 
 
 class Relay(msgspec.Struct, frozen=True):
@@ -129,10 +129,12 @@ class Master:
         self.shelf = shelf
         self._convergence = convergence.Convergence()
         self._served_at: float | None = None
-        """The time of the last `serve` call. It is set only while `convergence` does not reflect that call yet."""
+        """The time of the last `serve` call, if `convergence` has not been recomputed since that call."""
         self.sightings = parked_servers.Sightings()
         self.signs = store_signs.Signs()
-        """The store positions that servers have seen in coordinator heartbeats."""
+        """The store's commit positions that servers have seen in coordinator heartbeats. They reveal a store that
+        has lost data.
+        """
         self.asks = requests.Asks()
         self.publisher = publisher.Publisher(cluster, server_id, served.content, shelf, self._authorize)
         self.publisher.metered.intervals_s = _relay_intervals_s(served.expanded)
@@ -148,7 +150,7 @@ class Master:
         self._keyring = signing.Keyring(cluster, served.content.trust.content)
         self._cached_membership = _Membership.of({}, frozenset())
         self._replaced: dict[tuple[names.ServerName, str], names.SiteName] = {}
-        """The site relays of earlier documents, with their sites.
+        """The site relays that the active revision has removed or moved, each with its site.
 
         Such a relay may stay connected until its own server has applied the active revision, because the site
         receives that revision through the relay.
@@ -223,8 +225,11 @@ class Master:
         self._convergence.activate(served.rollout, content.version, content.digest, served.asked, now)
 
     def _release_removed_servers(self) -> tuple[Output, ...]:
-        """Emit `Released` for each removed server that has already reported that it runs no roles. Such reports are
-        not acted on during a staged rollout or an unconfirmed revision, so this method is called afterwards.
+        """Emit `Released` for each server that was removed from the document and has reported that it runs no
+        roles.
+
+        No server is released during a staged rollout or while a revision is unconfirmed. This method catches up
+        afterwards.
         """
         facts, converged = self.convergence.facts, convergence.Sync.CONVERGED
         leaving = [server for server, expectation in self.convergence.asked.items() if expectation.leaving]
@@ -363,8 +368,8 @@ class Master:
             self.convergence.row(_NO_LINK, messages.Row(event.peer, False, None, event.reason), now)
 
     def _on_rollup(self, link: names.LinkId, rollup: messages.Rollup, now: float) -> list[Output]:
-        """Record a site relay's report of its servers' acks. The report counts only for the servers of the
-        relay's own site (invariant I11).
+        """Record a site relay's report of its servers' acks. Acks from servers outside the relay's own site are
+        ignored (invariant I11).
         """
         child = self.publisher.children[link]
         site = topology.site_of_ic(self.served.expanded, child.admit.server)
@@ -376,10 +381,10 @@ class Master:
                 link, site, (*rollup.rows, *split_acks.rows(rollup.groups)), now, full=rollup.full
             )
         outputs = self._record_rows(link, site, rollup.rows, now)
-        own = self._membership.by_site.get(site, frozenset())
+        site_servers = self._membership.by_site.get(site, frozenset())
         for group in rollup.groups:
-            usual = own.issuperset(group.servers)
-            remaining = self.convergence.group(link, group, now) if usual else split_acks.rows([group])
+            is_own_site = site_servers.issuperset(group.servers)
+            remaining = self.convergence.group(link, group, now) if is_own_site else split_acks.rows([group])
             outputs += self._record_rows(link, site, remaining, now)
         return outputs
 
@@ -430,22 +435,24 @@ class Master:
         return self._after_row(row)
 
     def _after_row(self, row: messages.Row) -> tuple[Output, ...]:
-        """Process a server's ack after its state has been recorded: track the ack's sequence numbers and any
-        replaced site relay. Emit `Released` if the server was removed from the document and has stopped its roles.
+        """Follow up on a server's ack after it has been recorded.
+
+        This method checks for reused ack sequence numbers, and stops accepting a site relay that the server no
+        longer runs. It emits `Released` if the server was removed from the document and has stopped its roles.
         """
-        request = self.convergence.asked.get(row.server)
+        expectation = self.convergence.asked.get(row.server)
         if row.ack is not None:
             self._track_epoch(row.server, row.ack, linked=row.linked)
             if self._replaced and row.ack.version == self.served.content.version:
                 self._forget_replaced_relay(row)
-        if request is None or not request.leaving or _is_temporary(self.served.content):
+        if expectation is None or not expectation.leaving or _is_temporary(self.served.content):
             return ()
         released = self.convergence.facts[row.server].sync is convergence.Sync.CONVERGED
         return (Released(row.server),) if released else ()
 
     def _forget_replaced_relay(self, row: messages.Row) -> None:
-        """Stop accepting a site relay that an earlier document placed on this server, once the server has applied
-        the active revision. Applying that revision stops the relay.
+        """Stop accepting connections from a site relay that the active revision has removed from a server. This
+        happens once the server has applied that revision, which stops the relay.
         """
         request = self.convergence.asked.get(row.server)
         if request is not None and row.ack is not None and row.ack.level >= messages.Level.APPLIED:
@@ -453,8 +460,8 @@ class Master:
                 del self._replaced[key]
 
     def _track_epoch(self, server: names.ServerId, ack: messages.AckState, *, linked: bool) -> None:
-        """Record whether a server sends acks with a lower epoch (boot counter and sequence number) than an earlier
-        ack had. Such acks are ignored until the server raises its boot counter.
+        """Detect a server whose acks have gone back to a lower epoch (boot counter and sequence number), as happens
+        after a disk restore. Such acks are ignored until the server raises its boot counter.
         """
         known = self.convergence.facts[server].ack
         if known is not None and known is not ack and ack.epoch < known.epoch:
@@ -512,16 +519,16 @@ class Master:
 
 
 def _is_temporary(content: mirror.Content) -> bool:
-    """Return whether a staged rollout or an unconfirmed revision is in progress, so that servers may still roll
-    back. While a rollback is possible, no server becomes unassigned.
+    """Return whether servers may still roll back, because a staged rollout is in progress or the active revision is
+    unconfirmed. While a rollback is possible, no server becomes unassigned.
     """
     target = None if content.target is None else content.target.content
     return target is not None and (target.early is not None or target.unconfirmed is not None)
 
 
 def _relay_intervals_s(expanded: expansion.Expanded) -> Mapping[names.ServerName, int]:
-    """Return the heartbeat interval for each server that runs the relay of a metered site, which is a site that
-    uses a longer interval to save traffic.
+    """Return the heartbeat interval of each server that runs the relay of a metered site. A metered site uses a
+    longer interval to save traffic.
     """
     by_site = site_heartbeat.intervals_s(expanded)
     relays = expanded.by_type.get(core_params.IC, ()) if by_site else ()

@@ -144,22 +144,22 @@ class Content(msgspec.Struct, frozen=True, dict=True):
         """
         trust, target, record = self.trust, self.target, self.record
         admissions: dict[names.ServerId, SignedAdmission] = {}
-        for admission in signed:
-            match admission:
+        for item in signed:
+            match item:
                 case SignedTarget():
-                    target = admission
+                    target = item
                 case SignedRecord():
-                    record = admission
+                    record = item
                 case SignedTrust():
-                    trust = admission
+                    trust = item
                 case SignedAdmission():
-                    admissions[admission.content.server_id] = admission
+                    admissions[item.content.server_id] = item
         merged = Admissions({**self.admissions, **admissions}) if admissions else self.admissions
         return Content(trust, target, record, merged)
 
     def running(self, pointer: objects.Pointer | None) -> "Content":
-        """Return a copy of this content that tells a server's worker processes to run the revision `pointer`. If
-        `pointer` is None, the workers run the active revision.
+        """Return a copy of these signed objects for a server's worker processes, marked with the revision that the
+        workers must run (`pointer`). If `pointer` is None, the workers run the active revision.
         """
         return (
             self
@@ -216,5 +216,5 @@ def to_ledger(content: Content) -> dict[str, bytes]:
     them.
     """
     every: list[AnySigned] = [content.trust, *content.admissions.values()]
-    every += [record for record in (content.target, content.record) if record is not None]
-    return {ledger_key(admission): admission.raw for admission in every}
+    every += [item for item in (content.target, content.record) if item is not None]
+    return {ledger_key(signed): signed.raw for signed in every}

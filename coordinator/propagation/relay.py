@@ -85,7 +85,9 @@ class Relay:
         self.asks = requests.Asks()
         self.table = ack_table.Table()
         self.from_bundle: Callable[[str, bytes], bytes | None] = lambda _verb, _request: None
-        """Returns an imported bundle's response to a request for the coordinator, if there is one."""
+        """A callback that answers a request for the coordinator from an imported bundle, if the bundle contains the
+        response.
+        """
         self._unanswered: set[names.ServerId] = set()
         self._expected = expected.Expected()
         self._drain = drain.Drain()
@@ -95,7 +97,9 @@ class Relay:
 
     @property
     def content(self) -> mirror.Content:
-        """Return the mirrored objects that have been stored durably."""
+        """Return the relay's copy of the coordinator's signed objects. Only objects that are already on disk are
+        included.
+        """
         return self.intake.content
 
     def _authorize(
@@ -192,8 +196,9 @@ class Relay:
         return self._after_acks(before, now) if outputs is None else outputs
 
     def _after_acks(self, before: float | None, now: float) -> tuple[Output, ...] | None:
-        """Return any report to the coordinator that is due after a batch of acks, or None if the driver has nothing
-        to do. `before` is the time for which the next report was scheduled before the batch.
+        """Return the outputs that are due after a batch of acks, such as a report to the coordinator. Return None
+        if the driver has nothing to do. `before` is the time for which the next report was scheduled before the
+        batch arrived.
         """
         due = self.table.deadline
         if due is before and (due is None or (self._unanswered and now < due)) and not self._drain.deadline:
@@ -217,8 +222,8 @@ class Relay:
         return self.publisher.handle(event, now)
 
     def _on_other_frame(self, event: events.Heard, now: float) -> tuple[_Inner, ...]:
-        """Handle a frame from the coordinator, or from a child that has not sent its hello yet. Requests are
-        accepted only from the coordinator here, because such a child is not authorized yet.
+        """Handle a frame from the coordinator, or from a child that has not sent its hello yet. A child is not
+        authorized before its hello, so its requests are not accepted.
         """
         link, frame = event.link, event.frame
         if link == self.subscriber.link:
@@ -233,8 +238,8 @@ class Relay:
         return tuple(self._process(self.subscriber.follow(parents, now), now))
 
     def imported(self, outputs: Iterable[intake.Output], now: float) -> tuple[Output, ...]:
-        """Process the outputs that resulted from passing an imported bundle to the relay's `Intake`, so that the
-        relay's servers receive the bundle's configuration.
+        """Pass the configuration from an imported bundle on to the relay's servers. `outputs` are the outputs that
+        the relay's `Intake` returned for the bundle.
         """
         return tuple(self._process(outputs, now))
 
@@ -339,14 +344,14 @@ class Relay:
         """After a new signed target has arrived, start waiting for acks from the servers that must now run a
         different revision.
         """
-        staged = self._expected
+        expected_before = self._expected
         self._expected = expected.Expected(None if content.target is None else content.target.content)
         peers = {child.peer for child in self.publisher.children.values() if child.placed}
         if content.version != before.version:
             self._unanswered = peers
-        elif staged or self._expected:
+        elif expected_before or self._expected:
             placed = [(peer, self._site(peer)) for peer in peers]
-            self._unanswered.update(self._expected.changed(staged, placed))
+            self._unanswered.update(self._expected.changed(expected_before, placed))
 
     def _site(self, server: names.ServerId) -> names.SiteName:
         """Return a server's site according to the relay's own copy of the membership record. The server may have
@@ -453,8 +458,8 @@ class Relay:
 
 
 def _is_authorization_unchanged(before: mirror.Content, after: mirror.Content) -> bool:
-    """Return whether the relay can skip authorizing its children again, because none of the signed objects on which
-    authorization depends has changed. A new revision usually changes only the target.
+    """Return whether the signed objects that authorization depends on are unchanged. If so, the relay need not
+    authorize its children again. This is the usual case for a new revision, which changes only the target.
     """
     first = before.target is None and after.target is not None
     return not first and before.admissions is after.admissions and before.trust is after.trust

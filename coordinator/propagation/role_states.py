@@ -47,7 +47,9 @@ def of(ack: messages.RoleAck) -> State:
 
 
 def not_ready(ack: messages.AckState) -> frozenset[names.RoleName] | None:
-    """Return the roles that a server's ack reports as not ready, or None if no role is known to be ready."""
+    """Return the roles that a server's ack reports as not ready. Return None if none of the server's roles can be
+    assumed to be ready.
+    """
     ready = (messages.Level.READY, messages.Outcome.OK)
     if not 0 < len(ack.roles) < limits.ACK_ROLES:
         return frozenset() if (ack.level, ack.outcome) == ready else None

@@ -21,20 +21,22 @@ class Asked(msgspec.Struct, frozen=True):
 
 
 class Seen(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The committed state of one server, from which a new leader learns how long the server has been offline."""
+    """The state of one server as the coordinator writes it to the store. A new leader uses this state to tell how
+    long the server has been offline.
+    """
 
     ack: messages.AckState | None
     last: float
     """The wall-clock time of the last message from the server."""
     owes: names.RolloutId = names.RolloutId("")
-    """The rollout that the server did not finish although it was connected. Such a server counts as reachable or
-    lost, not as offline.
+    """The id of a rollout that the server had not finished although it had been connected, or an empty string. In
+    that rollout, the server counts as reachable or lost, not as offline.
     """
     oldest: names.Version = names.NO_VERSION
-    """The oldest version that the server can have; see `Facts.oldest`."""
+    """The oldest configuration version that the server may be running; see `Facts.oldest`."""
     linked: bool = False
-    """Whether the server was connected when this state was committed. If so, the server is assumed to have stayed
-    connected after `last`, until the leader that committed the state stopped.
+    """Whether the server was connected when this state was written to the store. If so, the next leader assumes
+    that the server stayed connected until the previous leader stopped, even if `last` is earlier.
     """
 
 
@@ -54,14 +56,16 @@ class Facts:
     last message.
     """
     silent: bool = False
-    """Whether the server may have disconnected before the activation and has not acked this version."""
+    """Whether the server may already have been offline when the current revision was activated, and has not acked
+    that revision.
+    """
     latched: bool = False
-    """Whether the server has been connected at any time since the activation."""
+    """Whether the server has been connected at any time since the current revision was activated."""
     done: bool = False
-    """Whether the server has converged at least once under this target."""
+    """Whether the server has converged at least once in the current rollout."""
     oldest: names.Version = names.NO_VERSION
-    """The oldest version that the server can have: the last version that it acked, or the version that added the
-    server.
+    """The oldest configuration version that the server may be running. This is the last version that the server
+    acked, or the version that added the server to the document.
 
     The value is `NO_VERSION` if the version is unknown, or if the server has acked `released` and so runs no
     revision.
@@ -72,18 +76,20 @@ class Facts:
     remark: str = ""
     """The parent's warning about the server's connection, while the server is connected."""
     refused: str = ""
-    """Why the server's last connection attempt was denied, while it is disconnected."""
+    """While the server is disconnected, the reason why its last connection attempt was denied."""
     asked: Asked | None = None
     """A copy of the server's entry in `Convergence.asked`, which saves a lookup in passes over all servers."""
     heard: bool = False
-    """Whether `ack` arrived on a connection, as opposed to being loaded from what a previous leader committed."""
+    """Whether this leader received `ack` from the server or its relay. If False, the ack was loaded from the store,
+    where a previous leader had saved it.
+    """
 
     def is_outdated_by(self, ack: messages.AckState) -> bool:
         """Return whether a newly received ack should replace the ack that the coordinator has for this server.
 
-        An ack with a higher epoch always replaces the known ack. An ack with the same epoch replaces the known ack
-        only if the known ack may be incomplete. That is possible because the store keeps no details, and because
-        peers with protocol 1 drop newer fields when they store or relay an ack.
+        An ack with a higher epoch (boot counter and sequence number) always replaces the known ack. An ack with the
+        same epoch does so only if the known ack may be incomplete. An ack can be incomplete for two reasons: the
+        store omits its details, and peers with protocol 1 drop its newer fields when they store or relay it.
         """
         known = self.ack
         if known is None or ack.epoch != known.epoch:

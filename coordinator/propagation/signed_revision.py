@@ -32,26 +32,30 @@ def sign_target(
 def verified(
     raws: tuple[bytes, ...], keyring: signing.Keyring
 ) -> tuple[mirror.SignedRecord, mirror.SignedTarget] | None:
-    """Verify an offer with a single signature check, and return its revision record and target. This works if the
-    offer consists only of a record and the target that refers to that record, as nearly every offer does.
+    """Verify an offer with a single signature check, and return its revision record and target.
 
-    Return None for any other offer. The caller must then verify each object separately.
+    Nearly every offer consists only of a revision record and the target that refers to that record. For any other
+    offer, return None. The caller must then verify each object separately.
     """
     if len(raws) != 2:
         return None
     record, target = raws
     digest = hashlib.sha256(record).digest()
     try:
-        outer = signing.opened(target)
-        if digest not in outer.payload:
+        target_envelope = signing.opened(target)
+        if digest not in target_envelope.payload:
             return None  # before any signature is checked, and nothing is decoded that is not verified
-        inner = signing.opened(record)
-        if inner.kind != _RECORD or inner.key != outer.key or inner.cluster != outer.cluster:
+        record_envelope = signing.opened(record)
+        if (
+            record_envelope.kind != _RECORD
+            or record_envelope.key != target_envelope.key
+            or record_envelope.cluster != target_envelope.cluster
+        ):
             return None
-        content = objects.decode_target(keyring.proved(outer, _TARGET))
+        content = objects.decode_target(keyring.proved(target_envelope, _TARGET))
         if content.record != digest:
             return None
-        described = objects.decode_record(inner.payload)
+        metadata = objects.decode_record(record_envelope.payload)
     except (errors.SignatureError, msgspec.DecodeError, UnicodeDecodeError):
         return None
-    return mirror.SignedRecord(record, described), mirror.SignedTarget(target, content)
+    return mirror.SignedRecord(record, metadata), mirror.SignedTarget(target, content)

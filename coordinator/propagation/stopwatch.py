@@ -55,7 +55,9 @@ class _Run(msgspec.Struct):
     offered: float
     stored: float
     ready: dict[str, float]
-    """When each child or role first became ready. The empty name stands for all of them together."""
+    """When each child or role first became ready. The entry with the empty name is the time at which all of them
+    were ready.
+    """
 
 
 class Stopwatch:
@@ -78,8 +80,8 @@ class Stopwatch:
             self._runs.popitem(last=False)
 
     def times(self, version: names.Version) -> dict[str, float]:
-        """Return the mutable dictionary that records when each child or role first became ready with this revision.
-        If the revision is not tracked, return a new empty dictionary, so that additions are discarded.
+        """Return the dictionary in which the caller records when each child or role first became ready with this
+        revision. If the revision is not tracked, the result is a throwaway empty dictionary.
         """
         run = self._runs.get(version)
         return {} if run is None else run.ready
@@ -105,7 +107,9 @@ class Stopwatch:
         return Took((run.stored - run.offered) * 1000, (ready - run.offered) * 1000, last, last_ms)
 
     def answer(self, data: bytes) -> tuple[str, bytes]:
-        """Return the code and the JSON data of the response to a `trace` request."""
+        """Answer a `trace` request, which asks how long a revision took to process. Return the response's error
+        code and its JSON data.
+        """
         try:
             durations = self.took(msgspec.json.decode(data, type=Asked))
         except (msgspec.DecodeError, UnicodeDecodeError):
@@ -167,7 +171,9 @@ class Timed(abc.ABC):
 
 
 def ack_in(event: object) -> messages.AckState | None:
-    """Return the ack that a child sent in this event, either alone or in its hello."""
+    """Return the ack that a child sent in this event, as an ack frame or as part of its hello. Return None if the
+    event contains no ack.
+    """
     if not isinstance(event, events.Heard):
         return None
     frame = event.frame

@@ -23,7 +23,9 @@ KEPT = 4  # terms: an old copy is most often put back within one or two
 
 
 class Signs:
-    """The newest signed coordinator heartbeat from each of the store's last few terms."""
+    """Keeps the newest signed coordinator heartbeat from each of the store's last few Raft terms. Each heartbeat
+    proves how far the store had advanced, which reveals a store that was later restored to an older state.
+    """
 
     def __init__(self) -> None:
         self._kept: dict[tuple[str, int], tuple[objects.StorePoint, bytes]] = {}

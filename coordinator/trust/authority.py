@@ -21,7 +21,7 @@ from coordinator.trust import certificates, peers, secret_values, signing
 DIRECTORY = "identity/"
 AUTHORITY_DIRECTORY = "identity/authority/"
 TRUST_FILE = "identity/trust"
-"""The signed `trust` object with which an identity starts."""
+"""The file with the signed trust bundle that a new server starts with."""
 ADMISSION_FILE = "identity/admission"
 """The signed membership record that an enrolled server uses until its local cache has a newer one."""
 JOINED_FILE = "identity/joined"
@@ -29,9 +29,9 @@ JOINED_FILE = "identity/joined"
 CURRENT_FILE = "identity/current"
 """The file that holds the identity after its first renewal. Until then, the files from the enrolment are used."""
 NEXT_KEY_FILE = "identity/next.key"
-"""A private key for which a certificate has been requested but not issued yet."""
+"""The file with a new private key, for which a certificate has been requested but not issued yet."""
 ROTATED_FILE = "identity/authority/current"
-"""The file that holds the authority after its first rotation."""
+"""The file that holds the cluster's CA and signing keys once they have been rotated for the first time."""
 _RESTORE_HINT = (
     "restore identity/ from a backup, or move identity/current aside so that the server uses its original "
     "identity, which may still be valid"
@@ -55,8 +55,8 @@ class Authority(msgspec.Struct, frozen=True):
     number: int = 1
     """The serial number of this set of keys. Each rotation increments it."""
     former_secret_keys: tuple[bytes, ...] = ()
-    """The encryption keys for secrets that were in use before each rotation of the signing key, newest first. Old
-    snapshots need them.
+    """The keys with which secrets were encrypted before each rotation of the signing key, newest first. They are
+    needed to read the secrets in old snapshots.
     """
 
     def __repr__(self) -> str:
@@ -107,13 +107,13 @@ class Authority(msgspec.Struct, frozen=True):
         )
 
     def encode(self) -> bytes:
-        """Serialise the authority as msgpack. The result includes the private keys."""
+        """Encode the cluster's CA and signing keys as msgpack. The result includes the private keys."""
         return msgspec.msgpack.encode(self)
 
     @classmethod
     def decode(cls, data: bytes) -> "Authority":
-        """Deserialise an authority that `encode` has serialised. Raises `DamagedError` if the data cannot be read,
-        and `NewerError` if a newer version of Tiercast wrote the data.
+        """Decode the cluster's private keys from the output of `encode`. Raises `DamagedError` if the data cannot
+        be read, and `NewerError` if a newer version of Tiercast wrote the data.
         """
         format_number.check(ROTATED_FILE, format_number.of(data))
         try:
@@ -140,13 +140,13 @@ class Authority(msgspec.Struct, frozen=True):
         signing key is unchanged.
         """
         issuer = certificates.root(self.cluster, wall_s)
-        crossed = certificates.succeeded(_issuer(self), issuer, wall_s)
+        cross_certificate = certificates.succeeded(_issuer(self), issuer, wall_s)
         return Authority(
             self.cluster,
             issuer.key_pem,
             issuer.ca_pem,
             self.signing_private,
-            (crossed, *self.chain)[:CHAIN],
+            (cross_certificate, *self.chain)[:CHAIN],
             self.number + 1,
             self.former_secret_keys,
         )
@@ -174,7 +174,7 @@ class Identity(msgspec.Struct, frozen=True):
         return f"Identity(server_id={self.server_id!r}, cluster={self.cluster!r})"
 
     def save(self, disk: effects.Disk) -> None:
-        """Write the identity to `identity/`."""
+        """Write the server's private key, certificate and CA certificate to the directory `identity/`."""
         disk.write(DIRECTORY + "ca.pem", self.ca_pem)
         disk.write(DIRECTORY + "server.key", self.key_pem)
         disk.write(DIRECTORY + "server.pem", self.cert_pem)
@@ -265,8 +265,9 @@ def issue_https(
 
 
 def program_mark(authority: Authority, token: str) -> str:
-    """Return the HMAC with which the coordinator recognises a client certificate that it issued for an API token
-    (`ProgramIdentity.mark`). The HMAC changes when the signing key is rotated, but not when the CA is rotated.
+    """Return the HMAC (`ProgramIdentity.mark`) that is embedded in a client certificate for an API token. The
+    coordinator uses the HMAC to recognise certificates that it has issued. The HMAC changes when the signing key is
+    rotated, but not when the CA is rotated.
     """
     return hmac.new(authority.signing_private, f"program certificate {token}".encode(), "sha256").hexdigest()
 
@@ -293,7 +294,7 @@ def enrolled(authority: Authority, server_id: names.ServerId, wall_s: float) -> 
 
 
 def bundle(identity: Identity, trust: bytes, admission: bytes, parents: Sequence[tuple[str, int]]) -> bytes:
-    """Return the content of the file that `server enroll` writes and `server run --identity` reads."""
+    """Encode a new server's identity file, which `server enroll` writes and `server run --identity` reads."""
     pems = (identity.key_pem, identity.cert_pem, identity.ca_pem)
     file = _BundleFile(BUNDLE_VERSION, *pems, trust, admission, tuple(parents))
     return msgspec.json.format(msgspec.json.encode(file), indent=2) + b"\n"
@@ -312,8 +313,8 @@ def unbundle(data: bytes) -> Bundle:
             f"the identity file cannot be read: {redaction.reason(error)}", hint=hint
         ) from None
     if file.tiercast != BUNDLE_VERSION:
-        wanted = f"{file.tiercast} (expected {BUNDLE_VERSION})"
-        raise errors.DamagedError(f"the identity file has an unsupported format: {wanted}", hint=hint)
+        detail = f"{file.tiercast} (expected {BUNDLE_VERSION})"
+        raise errors.DamagedError(f"the identity file has an unsupported format version: {detail}", hint=hint)
     identity = _verified_identity(file.key_pem, file.cert_pem, file.ca_pem)
     return Bundle(identity, file.trust, file.admission, file.parents)
 
@@ -333,5 +334,5 @@ def _read(disk: effects.Disk, name: str) -> bytes:
         hint = (
             "run `tiercast server init` to create a new system, or enroll this server in an existing system"
         )
-        raise errors.NotFoundError(f"{name} is missing from the server's directory", hint=hint)
+        raise errors.NotFoundError(f"the file {name} is missing from the server's directory", hint=hint)
     return data

@@ -19,7 +19,7 @@ _RENEW = b"renew"
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True):
-    """A certificate renewal request in the form in which it is sent."""
+    """A server's signed request to renew its certificate, as it is sent to the coordinator."""
 
     server_id: names.ServerId
     csr: bytes
@@ -34,7 +34,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Renewed(msgspec.Struct, frozen=True):
-    """The response to a renewal request. It contains no secret."""
+    """The coordinator's response to a certificate renewal request. It contains no secret."""
 
     certificate_pem: bytes
     """The new certificate, followed by the cross-certificates to former CAs."""
@@ -77,14 +77,14 @@ def read(cluster: names.ClusterId, data: bytes) -> Wanted:
     try:
         request = msgspec.msgpack.decode(data, type=Request)
         csr = x509.load_pem_x509_csr(request.csr)
-        wanted = csr.public_key()
+        new_key = csr.public_key()
         form = serialization.PublicFormat.SubjectPublicKeyInfo
-        public = wanted.public_bytes(serialization.Encoding.PEM, form)
+        public = new_key.public_bytes(serialization.Encoding.PEM, form)
         digest = certificates.key_digest(certificates.public_key(public))
         signer = certificates.public_key(request.public)
         statement = _statement(cluster, request.server_id, request.csr, uses=request.uses)
         signer.verify(request.signature, statement, ec.ECDSA(hashes.SHA256()))
-        proven = csr.is_signature_valid
+        is_csr_valid = csr.is_signature_valid
     except (
         msgspec.DecodeError,
         exceptions.InvalidSignature,
@@ -92,7 +92,7 @@ def read(cluster: names.ClusterId, data: bytes) -> Wanted:
         *certificates.UNREADABLE,
     ) as error:
         raise errors.UnauthenticatedError("the certificate request has an invalid signature") from error
-    if not proven:
+    if not is_csr_valid:
         raise errors.UnauthenticatedError(
             "the certificate request is not signed by the key that it asks to certify"
         )

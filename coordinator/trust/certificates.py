@@ -40,7 +40,7 @@ _ID = re.compile(r"[A-Za-z0-9._-]{1,64}")  # no space: the peer of a Unix socket
 
 _TOKEN = "/token/"  # noqa: S105 no id holds a slash, so that no server is called like a token
 UNREADABLE = (ValueError, TypeError, x509.InvalidVersion, exceptions.UnsupportedAlgorithm)
-"""The exceptions that the library raises on invalid keys and certificates."""
+"""The exceptions that the `cryptography` library raises for invalid keys and certificates."""
 
 _Extensions = list[tuple[x509.ExtensionType, bool]]
 
@@ -225,12 +225,18 @@ def named(certificate: x509.Certificate) -> tuple[names.ClusterId, names.ServerI
         x509.UnsupportedGeneralNameType,
         *UNREADABLE,
     ) as error:
-        raise errors.IdentityError("the certificate does not identify a server") from error
+        raise errors.IdentityError(
+            "the certificate does not identify a server: its subject or its alternative names are missing or unreadable"
+        ) from error
     if len(uris) != 1 or len(common) != 1 or not uris[0].startswith(f"{SCHEME}:"):
-        raise errors.IdentityError("the certificate does not identify a server")
+        raise errors.IdentityError(
+            "the certificate does not identify a server: it must have exactly one common name and one Tiercast URI"
+        )
     cluster, _, server_id = uris[0].removeprefix(f"{SCHEME}:").partition("/")
     if not _ID.fullmatch(cluster) or not _ID.fullmatch(server_id) or common[0] != server_id:
-        raise errors.IdentityError("the certificate does not identify a server")
+        raise errors.IdentityError(
+            "the certificate does not identify a server: its URI is malformed or does not match its common name"
+        )
     return names.ClusterId(cluster), names.ServerId(server_id)
 
 
@@ -278,8 +284,8 @@ def belonging(key_pem: bytes, cert_pem: bytes, ca_pem: bytes) -> tuple[names.Clu
     try:
         certificate = x509.load_pem_x509_certificate(cert_pem)
         certificate.verify_directly_issued_by(x509.load_pem_x509_certificate(ca_pem))
-        recipient = named(certificate)
-        same = certificate.public_key() == private_key(key_pem).public_key()
+        ids = named(certificate)
+        keys_match = certificate.public_key() == private_key(key_pem).public_key()
     except exceptions.InvalidSignature as error:
         raise errors.DamagedError(
             "the server's certificate was not issued by the CA that is stored with it"
@@ -288,9 +294,9 @@ def belonging(key_pem: bytes, cert_pem: bytes, ca_pem: bytes) -> tuple[names.Clu
         raise errors.DamagedError(
             f"the server's certificate, private key or CA certificate cannot be read: {redaction.reason(error)}"
         ) from error
-    if not same:
+    if not keys_match:
         raise errors.DamagedError("the server's private key does not match its certificate")
-    return recipient
+    return ids
 
 
 def validity(cert_pem: bytes) -> tuple[float, float]:

@@ -1,5 +1,5 @@
-"""Limits the number of unauthenticated connections by evicting a connection of the source address that has the most
-connections.
+"""Limits the number of unauthenticated connections. At the limit, a connection from the source address with the
+most connections is evicted.
 
 If new connections were rejected at the limit instead, one peer could lock out all others by never finishing its
 handshakes.
@@ -7,8 +7,8 @@ handshakes.
 Invariants:
 
 - At most `room` connections are open.
-- At the limit, a new connection evicts the oldest connection of the source that has the most connections, including
-  the new connection. A source therefore never loses a connection to a source that has more connections.
+- At the limit, a new connection evicts the oldest connection of the source that has the most connections. The new
+  connection is included in that count, so a source never loses a connection to a source that has more connections.
 """
 
 import contextlib
@@ -60,9 +60,9 @@ class Crowd:
         """Evict one connection to make room for a new one from `source`. Return False if there is none to evict."""
         if not self._sources:
             return False
-        most = max(self._by_source.values(), key=len)
-        own = self._by_source.get(source, most)
-        ticket, give_way = next(iter((own if len(own) == len(most) else most).items()))
+        largest = max(self._by_source.values(), key=len)
+        own = self._by_source.get(source, largest)
+        ticket, give_way = next(iter((own if len(own) == len(largest) else largest).items()))
         self.leave(ticket)
         self.pushed_out += 1
         give_way()

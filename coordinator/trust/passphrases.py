@@ -48,8 +48,8 @@ def check(passphrase: str) -> None:
 
 
 def former(passphrase: str) -> tuple[str, ...]:
-    """Return the variants of a passphrase that release 0.1.0 would have read from a UTF-8 or UTF-16 file with a
-    byte-order mark. Key backups of that release may be encrypted with one of these variants.
+    """Return the forms in which release 0.1.0 misread a passphrase from a UTF-8 or UTF-16 file with a byte-order
+    mark. A key backup from that release may be encrypted with one of these forms instead of the real passphrase.
     """
     wide = b"\xff\xfe" + passphrase.encode("utf-16-le", "surrogatepass")
     return "\ufeff" + passphrase, wide.decode(errors="surrogateescape")

@@ -37,11 +37,11 @@ def sealed(public_pem: bytes, data: bytes, to: str) -> bytes:
     """Encrypt `data` to a public key and bind it to the recipient id `to`. Raises `IdentityError` if the key is
     not P-256.
     """
-    once = ec.generate_private_key(ec.SECP256R1())
+    ephemeral_key = ec.generate_private_key(ec.SECP256R1())
     form = serialization.PublicFormat.UncompressedPoint
-    point = once.public_key().public_bytes(serialization.Encoding.X962, form)
+    point = ephemeral_key.public_key().public_bytes(serialization.Encoding.X962, form)
     nonce = os.urandom(_NONCE_BYTES)
-    shared = once.exchange(ec.ECDH(), certificates.public_key(public_pem))
+    shared = ephemeral_key.exchange(ec.ECDH(), certificates.public_key(public_pem))
     box = aead.AESGCM(_derive_key(shared, point, to)).encrypt(nonce, data, to.encode())
     return msgspec.msgpack.encode(_Box(point, nonce, box))
 
@@ -51,11 +51,11 @@ def opened(key_pem: bytes, box: bytes, to: str) -> bytes:
     another key or recipient, or was altered.
     """
     try:
-        result = msgspec.msgpack.decode(box, type=_Box)
-        once = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), result.public)
-        shared = certificates.private_key(key_pem).exchange(ec.ECDH(), once)
-        return aead.AESGCM(_derive_key(shared, result.public, to)).decrypt(
-            result.nonce, result.data, to.encode()
+        decoded = msgspec.msgpack.decode(box, type=_Box)
+        ephemeral_key = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), decoded.public)
+        shared = certificates.private_key(key_pem).exchange(ec.ECDH(), ephemeral_key)
+        return aead.AESGCM(_derive_key(shared, decoded.public, to)).decrypt(
+            decoded.nonce, decoded.data, to.encode()
         )
     except (msgspec.DecodeError, ValueError, UnicodeDecodeError, exceptions.InvalidTag) as error:
         raise errors.DamagedError("the encrypted data was altered or is not meant for this server") from error

@@ -28,7 +28,9 @@ class Wanted(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def key(self) -> str:
-        """Return the dictionary key under which a bundle for an offline site stores the response to this request."""
+        """Return the key under which the response to this request is stored in a bundle file, for a site that
+        cannot reach the coordinator.
+        """
         return f"{self.server_id} {self.pin} {self.offset}"
 
 
@@ -123,7 +125,7 @@ def _statement(cluster: names.ClusterId, wanted: Wanted) -> bytes:
 def _recipient(wanted: Wanted) -> str:
     """Return the recipient id that binds an encrypted chunk to its server, secret version and offset.
 
-    The result never equals a bare server id. A bare server id is the recipient id when the cluster's private keys
-    are encrypted for a server, so the two kinds of ciphertext cannot be confused.
+    The cluster's private keys are encrypted for a server in the same way, but with the plain server id as the
+    recipient id. This function never returns a plain server id, so the two kinds of ciphertext cannot be confused.
     """
     return f"{wanted.server_id} secret {wanted.pin} {wanted.offset}"

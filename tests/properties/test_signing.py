@@ -60,7 +60,7 @@ def test_arbitrary_bytes_are_a_signature_error_and_nothing_else(raw: bytes) -> N
 def test_an_object_of_another_kind_cluster_or_key_is_refused() -> None:
     by = signer(1)
     ring = keyring(by.unendorsed())
-    with pytest.raises(errors.SignatureError, match="another kind"):
+    with pytest.raises(errors.SignatureError, match="wrong kind"):
         ring.verify(by.sign("record", b"x"), "target", CLUSTER)
     foreign = signing.Signer(names.ClusterId("c2"), bytes([1]) * 32)
     with pytest.raises(errors.SignatureError, match="another cluster"):

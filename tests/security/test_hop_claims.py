@@ -432,7 +432,7 @@ def bomb() -> bytes:
 def test_a_body_never_unpacks_to_more_than_its_record_says(size: int, bomb: bytes) -> None:
     digest = names.Digest("d" * 64)
     before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-    with pytest.raises(errors.ProtocolError, match=f"has {size + 1} bytes"):
+    with pytest.raises(errors.ProtocolError, match=f"revision record: {size + 1} bytes"):
         encoding.decode(bomb, None, size)
     with pytest.raises(errors.ProtocolError):
         encoding.Assembly(digest, size).add(messages.Chunk(digest, "", 0, len(bomb), size, bomb), None)

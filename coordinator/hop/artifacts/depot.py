@@ -36,7 +36,9 @@ class Job:
     def __init__(self) -> None:
         self.scope = anyio.CancelScope()
         self.family: str | None = None
-        """For a fetch job, the application whose stored versions can serve as the base of a patch."""
+        """For a job that downloads an artifact, the application that the artifact belongs to. Stored versions of
+        that application can serve as the base of a patch.
+        """
         self.error: errors.TiercastError | None = None
         self.download: download.Download | None = None
         self._ended = anyio.Event()
@@ -131,8 +133,8 @@ class Depot:
         await job.download.run()
 
     def pack(self, digest: str, base: str) -> Job:
-        """Build the pack (the compressed form in which an artifact is transferred) that turns the artifact `base`
-        into the artifact `digest`. An intact pack in the cache is reused.
+        """Start or join a job that compresses the artifact `digest` for transfer. If `base` is given, the result (a
+        pack) is a patch against the artifact `base`. An intact pack in the cache is reused.
         """
         return self.start((digest, base), lambda _job: self.perform(worker.Task("export", digest, base)))
 
@@ -162,7 +164,7 @@ class Depot:
         bases are not protected. Freeing space matters more in that case.
         """
         families = {job.family for job in self._jobs.values() if not job.progress.failure}
-        return {one.digest for one in stored if retention.family(one.name) in families}
+        return {artifact.digest for artifact in stored if retention.family(artifact.name) in families}
 
     def _pack_lifetime_s(self) -> float:
         if self.store.read_only and not self._jobs:

@@ -41,7 +41,7 @@ class Terms(msgspec.Struct, frozen=True):
 
 
 class Policy(msgspec.Struct, frozen=True):
-    """The settings in which the artifact service of a coordinator differs from that of a site relay."""
+    """The settings of the artifact service that differ between a coordinator and a site relay."""
 
     content: Callable[[], Awaitable[mirror.Content]]
     """Returns the newest trust bundle and membership records."""

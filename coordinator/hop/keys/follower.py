@@ -24,10 +24,10 @@ RETURN_FIRST_S = (
     1.0  # the first stay with the coordinator is short, because the relay is usually just restarting
 )
 RECONSIDER_S = 40.0
-"""The longest time that a child stays connected to the coordinator, or to a relay that has no fresh keys, before
-it tries a better parent.
+"""The longest time that a child waits before it tries a better parent. This applies while the parent is the
+coordinator, or a site relay whose published keys are out of date.
 
-The time exceeds the longest `heartbeat` of a site.
+The time exceeds the longest `heartbeat` interval that a site can have.
 """
 
 _LOG = logs.Log("keys")
@@ -37,8 +37,8 @@ Address = connection.Address
 
 
 class Route(msgspec.Struct, frozen=True):
-    """The parents from which a process can currently get its site's published keys, and the data needed to
-    authenticate with them and verify their updates.
+    """The parents from which a process can currently get its site's published keys. A route also holds the data
+    that is needed to authenticate to those parents and to verify their updates.
     """
 
     admission: mirror.SignedAdmission
@@ -217,8 +217,10 @@ class Follower:
         return messages.Ack((0, 0) if self._copy.current is None else self._copy.current.stored, servers)
 
     def _stay_s(self, *, is_fallback: bool) -> float:
-        """Return how long to keep a new connection before trying a preferable parent. The time grows with each
-        consecutive connection to a fallback parent, and this method counts those connections.
+        """Return how long to keep a new connection before trying a preferable parent.
+
+        If the parent is only a fallback (`is_fallback`), the time starts short and grows with each consecutive
+        fallback connection. Call this method once per connection, because it counts the connections.
         """
         self._fallbacks = self._fallbacks + 1 if is_fallback else 0
         return (

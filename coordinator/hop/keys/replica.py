@@ -62,16 +62,17 @@ class Replica:
         self.current: snapshot.Snapshot | None = None
         """The snapshot that readers see. It is on disk."""
         self.verified: snapshot.Snapshot | None = None
-        """The newest snapshot, which may not be on disk yet. A relay forwards it, because each server stores the
-        snapshot itself before showing it to readers.
+        """The newest verified snapshot, which may not be on disk yet. A site relay can safely forward this
+        snapshot, because each server writes it to its own disk before showing it to readers.
         """
         self.problem: OSError | None = None
         """The error of the last attempt to store a snapshot, such as a full disk, or None if it succeeded."""
         self.on_problem: Callable[[], None] = lambda: None
-        """Called when storing starts to fail, and when it succeeds again."""
+        """A callback that is called when writing snapshots to disk starts to fail, and again when a write succeeds.
+        """
         self.loaded = anyio.Event()
         self.listeners: list[Callable[[], None]] = []
-        """Called when `verified` is replaced, even by a snapshot that only confirms the same keys."""
+        """The callbacks to call whenever `verified` is replaced, even if the new snapshot has the same keys."""
         self._journal = journal.Journal(directory)
         self._keys: list[bytes] = []
         self._saved_at = -math.inf

@@ -70,11 +70,10 @@ class _Child:
         self.target: snapshot.Snapshot | None = None
         self.window = flow.Window()
         self.is_asked = False
-        """Whether the next update must ask what the child has stored."""
+        """Whether the next update must ask the child which revision of the published keys it has stored."""
         self.due = 0.0
-        """A deadline on the monotonic clock. If the child owes an ack, the ack must arrive by this deadline.
-        Otherwise the parent must ask for an ack at this deadline, which shows both ends that the connection is
-        alive.
+        """The child's next deadline, on the monotonic clock. If the child owes an ack, the ack must arrive by then.
+        Otherwise the parent asks for an ack at that time, so that both ends know that the connection is alive.
         """
 
 
@@ -104,15 +103,15 @@ class Service:
         current = self._source.current(site) if children else None
         if not children or current is None:
             return
-        now, known = self._clock.monotonic(), self._shared[site].towards(current)
+        now, cached_updates = self._clock.monotonic(), self._shared[site].towards(current)
         frames: dict[messages.Position, tuple[bytes, bytes]] = {}
         for child in tuple(children.values()):
             start = child.sender.position
-            if child.window.awaits_ack or start not in known or not child.sender.skip_to(current):
+            if child.window.awaits_ack or start not in cached_updates or not child.sender.skip_to(current):
                 self._send(child, current, now, must_ack=False)
                 continue
             if start not in frames:  # most children need the same update, so it is encoded only once
-                update = self._with_timing(known[start], site, current.age_s(now))
+                update = self._with_timing(cached_updates[start], site, current.age_s(now))
                 frames[start] = _frame(update), _frame(update, wants_ack=True)
             frame, frame_for_ack = frames[start]
             if child.window.add(len(frame), must_ack=False):

@@ -19,8 +19,8 @@ QUIET_S = 2 * limits.FRESH_S
 
 
 class Freshness(msgspec.Struct):
-    """The newest coordinator heartbeat that a child has received, and the times from which the child decides
-    whether its configuration is stale.
+    """Tracks the coordinator heartbeats that a child receives, so that the child can tell whether its configuration
+    is stale.
     """
 
     raw: bytes = b""
@@ -30,7 +30,7 @@ class Freshness(msgspec.Struct):
     since: float | None = None
     """The monotonic time at which this child started to expect coordinator heartbeats."""
     withheld: float | None = None
-    """The monotonic time since which the parent has failed to send objects that the coordinator's heartbeat has
+    """The monotonic time since which this child has been waiting for signed objects that a coordinator heartbeat
     announced.
     """
     interval_s: float = 0.0
@@ -42,7 +42,7 @@ class Freshness(msgspec.Struct):
     wall: float = 0.0
     """The coordinator's wall-clock time in its newest heartbeat, or 0 if the heartbeat contains no time."""
     seen: store_signs.Signs = msgspec.field(default_factory=store_signs.Signs)
-    """The store positions that this child and its descendants have seen in coordinator heartbeats."""
+    """The store's commit positions that this child and the processes below it have seen in coordinator heartbeats."""
 
     def heard(self, raw: bytes, keyring: signing.Keyring, now: float) -> bool:
         """Verify and record a signed coordinator heartbeat, and return whether it is newer than the previous

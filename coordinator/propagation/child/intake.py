@@ -57,7 +57,9 @@ _CHANGED = Changed()
 Output = events.Send | events.Store | events.Judge | events.Accepted | events.Note | Refused | Changed
 
 Check = Callable[[bytes], Refusal | None]
-"""The caller's validation of a document. It applies the same limits as an upload and has no side effects."""
+"""A callback that validates a received document. It applies the same limits as the validation of an uploaded
+document, and has no side effects.
+"""
 
 _NO_FRAME = (names.Digest(""), "", b"")
 ROOM_BEATS = 3  # heartbeats until a full disk is tried again
@@ -92,9 +94,7 @@ class Intake:
         records of all servers are accepted.
         """
         self.relays = False
-        """Whether this process forwards documents to children. If so, it reuses the encoding in which they
-        arrived.
-        """
+        """Whether this process forwards documents to children, in the compressed form in which they arrived."""
         self._floor = floor
         self._own = own
         self.content = content
@@ -133,7 +133,9 @@ class Intake:
         """
         self._runs: objects.Pointer | None = None
         self.in_use = names.Digest("")
-        """The digest of the running document, which is kept even if no target refers to it."""
+        """The digest of the document that this process is running. That document is kept even if no signed target
+        refers to it any more.
+        """
 
     def hold(self, entitled: Callable[[], bool] = _always) -> None:
         """Start prefetching the document of any revision that is prepared but not yet active. Prefetching pauses
@@ -170,9 +172,9 @@ class Intake:
         """Handle an offer of signed objects. The offer comes from the parent or, if `below` is set, from a child
         that has newer objects.
 
-        Membership records are accepted only from the parent, which sends all of them in ascending order. This
-        process tracks only the highest serial number that it has received. If it accepted a single record from a
-        child, it would therefore never request the records with lower numbers.
+        Membership records are accepted only from the parent, which sends all of them in ascending order. The reason
+        is that this process tracks only the highest serial number that it has received. After accepting a single
+        record from a child, it would never request the missing records with lower numbers.
         """
         if link and not below:
             self._parent = link
@@ -196,8 +198,8 @@ class Intake:
     def _process_objects(
         self, link: names.LinkId, offer: messages.Offer, *, below: bool
     ) -> tuple[list[Output], list[mirror.SignedRecord]]:
-        """Verify and process the signed objects of an offer. Return the resulting outputs and the offer's revision
-        records. The caller processes the revision records, because they can be processed only after their target.
+        """Verify the signed objects of an offer, and process all of them except the revision records. Return the
+        resulting outputs and the revision records, which the caller processes once their target is known.
         """
         outputs: list[Output] = []
         records: list[mirror.SignedRecord] = []
@@ -243,8 +245,8 @@ class Intake:
         """Return the highest serial number among the accepted membership records, including those not yet
         durable.
         """
-        pending = [one for group in self._staged.values() for one in group] + list(self._storing or ())
-        serials = [one.content.serial for one in pending if isinstance(one, mirror.SignedAdmission)]
+        pending = [signed for group in self._staged.values() for signed in group] + list(self._storing or ())
+        serials = [signed.content.serial for signed in pending if isinstance(signed, mirror.SignedAdmission)]
         return max([*serials, self.content.numbers.admission])
 
     def _consider_trust(self, link: names.LinkId, signed: mirror.SignedTrust) -> Sequence[Output]:
@@ -400,9 +402,9 @@ class Intake:
                     f"{limits.DOCUMENT_BYTES})",
                 ),
             )
-        back = target.unconfirmed
-        if back is not None and self._holds and back.previous.digest not in self.shelf:
-            wanted.previous = back.previous
+        unconfirmed = target.unconfirmed
+        if unconfirmed is not None and self._holds and unconfirmed.previous.digest not in self.shelf:
+            wanted.previous = unconfirmed.previous
         wanted.awaits(record)
         return self._complete(wanted, record)
 
@@ -413,8 +415,10 @@ class Intake:
 
     def piece(self, link: names.LinkId, chunk: messages.Chunk) -> tuple[Output, ...]:
         """Handle a chunk of a document. A chunk that was not requested is dropped."""
-        judge = self._add_prepared_chunk(chunk) if self.holding.stage is prepared_body.Stage.COMING else ()
-        return (*judge, *self._piece(link, chunk), *self._next_outputs())
+        prefetch_outputs = (
+            self._add_prepared_chunk(chunk) if self.holding.stage is prepared_body.Stage.COMING else ()
+        )
+        return (*prefetch_outputs, *self._piece(link, chunk), *self._next_outputs())
 
     def _piece(self, link: names.LinkId, chunk: messages.Chunk) -> Sequence[Output]:
         wanted = self._wanted
@@ -440,8 +444,9 @@ class Intake:
         return self._take(wanted, wanted.record, body)
 
     def _keep_previous(self, wanted: next_target.Wanted, body: bytes) -> Sequence[Output]:
-        """Validate and queue for storing the document to which the server reverts if the new revision is not
-        confirmed. The document of the new revision is fetched afterwards.
+        """Validate the previous revision's document, and queue it to be written to disk. The server needs that
+        document in order to revert if the new revision is not confirmed. The new revision's document is fetched
+        afterwards.
         """
         assert wanted.previous is not None
         refusal = self._check(body)
@@ -473,15 +478,15 @@ class Intake:
         """
         self._parent = parent
         self.holding.nudge()
-        again: tuple[Output, ...] = ()
+        requests: tuple[Output, ...] = ()
         if self._beats_without_room is not None:
             self._beats_without_room += 1
             if self._beats_without_room >= ROOM_BEATS:
                 self._refused = self._beats_without_room = None
-                again = (events.Send((parent,), messages.Newest(self.content.numbers)),)
+                requests = (events.Send((parent,), messages.Newest(self.content.numbers)),)
         if self._wanted is not None:
             self._wanted.nudge()
-        return (*again, *self._next_outputs())
+        return (*requests, *self._next_outputs())
 
     # --- the body of a prepared revision ---------------------------------------------------------------------------
 
@@ -544,13 +549,13 @@ class Intake:
         self._storing = tuple(batch)
         self._ticket += 1
         frame, self._frame = self._frame, _NO_FRAME
-        alone = not batch  # a new target does not depend on space for a prepared body
-        if alone:
+        is_prefetch = not batch  # a new target does not depend on space for a prepared body
+        if is_prefetch:
             body = self._storing_held = self._staged_held
             self._staged_held, frame = None, (self.holding.frame[0], "", self.holding.frame[1])
         elif body is not None:
             self.shelf.add(*body)
-        self._storing_body = None if alone or body is None else body[0]
+        self._storing_body = None if is_prefetch or body is None else body[0]
         keep = self.shelf.digests  # bodies that exist are not stored again, so they stay on the disk
         if self.holding.pointer is not None:
             keep += (self.holding.pointer.digest,)
@@ -560,7 +565,7 @@ class Intake:
             if isinstance(signed, mirror.SignedTarget) and signed.content.prepared is not None:
                 keep += (signed.content.prepared.digest,)
         _, base, packed = frame if body is not None and body[0] == frame[0] else _NO_FRAME
-        return events.Store(self._ticket, raws, body, keep, packed, base, alone or self.patient)
+        return events.Store(self._ticket, raws, body, keep, packed, base, is_prefetch or self.patient)
 
     def stored(self, ticket: int, problem: str = "", lacks: str = "disk_full") -> tuple[Output, ...]:
         """Handle the end of a disk write by putting the written objects into effect. If `problem` is set, the write

@@ -30,15 +30,19 @@ class Wanted(msgspec.Struct):
     record: mirror.SignedRecord | None = None
     assembly: encoding.Assembly | None = None
     full: bool = False
-    """Whether a delta failed, so that the full document is being pulled. This fallback is tried once."""
+    """Whether the full document is being downloaded because a delta could not be applied. This fallback is tried
+    once.
+    """
     requested: int | None = None
     """Offset of the last requested chunk."""
     nudged: int | None = None
-    """The offset of the chunk that was outstanding at the last heartbeat."""
+    """The offset of the chunk that had been requested but not received at the last heartbeat."""
     runs: objects.Pointer | None = None
     """In a worker process: the revision that its server runs, if that is not the target's active revision."""
     previous: objects.Pointer | None = None
-    """The rollback revision, while its document is missing. That document is fetched first."""
+    """The revision to revert to if the new revision is not confirmed. It is set only while that revision's document
+    is missing, and that document is fetched first.
+    """
 
     @property
     def digest(self) -> names.Digest:
@@ -83,8 +87,8 @@ class Wanted(msgspec.Struct):
         self.nudged = self.assembly.offset
 
     def is_stuck(self, link: names.LinkId, raw: bytes) -> bool:
-        """Return whether the download of this target's document has stalled on a connection other than `link`, and
-        `link` now offers the same signed target (`raw`).
+        """Return whether the download of this target's document should move to the connection `link`. That is the
+        case if the download has stalled on another connection, and `link` offers the same signed target (`raw`).
         """
         if self.assembly is None or self.link == link:
             return False
@@ -103,8 +107,8 @@ class Wanted(msgspec.Struct):
 
 
 def previous(*targets: mirror.SignedTarget | None) -> tuple[names.Digest, ...]:
-    """Return the digests of the documents to which a server reverts if the revisions of these targets are not
-    confirmed.
+    """Return the digests of the documents that a server needs for an automatic revert. There is one digest for each
+    of these targets whose revision is still unconfirmed.
     """
     unconfirmed = [signed.content.unconfirmed for signed in targets if signed is not None]
     return tuple(one.previous.digest for one in unconfirmed if one is not None)
@@ -134,10 +138,11 @@ def is_plain_successor(new: objects.Target, record: objects.Record, held: object
 
 
 def out_of_order(new: mirror.SignedTarget, held: mirror.SignedTarget) -> tuple[str, str] | None:
-    """Check that a received target is newer than the current target `held`. Return None if it is newer. Otherwise
-    return a log message and a detail that explain the rejection.
+    """Check that a received target is newer than the current target, `held`.
 
-    Both strings are empty if the target is merely already known or superseded, which is not worth logging.
+    Return None if the received target is newer. Otherwise return a (log message, detail) pair that explains the
+    rejection. If the received target is simply a repeat or has been superseded, both strings are empty, and nothing
+    should be logged.
     """
     serial, known = new.content.serial, held.content.serial
     if serial <= known:

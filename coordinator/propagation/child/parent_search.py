@@ -62,7 +62,9 @@ class Attempt(msgspec.Struct):
     newer_only: bool = False
     """If true, the child switches to this parent only if the parent has a newer target."""
     referrals_only: bool = False
-    """If true, the attempt only asks for referrals and never becomes the connection in use."""
+    """If true, the attempt only asks for the addresses of other parents (referrals), and never becomes the
+    connection in use.
+    """
     proof: events.Proof = events.NO_PROOF
 
 
@@ -80,11 +82,17 @@ class Search:
         self._candidate_at = 0.0
         self._dials = 0
         self._tried = 0
-        """The number of candidates tried since the connection or the list of parents last changed."""
+        """The number of attempts to switch to another parent since the connection or the list of parents last
+        changed.
+        """
         self._strays = 0
-        """The number of candidates tried since any parent last forwarded fresh data from the coordinator."""
+        """The number of alternative parents that have been tried since any parent last forwarded fresh data from
+        the coordinator.
+        """
         self._stale_links = 0
-        """The number of connections established since the data became stale."""
+        """The number of connections to parents that have been established since the child's configuration became
+        stale.
+        """
         self._next = 0
         self._round = 0
         self._not_before = 0.0
@@ -174,8 +182,9 @@ class Search:
         return attempt
 
     def _preferred_parents(self, main: Attempt, now: float, *, stale: bool) -> tuple[events.Parent, ...]:
-        """Return the parents that are preferred to the current parent. If the current parent has been stale for too
-        long, return the next alternative parent instead.
+        """Return the parents to which the child should try to switch. Normally these are all parents that rank
+        above the current parent. If the current parent has had stale data for too long, the result is one other
+        parent of any rank.
         """
         if stale and now - main.since > self._patience_s:
             return self._next_alternative(main)
@@ -184,22 +193,20 @@ class Search:
 
     @property
     def _patience_s(self) -> float:
-        """Return how long to wait for a parent to forward fresh data from the coordinator before trying another
-        parent.
+        """Return how long the child waits for a parent to forward fresh data from the coordinator before it tries
+        another parent.
 
-        The first parent gets the full `limits.STALE_S`. For later parents, the wait starts short and doubles with
-        each round. A round consists of two connections: one to an alternative parent, and one back to the preferred
-        parent.
+        The child waits `limits.STALE_S` for the first parent. After that, it alternates between the preferred
+        parent and other parents. The wait then starts short, and doubles after every two connections.
         """
-        attempts = self._stale_links // 2
-        return backoff.delay_s(attempts, limits.SILENT_S, limits.STALE_S) if attempts else limits.STALE_S
+        rounds = self._stale_links // 2
+        return backoff.delay_s(rounds, limits.SILENT_S, limits.STALE_S) if rounds else limits.STALE_S
 
     def _next_alternative(self, main: Attempt) -> tuple[events.Parent, ...]:
-        """Return the next parent to try instead of the current parent, alternating between the front and the back
-        of the list.
+        """Return the next parent to try instead of the current parent.
 
-        The parents at the front of the list are in the same site and may all be stale, so the parents at the back
-        must be tried early.
+        Parents are taken alternately from the front and the back of the preference list. The parents at the front
+        are in the same site and may all have stale data, so the parents at the back must be tried early.
         """
         others = [parent for parent in self.parents if parent != main.parent]
         if not others:

@@ -23,9 +23,9 @@ from coordinator.propagation.transfer import encoding
 
 Refusal = events.Refusal
 NO_ROOM = "no_room"
-"""The code for a prepared document that was rejected because the disk is full."""
+"""The error code for a prepared revision whose document could not be stored because the disk is full."""
 DISK_FULL = "disk_full"
-"""The code for a target that was rejected because the disk is full."""
+"""The error code for a new active revision that could not be stored because the disk is full."""
 DIFFERS = "body_differs"
 """The code for a document that differs from the one that the parent announced. The document is requested again."""
 AGAIN_BEATS = 30  # a minute of heartbeats until a full disk is tried again
@@ -171,11 +171,11 @@ class Holding:
         try:
             body = self._assembly.add(chunk, base)
         except errors.ProtocolError as problem:
-            again, self._full = self._full, True
-            if again:
+            was_full, self._full = self._full, True
+            if was_full:
                 self.refusal = Refusal(DIFFERS, problem.message)
             self.gone()
-            self._requested = 0 if again else None
+            self._requested = 0 if was_full else None
             return None
         if body is not None:
             self._came, self._assembly = None if self._full else self._assembly, None

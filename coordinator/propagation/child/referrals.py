@@ -36,8 +36,8 @@ class Referrals:
             for address in addresses
             if (address, limits.PORT_SHELL) not in self._places
         )
-        """The server agents on the configured parents' machines. They are asked for referrals but never become
-        the parent.
+        """The server agents on the machines of the configured parents. The child asks these agents for the
+        addresses of other parents, but never uses them as its parent.
         """
         self._named: dict[events.Parent, tuple[events.Parent, ...]] = dict.fromkeys(
             (*given, *self.referrers), ()
@@ -62,11 +62,11 @@ class Referrals:
         if source not in self._named or not addresses:
             return False
         referred_parents = tuple(
-            events.Parent(one.server, one.address, one.port)
-            for one in addresses[: limits.REFERRALS]
-            if endpoints.is_address(one.address)
-            and one.port in _PORTS
-            and (one.address, one.port) not in self._places
+            events.Parent(referral.server, referral.address, referral.port)
+            for referral in addresses[: limits.REFERRALS]
+            if endpoints.is_address(referral.address)
+            and referral.port in _PORTS
+            and (referral.address, referral.port) not in self._places
         )
         before, self._named[source] = self._named[source], referred_parents
         return referred_parents != before

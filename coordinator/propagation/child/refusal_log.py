@@ -26,12 +26,12 @@ class Complaints:
         """Record that a signed object was rejected. Return a list with the warning to log, or an empty list if the
         same rejection was already logged for this connection.
         """
-        values, reason = self._reported.setdefault(link, {}), f"{phrase}: {detail}"
-        if reason in values:
+        logged_reasons, reason = self._reported.setdefault(link, {}), f"{phrase}: {detail}"
+        if reason in logged_reasons:
             return []
-        if len(values) >= KEPT:
-            del values[next(iter(values))]
-        values[reason] = None
+        if len(logged_reasons) >= KEPT:
+            del logged_reasons[next(iter(logged_reasons))]
+        logged_reasons[reason] = None
         return [warning(phrase, link, detail)]
 
     @property

@@ -33,9 +33,8 @@ UNGREETED = (
     "rejected this server's certificate, for example because this server was revoked and missed a CA "
     "rotation"
 )
-"""The reason to report when a parent closes the connection without giving a reason.
-
-A parent does so if it rejects a certificate from a retired CA, because the TLS handshake cannot carry a reason.
+"""The message to report when a parent closes the connection without an explanation. This happens if the parent
+rejects a certificate from a retired CA, because the TLS handshake cannot carry a reason.
 """
 REASON_CHARACTERS = 200  # limit for text from a parent whose identity has not been verified yet
 
@@ -180,9 +179,9 @@ class Subscriber:
         return () if link is None else (events.Send((link,), frame),)
 
     def shown(self, raw: bytes) -> None:
-        """Record a signed coordinator heartbeat that a child has reported. If the heartbeat contains a store
-        position that is new to this process, queue it for the parent, so that the coordinator can detect a store
-        that has lost data.
+        """Handle a signed coordinator heartbeat that a child has reported. If the heartbeat contains a commit
+        position of the store that this process has not seen, queue the heartbeat for the parent. The coordinator
+        uses these positions to detect that its store has lost data.
         """
         if self.freshness.seen.shown(raw, self.intake.keyring):
             self._unreported_freshness.append(raw)
@@ -260,8 +259,8 @@ class Subscriber:
         self._last_beat_at = now
         if is_receiving:
             return self.send(messages.Offer((), None))
-        sign = self._unreported_freshness.pop() if self._unreported_freshness else b""
-        beat = messages.Heartbeat(sign, self.intake.content.numbers, self.acked)
+        signed_heartbeat = self._unreported_freshness.pop() if self._unreported_freshness else b""
+        beat = messages.Heartbeat(signed_heartbeat, self.intake.content.numbers, self.acked)
         return (*self.send(beat), *self.intake.nudge(main.link))
 
     def _drop_revoked(self, now: float) -> tuple[Output, ...]:
@@ -425,8 +424,8 @@ class Subscriber:
         return tuple(outputs)
 
     def _is_parent_behind(self, parent_numbers: objects.Numbers) -> bool:
-        """Return whether the parent announces an older target than this child has. A parent that announces no
-        target at all, as it does to an unassigned server, does not count as older.
+        """Return whether the parent has an older signed target than this child. If the parent announces no target,
+        as it does to an unassigned server, the result is False.
         """
         return names.NO_SERIAL < parent_numbers.target < self.intake.content.numbers.target
 

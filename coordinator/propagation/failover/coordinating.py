@@ -16,13 +16,15 @@ from coordinator.propagation.protocol import activity
 
 
 class Message(msgspec.Struct, frozen=True):
-    """The coordinator's failover message for one server. It contains the coordinator's reports, and equivalent
-    decisions in case the server runs release 0.2.0.
+    """The coordinator's failover message for one server. It contains the coordinator's report on each of the
+    server's failover sets. For servers of release 0.2.0, it also contains the same information as plain decisions.
     """
 
     reports: tuple[records.Report, ...]
     decisions: tuple[tuple[activity.Decision, ...], ...]
-    """For each report, the equivalent decisions in the format of release 0.2.0."""
+    """For each report in this message, the same information as plain decisions, which servers of release 0.2.0
+    understand.
+    """
     heard_s: float
 
 
@@ -61,14 +63,18 @@ class Coordinator:
         for name in contests.keys() - self.participants.keys():
             vote = records.Vote(records.Record(name))
             self.participants[name] = voting.Participant(records.COORDINATOR, self._run, vote, now)
-        owners = {one: name for name, each in self.participants.items() for one in each.record.instances}
+        owners = {
+            instance: name for name, owner in self.participants.items() for instance in owner.record.instances
+        }
         self.sets_of = {}
         for name, participant in self.participants.items():
             contest = contests.get(name)
             if contest is not None or participant.record.instances:
                 record = participant.record
                 settings = _unshared(electorate.settings(contest, participant, fleet, now), record, owners)
-                dead = frozenset(one.server for one in record.instances if one.server not in fleet.contacts)
+                dead = frozenset(
+                    instance.server for instance in record.instances if instance.server not in fleet.contacts
+                )
                 intent = succession.Intent(settings, requests.get(name), dead, name in retries)
                 electorate.tick(participant, intent, fleet, now)
             for server in self._servers(participant.record, contest, fleet):
@@ -94,15 +100,15 @@ class Coordinator:
         else:
             self._older[server] = ((boot, answer.at_s), {status.role: status.mode for status in answer.roles})
             reports = tuple(
-                older.report(own.vote.record, server, boot, decisions, answer)
-                for own, decisions in zip(sent.reports, sent.decisions, strict=True)
+                older.report(sent_report.vote.record, server, boot, decisions, answer)
+                for sent_report, decisions in zip(sent.reports, sent.decisions, strict=True)
             )
-        sent_records = {own.vote.record.name: own.vote.record for own in sent.reports}
+        sent_records = {sent_report.vote.record.name: sent_report.vote.record for sent_report in sent.reports}
         for report in reports:
             if report.vote.record.name in sent_records:
                 self.participants[report.vote.record.name].receive(server, report, now)
         self._informed |= {
-            (server, name, one.version) for name, one in sent_records.items() if not one.instances
+            (server, name, record.version) for name, record in sent_records.items() if not record.instances
         }
 
     def _servers(
@@ -126,7 +132,9 @@ def _unshared(
     An instance joins a set only after its former set has released it, so that two sets never control the same
     instance.
     """
-    free = tuple(one for one in settings.members if owners.get(one.instance, record.name) == record.name)
+    free = tuple(
+        member for member in settings.members if owners.get(member.instance, record.name) == record.name
+    )
     if len(free) == len(settings.members):
         return settings
     return msgspec.structs.replace(settings, members=free) if free and record.holder is not None else None

@@ -84,13 +84,16 @@ def tick(coordinator: voting.Participant, intent: succession.Intent, fleet: Flee
 
 
 def limitation(contest: standby.Contest, record: records.Record, fleet: Fleet) -> str:
-    """Return why a failover set depends on the coordinator, so that its active instance would stop if the
-    coordinator became unreachable. Return an empty string if the site's servers vote, or if the lease never
-    expires.
+    """Return why a failover set depends on the coordinator, or an empty string if it does not.
+
+    In a dependent set, the active instance stops if the coordinator becomes unreachable. A set is independent if
+    the site's servers vote, or if its lease never expires.
     """
     if record.is_site_run or not contest.lease_s:
         return ""
-    older = sorted({one.server for one in contest.instances if not fleet.can_vote.get(one.server, True)})
+    older = sorted(
+        {instance.server for instance in contest.instances if not fleet.can_vote.get(instance.server, True)}
+    )
     if older:
         return f"an older release of Tiercast runs on {wording.listing(older)}"
     if contest.site is None:
@@ -130,31 +133,41 @@ def _voters(
     fleet: Fleet,
     now: float,
 ) -> tuple[names.ServerName, ...]:
-    """Choose the voters of a failover set. A server becomes a voter only while the server of the active instance
-    receives its reports, so that a change of voters never makes the active instance lose its lease.
+    """Choose the voters of a failover set.
+
+    A server is added as a voter only if its failover reports reach the server of the active instance. A change of
+    voters therefore never makes the active instance lose its lease.
     """
-    record, own = coordinator.record, {instance.server for instance in contest.instances}
+    record, instance_servers = coordinator.record, {instance.server for instance in contest.instances}
     old = record.settings.voters
-    holder = None if record.holder is None else coordinator.heard(record.holder.server, now)
-    if holder is None:
+    holder_report = None if record.holder is None else coordinator.heard(record.holder.server, now)
+    if holder_report is None:
         return old
-    if contest.site is None or not contest.lease_s or not all(fleet.can_vote.get(one, True) for one in own):
+    if (
+        contest.site is None
+        or not contest.lease_s
+        or not all(fleet.can_vote.get(server, True) for server in instance_servers)
+    ):
         return (records.COORDINATOR,)
-    usable = [one for one in servers if one in fleet.contacts and (one in old or one in holder.hears)]
-    if not record.is_site_run and not own <= set(usable):
+    usable = [
+        server
+        for server in servers
+        if server in fleet.contacts and (server in old or server in holder_report.hears)
+    ]
+    if not record.is_site_run and not instance_servers <= set(usable):
         return old
     chosen = sorted(usable[:SERVERS])
     voters = tuple(chosen) if len(chosen) % 2 else (records.COORDINATOR, *chosen)
-    return voters if 2 * sum(voter in holder.hears for voter in voters) > len(voters) else old
+    return voters if 2 * sum(voter in holder_report.hears for voter in voters) > len(voters) else old
 
 
 def _is_over(
     contest: standby.Contest | None, coordinator: voting.Participant, fleet: Fleet, now: float
 ) -> bool:
-    """Return whether a failover set that is being dissolved can be removed now. The set can be removed if its lease
-    holder is gone, or if the holder has received a lease that never expires.
+    """Return whether a failover set that the document no longer defines can be removed now.
 
-    If the document still lists the lease holder, the holder must also be active.
+    The set can be removed if its lease holder is gone, or has received a lease that never expires. If the document
+    still lists the holder's role, the holder must also be active.
     """
     record, view = coordinator.record, coordinator.view(now)
     if record.holder is None:

@@ -61,11 +61,11 @@ def report(
 
 
 def resumed(name: str, vote: records.Vote | None, holder: standby.Instance | None) -> records.Vote:
-    """Return the Paxos state with which a coordinator resumes a failover set at startup. `vote` is the stored
-    state, and `holder` is the lease holder as stored in the format of release 0.2.0.
+    """Return the Paxos state with which a coordinator resumes a failover set at startup.
 
-    If the two disagree, a coordinator of release 0.2.0 has chosen another holder since `vote` was stored. The
-    failover set then starts from scratch with whichever instance is found to be active.
+    `vote` is the stored Paxos state. `holder` is the lease holder, which is also stored separately in the format of
+    release 0.2.0. If `vote` names a different holder, a coordinator of release 0.2.0 has run a failover since
+    `vote` was stored. The set then starts from scratch, with whichever instance is found to be active.
     """
     preferred = () if holder is None else (holder,)
     if vote is None:

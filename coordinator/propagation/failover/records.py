@@ -13,16 +13,16 @@ from coordinator.propagation.protocol import activity
 COORDINATOR = names.ServerName("")
 """The name under which the coordinator votes. No server has this name."""
 INDEFINITE = math.inf
-"""A lease that never expires."""
+"""The duration of a lease that never expires."""
 
 Era = tuple[int, str]
 Version = tuple[Era, int]
 Ballot = tuple[int, str]
-"""A round number, and the participant that started the round."""
+"""Identifies a Paxos round by its number and the participant that started it."""
 NO_BALLOT: Ballot = (0, "")
 Stamp = tuple[int, float]
-"""A timestamp that consists of a counter, which increases with every start of the participant's process, and a time
-on that process's clock.
+"""A timestamp that stays ordered across restarts of a participant's process. It consists of a counter that
+increases with every start, and a time on the process's own clock.
 """
 
 
@@ -62,16 +62,16 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
     name: str
     era: Era = (0, "")
-    """A counter that increases when an administrator overrides the voters. A record with a higher era replaces
-    all records with a lower one.
+    """A counter that increases when a record is forced without a majority of the voters, as by an administrator. A
+    record with a higher era replaces all records with a lower era.
     """
     serial: int = 0
     settings: Settings = Settings()
     terms: int = 0
     """A counter that increases whenever the voters or the length of the lease change."""
     former_lease_s: float = 0.0
-    """The duration of an earlier, longer lease that the holder may still have. This duration applies until the
-    holder confirms the current duration.
+    """After the lease duration has been shortened, the previous duration, and otherwise 0. The lease holder may
+    still have a lease of that length until it confirms the new duration.
     """
     holder: standby.Instance | None = None
     """The only instance that may be active."""
@@ -80,8 +80,8 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     cause: str = ""
     """Why the lease holder was chosen."""
     alone: bool = False
-    """Whether all earlier holders are known to have stopped, so that there is no need to wait for their leases to
-    expire.
+    """Whether all earlier lease holders are known to have stopped. If so, the new holder need not wait for their
+    leases to expire.
     """
     started: bool = False
     """Whether the lease holder has been seen active."""
@@ -90,7 +90,9 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     successor: standby.Instance | None = None
     """The instance that takes over once the lease holder has stopped."""
     verify: bool = False
-    """Whether the successor must prove that it has the lease holder's last write."""
+    """Whether the instance that takes over (`successor`) must first prove that it has the lease holder's last
+    write.
+    """
     failure: str = ""
     """Why the last handover was abandoned. A planned move to another instance is not retried while this is set."""
 
@@ -100,8 +102,8 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def tenure(self) -> tuple[Era, int, int]:
-        """Return a value that identifies the current lease holder, voters and lease duration. A lease is valid only
-        while this value is unchanged.
+        """Return a value that changes whenever the lease holder, the voters or the lease duration change. A lease
+        is valid only while this value stays the same.
         """
         return self.era, self.fence, self.terms
 
@@ -147,7 +149,9 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
     instances: tuple[activity.Told, ...] = ()
     """The state of the instances on the sender's server."""
     current: bool = False
-    """Whether the sender read the states in `instances` after it had told its instances about `vote.record`."""
+    """Whether the states in `instances` are up to date, which means that the sender read them after it had applied
+    `vote.record` to its instances.
+    """
     hears: tuple[names.ServerName, ...] = ()
     """The participants that the sender has heard from recently."""
     in_sync: tuple[standby.Instance, ...] = ()
@@ -159,7 +163,9 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
     backs: Stamp | None = None
     """The start time of the latest lease that the sender has granted, on the lease holder's clock."""
     lease_left_s: float = 0.0
-    """The remaining time of the lease that the sender has passed on to its own instance."""
+    """The remaining time of the lease, if the lease holder runs on the sender's server and has been given the
+    lease.
+    """
 
 
 _REPORTS = msgspec.msgpack.Decoder(tuple[Report, ...])

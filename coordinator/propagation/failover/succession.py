@@ -25,7 +25,9 @@ BEHIND_S = 10.0
 over.
 """
 PROOF_S = 10.0
-"""How long the successor has to prove, after the lease holder has stopped, that it has the last write."""
+"""In a handover, how long the new instance has to prove that it has the last write of the old lease holder. The
+time starts when the old holder has stopped.
+"""
 STEADY_S = 15.0
 """After a standby has reconnected, a planned move to it waits this long, so that a flapping connection does not
 cause an outage.
@@ -33,8 +35,8 @@ cause an outage.
 FORCED_STOP_S = 70.0
 """How long a forced switchover waits for a reachable lease holder to stop."""
 FENCE_LEAP = 1000
-"""The amount that an override adds to the fencing token, because unreachable voters may have issued higher
-tokens.
+"""The amount by which a forced decision raises the fencing token. The jump is large because unreachable voters may
+have issued higher tokens.
 """
 
 SYNCED = "synced"
@@ -44,11 +46,11 @@ REMOVAL = "removal of the active instance"
 
 
 class Seen(msgspec.Struct, frozen=True):
-    """The recently reported state of one instance of a failover set."""
+    """The recently reported state of one program instance in a failover set."""
 
     told: activity.Told
     current: bool
-    """Whether the instance was observed after it had been given the current record."""
+    """Whether this state was read after the instance had received the current failover record."""
     electable: bool
     """Whether the instance's server reaches a majority of the voters."""
     cut_off: bool
@@ -57,19 +59,21 @@ class Seen(msgspec.Struct, frozen=True):
 
 
 class View(msgspec.Struct, frozen=True):
-    """One participant's current knowledge about the instances of a failover set."""
+    """What one voter, or another participant in a failover vote, currently knows about the instances of a failover
+    set.
+    """
 
     seen: Mapping[standby.Instance, Seen]
     lapsed: bool = False
     """Whether a majority of the voters report that the holder's lease has expired."""
     behind: frozenset[standby.Instance] = frozenset()
-    """The standbys that have not been synced at any time during the last `BEHIND_S` seconds in which the lease
-    holder was active.
+    """The standbys that have been out of sync for `BEHIND_S` seconds. Only time during which the lease holder was
+    active is counted.
     """
     handover_s: float = 0.0
     """How long ago the current handover began."""
     stopped_s: float = 0.0
-    """For how long the lease holder has been known to be stopped during the current handover."""
+    """During a handover, how long ago the lease holder was first seen to have stopped."""
     unsteady: frozenset[standby.Instance] = frozenset()
     """The instances that were unreachable, or cut off from the lease holder, during the last `STEADY_S` seconds."""
 
@@ -99,7 +103,7 @@ class Intent(msgspec.Struct, frozen=True):
     dead: frozenset[names.ServerName] = frozenset()
     """Servers that an administrator has revoked."""
     retry: bool = False
-    """Whether a move that has failed is to be tried again."""
+    """Whether to retry a planned move to another instance after it has failed."""
 
 
 NO_INTENT = Intent()
@@ -214,13 +218,12 @@ def _with_new_holder(
 ) -> records.Record:
     """Return a copy of the failover record with a new lease holder.
 
-    Until the new holder has started, the previous holder remains eligible to become active again, unless it
-    crashed. In a planned handover, the previous holder is the only eligible instance until the new holder has
-    started.
+    If the new holder fails before it has started, the previous holder may take over again, unless it has crashed.
+    After a planned handover, no other standby may take over until the new holder has started.
     """
     previous = () if cause == CRASH or record.holder is None else (record.holder,)
     candidates = previous if cause == HANDOVER else (*record.synced, *previous)
-    synced = tuple(one for one in dict.fromkeys(candidates) if one != holder)
+    synced = tuple(instance for instance in dict.fromkeys(candidates) if instance != holder)
     return replace(
         record, holder=holder, fence=record.fence + 1, cause=cause, alone=alone, started=False,
         synced=synced, successor=None, verify=False, failure="",
@@ -238,16 +241,17 @@ def _choose_first_holder(record: records.Record, view: View, intent: Intent) -> 
     instances = [member.instance for member in record.settings.members]
     if intent.request is not None and intent.request.force:
         return replace(forced(record, intent.request.to), alone=True)
-    active = [one for one in instances if _state(one, view) == activity.ACTIVE]
+    active = [instance for instance in instances if _state(instance, view) == activity.ACTIVE]
     if active:
         return replace(
             _with_new_holder(record, active[0], FIRST, alone=True), former_lease_s=records.INDEFINITE
         )
-    if not instances or any(_state(one, view) == activity.UNKNOWN for one in instances):
+    if not instances or any(_state(instance, view) == activity.UNKNOWN for instance in instances):
         return record
-    used = [one for one in instances if one in record.synced]  # chosen by a coordinator of release 0.2.0
-    used += [one for one in instances if view.seen[one].told.was_active]
-    return _with_new_holder(record, (used or instances)[0], FIRST, alone=True)
+    # Without a holder, `synced` lists the instance that a coordinator of release 0.2.0 chose.
+    previously_active = [instance for instance in instances if instance in record.synced]
+    previously_active += [instance for instance in instances if view.seen[instance].told.was_active]
+    return _with_new_holder(record, (previously_active or instances)[0], FIRST, alone=True)
 
 
 def _force(record: records.Record, view: View, intent: Intent) -> records.Record | None:
@@ -290,8 +294,8 @@ def _candidates(record: records.Record, view: View) -> list[standby.Instance]:
         for member in record.settings.members
         if member.instance in record.synced and member.instance in view.seen
     ]
-    electable = [one for one in reachable if view.seen[one].electable]
-    return sorted(electable, key=lambda one: view.seen[one].told.synced_ago_s < 0)
+    electable = [instance for instance in reachable if view.seen[instance].electable]
+    return sorted(electable, key=lambda instance: view.seen[instance].told.synced_ago_s < 0)
 
 
 def _note_start(record: records.Record, view: View, _intent: Intent) -> records.Record | None:
@@ -328,8 +332,8 @@ def _note_sync(record: records.Record, view: View, _intent: Intent) -> records.R
 
 
 def _configure(record: records.Record, view: View, intent: Intent) -> records.Record | None:
-    """Apply the coordinator's settings to the failover record. The voters and the lease duration change only
-    while no earlier lease holder can be active.
+    """Apply the coordinator's settings to the failover record. A change of the voters or the lease duration is
+    postponed while a previous lease holder may still be active.
     """
     old, new = record.settings, intent.settings
     seen = None if record.holder is None else view.seen.get(record.holder)
@@ -378,7 +382,9 @@ def _begin_handover(record: records.Record, view: View, intent: Intent) -> recor
         return replace(record, successor=candidates[0]) if candidates else None
     if seen.told.crashed:
         # A standby that has restarted too has no better data than the holder.
-        running = [one for one in _candidates(record, view) if view.seen[one].told.synced_ago_s >= 0]
+        running = [
+            instance for instance in _candidates(record, view) if view.seen[instance].told.synced_ago_s >= 0
+        ]
         return replace(record, successor=running[0]) if running else None
     wanted = _desired_successor(record, intent)
     if wanted is None or (intent.request is None and (record.failure or wanted in view.unsteady)):

@@ -28,7 +28,9 @@ FRESH_S = 5.0
 ROUND_S = 4.0
 """How long a round of Paxos may take before another round is started."""
 SETTLE_S = 4.0
-"""After a majority has formed again, the lease holder has this long to reconnect before it is replaced."""
+"""After a majority of the voters can reach each other again, the lease holder has this long to reconnect before it
+is replaced.
+"""
 
 
 class Order(msgspec.Struct, frozen=True):
@@ -85,19 +87,21 @@ class Participant:
         self._instances: tuple[activity.Told, ...] = ()
         self._observed: records.Version | None = None
         self._ballot = records.NO_BALLOT
-        """The round that this participant is leading."""
+        """The Paxos round that this participant is leading."""
         self._round_at = now
         self._backs: records.Stamp | None = None
         self._bound_s = self._earlier_s = self._longest_end(now)
-        """When the leases that this participant granted expire: `_bound_s` for the current holder, and
-        `_earlier_s` for earlier holders. The times are lost in a restart, so both start at the latest possible
-        expiry.
+        """When the leases that this participant has granted expire: `_bound_s` for the current holder, and
+        `_earlier_s` for earlier holders. These times are not stored, so after a restart both are set to the latest
+        possible expiry.
         """
         self._majority_since = math.inf
         self._active_since = math.inf
         self._synced_at: dict[standby.Instance, float] = {}
         self._troubled_at: dict[standby.Instance, float] = {}
-        """For each instance that has been seen, when it was last unreachable or cut off."""
+        """For each instance that has been seen, the last time at which it was unreachable or had no connection to
+        the lease holder's server.
+        """
         self._handover_at = now
         self._stopped_at = math.inf
 
@@ -219,8 +223,8 @@ class Participant:
         return received.report if received is not None and now - received.at < FRESH_S else None
 
     def view(self, now: float) -> succession.View:
-        """Return this participant's current knowledge about the instances of the failover set, from which the next
-        record is computed.
+        """Return what this participant currently knows about the instances of the failover set. `succession.decide`
+        uses the result to decide which instance should be active next.
         """
         record, seen, expired = self.record, {}, []
         for server, report in ((self.me, self.report(now)), *self._recent_reports(now)):
@@ -247,9 +251,10 @@ class Participant:
     # --- agreeing on the next record --------------------------------------------------------------------------------
 
     def _merge(self, peer_vote: records.Vote, now: float) -> None:
-        """Act as the Paxos acceptor for the vote in another participant's report. The protocol has no separate
-        prepare and accept messages. Instead, a report passes on the highest ballots that its sender has promised
-        and accepted.
+        """Act as the Paxos acceptor: adopt any higher ballot that another participant has promised or accepted.
+
+        The protocol has no separate prepare and accept messages. Instead, every failover report contains the
+        highest ballots that its sender has promised and accepted.
         """
         vote = self.vote
         if peer_vote.accepted > vote.accepted and peer_vote.accepted >= vote.promised:
@@ -265,10 +270,10 @@ class Participant:
         """
         view, vote = self.view(now), self.vote
         if vote.promised == records.NO_BALLOT:
-            starts = succession.decide(vote.record, view, intent) is not vote.record
+            should_start = succession.decide(vote.record, view, intent) is not vote.record
         else:
-            starts = now - self._round_at >= ROUND_S + self._round_delay_s()
-        if starts:
+            should_start = now - self._round_at >= ROUND_S + self._round_delay_s()
+        if should_start:
             self._ballot, self._round_at = (vote.promised[0] + 1, self.me), now
             vote = self.vote = replace(vote, promised=self._ballot)
         if (
@@ -292,8 +297,8 @@ class Participant:
     def _may_lead(self) -> bool:
         """Return whether this participant may start a Paxos round.
 
-        The coordinator always may. A server may start a round only if it runs an instance of the failover set, and
-        only if the coordinator is not the sole voter.
+        The coordinator may always start a round. A server may start a round only if it runs an instance of the
+        failover set and the coordinator is not the only voter.
         """
         return self.me == records.COORDINATOR or (self.record.is_site_run and bool(self.local_instances()))
 
@@ -362,22 +367,24 @@ class Participant:
         self._backs, self._bound_s = stamp, self._longest_end(now)
 
     def _extend_lease(self) -> None:
-        """If the lease holder runs on this server, extend its lease. Each voter grants the lease from some start
-        time, and the lease is measured from the latest time that a majority of the voters have reached.
+        """If the lease holder runs on this server, extend its lease as far as a majority of the voters allow.
+
+        Each voter reports the start time of the latest lease that it has granted. With three voters, for example,
+        the lease runs from the second-latest of the three start times.
         """
         record = self.record
         if record.holder is None or record.holder.server != self.me:
             return
-        moments = []
+        start_times = []
         for voter in record.settings.voters:
             received, backs = self._heard.get(voter), self._backs if voter == self.me else None
             if received is not None and received.report.vote.record.tenure == record.tenure:
                 backs = received.report.backs
             if backs is not None and backs[0] == self._run:
-                moments.append(backs[1])
+                start_times.append(backs[1])
         needed = len(record.settings.voters) // 2 + 1
-        if len(moments) >= needed:
-            self._until_s = max(self._until_s, sorted(moments)[-needed] + record.settings.lease_s)
+        if len(start_times) >= needed:
+            self._until_s = max(self._until_s, sorted(start_times)[-needed] + record.settings.lease_s)
 
     def _longest_end(self, now: float) -> float:
         return lease_end(now, max(self.record.settings.lease_s, self.record.former_lease_s))

@@ -13,8 +13,10 @@ INTERVAL_S = 0.05
 
 
 def is_confirmed(turn: int, heartbeat_s: int) -> bool:
-    """Return whether the coordinator tells a site, in the periodic confirmation round number `turn`, that the
-    site's published keys are still current. A site with a longer heartbeat interval skips rounds to save traffic.
+    """Return whether a site takes part in confirmation round number `turn`.
+
+    In each of these periodic rounds, the coordinator tells the sites that their published keys are still current. A
+    site with a longer heartbeat interval skips rounds to save traffic.
     """
     return turn % max(1, int(heartbeat_s // limits.PUBLISHED_CONFIRM_S)) == 0
 
@@ -53,7 +55,7 @@ class Pace:
 
     def __init__(self) -> None:
         self._rested_at = 0.0
-        """The time from which a whole burst is allowed again."""
+        """The time at which the rate limit has fully recovered, so that a whole burst of updates is allowed again."""
 
     def reserve(self, now: float) -> float:
         """Count one more update against the rate limit, and return the number of seconds until that update may be

@@ -23,7 +23,9 @@ class History:
 
     def __init__(self) -> None:
         self._recent: collections.deque[tuple[snapshot.Snapshot, int]] = collections.deque()
-        """Each snapshot, with the size of the entries that it replaced."""
+        """The recent snapshots, each with the size in bytes of the entries that it replaced in the previous
+        snapshot.
+        """
         self._replaced_bytes = 0
 
     def add(self, new: snapshot.Snapshot | None, replaced_bytes: int | None = None) -> None:

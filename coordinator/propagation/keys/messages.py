@@ -14,17 +14,21 @@ from coordinator.propagation.keys import hash_tree
 
 PREFACE = b"keys/1\n"
 KIND = "keys"
-"""The object kind that the signature of a `Head` covers."""
+"""The object kind under which the digests of the published keys (`Head`) are signed."""
 MARK_BYTES = 8  # of a bucket's digest; the signed digest of the whole tree detects a collision
 
 Position = tuple[int, int, int, int]
-"""The generation, store revision, term and sequence number of a `Head`. Heads are ordered by this tuple."""
+"""The version of a snapshot of the published keys: its generation, store revision, term and sequence number.
+Snapshots are ordered by this tuple.
+"""
 NOWHERE: Position = (0, 0, 0, 0)
 Stored = tuple[int, int]
 """The generation and store revision that a server has on disk."""
 Bucket = Annotated[int, msgspec.Meta(ge=0, lt=hash_tree.BUCKETS)]
 Summary = Mapping[bytes, Mapping[Bucket, bytes]]
-"""For each prefix, the truncated digest of every non-empty bucket."""
+"""A summary of the published keys that a child has: for each key prefix, the truncated digest of every non-empty
+hash bucket.
+"""
 
 
 class Head(msgspec.Struct, frozen=True, array_like=True):
@@ -35,7 +39,7 @@ class Head(msgspec.Struct, frozen=True, array_like=True):
     position: Position
     site: names.SiteName
     digests: Mapping[bytes, bytes]
-    """The digest of each prefix's tree."""
+    """For each published key prefix, the digest of the Merkle tree of its keys."""
 
 
 class SignedHead(msgspec.Struct, frozen=True, array_like=True):
@@ -85,13 +89,16 @@ class Update(msgspec.Struct, frozen=True, array_like=True):
     refusal: str = ""
     wants_ack: bool = True
     pause_s: Annotated[int, msgspec.Meta(ge=0, le=600)] = 0
-    """How much longer than usual the parent may stay silent, because the site has a longer `heartbeat`."""
+    """How many seconds longer than usual the parent may stay silent, if the site has a longer `heartbeat` interval.
+    """
 
 
 class Ack(msgspec.Struct, frozen=True, array_like=True):
     stored: Stored
     servers: Mapping[names.ServerName, Stored] = {}
-    """The revision that each of a relay's servers has stored. It is sent only if the update asked for it."""
+    """From a site relay, the revision that each of its servers has stored. The relay fills in this field only if
+    the update asked for it (`Update.wants_servers`).
+    """
 
 
 HEAD = msgspec.msgpack.Decoder(Head)

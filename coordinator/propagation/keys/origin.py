@@ -18,8 +18,8 @@ Sites = Mapping[names.SiteName, tuple[bytes, ...]]
 
 
 class Origin:
-    """The coordinator's copy of the published keys of all sites. An instance is valid for one leadership term and
-    one assignment of key prefixes to sites.
+    """The coordinator's copy of the published keys of all sites. The coordinator needs a new `Origin` for each
+    leadership term, and whenever the key prefixes that are published to the sites change.
     """
 
     def __init__(self, sites: Sites, entries: Iterable[hash_tree.Entry], revision: int) -> None:
@@ -55,16 +55,16 @@ class Origin:
         return affected
 
     def advance(self, sites: Iterable[names.SiteName]) -> None:
-        """Mark the published keys of these sites as being at the current store revision, so that new snapshots are
-        signed for them.
+        """Move the published keys of these sites to the current store revision. Each site's snapshot is signed
+        again when it is next needed.
         """
         for site in sites:
             self.revisions[site] = self.revision
             self._snapshots.pop(site, None)
 
     def includes(self, site: names.SiteName, stored: int, revision: int) -> bool:
-        """Return whether a server of this site has the change that was made at the store revision `revision`, given
-        that the server has stored the revision `stored`.
+        """Return whether a server has received a particular change to the published keys. `revision` is the store
+        revision of the change, and `stored` is the revision that the server has on disk.
 
         If `stored` is ahead of the site's current snapshot, the result is False, because the server's keys come
         from writes that the store has since lost.

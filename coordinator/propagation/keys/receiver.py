@@ -44,7 +44,7 @@ class Receiver:
         if len(self._draft) > DRAFT_PREFIXES or snapshot.size_bytes(self._draft) > DRAFT_BYTES:
             self._draft = {}
             raise errors.ProtocolError(
-                "the parent sent more published keys than the coordinator's store can hold"
+                "the published keys from the parent exceed the size limit of the coordinator's store"
             )
         if not update.head:
             return None

@@ -24,8 +24,8 @@ class Shared:
         self._updates: dict[messages.Position, messages.Update] = {}
 
     def towards(self, target: snapshot.Snapshot) -> dict[messages.Position, messages.Update]:
-        """Return the cached updates that bring a child to the snapshot `target`, keyed by the position of the
-        snapshot that the child has.
+        """Return the cached updates that bring a child to the snapshot `target`. The result is keyed by the version
+        (`Position`) of the snapshot from which each update starts.
         """
         if target is not self._target:
             self._target, self._updates = target, {}
@@ -37,7 +37,7 @@ class Sender:
 
     def __init__(self, hello: messages.Hello) -> None:
         self.position = hello.position
-        """The position that the child has once it has received everything that was sent."""
+        """The version of the snapshot that the child will have once it has received all updates sent so far."""
         self._summary = hello.summary
         self._trees: snapshot.Trees = {}
 
@@ -66,10 +66,10 @@ class Sender:
         """Yield the updates that bring the child to the snapshot `target`. The last update carries the
         coordinator's signature, and the caller must set the age of the keys (`age_s`) in that update.
         """
-        known = shared.towards(target) if shared is not None and self._trees else {}
+        cached_updates = shared.towards(target) if shared is not None and self._trees else {}
         start = self.position
-        if start in known and self.skip_to(target):
-            yield known[start]
+        if start in cached_updates and self.skip_to(target):
+            yield cached_updates[start]
             return
         patches: dict[bytes, messages.Patch] = {}
         size_bytes = 0
@@ -77,13 +77,13 @@ class Sender:
             for step in self._steps(prefix, tree):
                 if size_bytes >= part_bytes:
                     yield messages.Update(tuple(patches.values()))
-                    patches, size_bytes, known = {}, 0, {}
+                    patches, size_bytes, cached_updates = {}, 0, {}
                 if prefix not in patches:
                     patches[prefix] = messages.Patch(prefix, [], [], [])
                 size_bytes += _add(patches[prefix], step)
         self.position, self._trees, self._summary = target.head.position, target.trees, {}
-        known[start] = messages.Update(tuple(patches.values()), target.signed)
-        yield known[start]
+        cached_updates[start] = messages.Update(tuple(patches.values()), target.signed)
+        yield cached_updates[start]
 
     def _steps(self, prefix: bytes, tree: hash_tree.Node) -> Iterator[_Step]:
         if prefix in self._summary:

@@ -8,7 +8,7 @@ import msgspec
 from coordinator.propagation.keys import hash_tree, messages
 
 Trees = Mapping[bytes, hash_tree.Node]
-"""The keys under each prefix. No prefix lies inside another."""
+"""The Merkle tree of the published keys under each prefix. The prefixes do not overlap."""
 Change = tuple[bytes, hash_tree.Entry | None]
 _SORT_RUN = 10_000
 

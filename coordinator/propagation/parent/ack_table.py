@@ -204,7 +204,9 @@ def _whole(server: names.ServerId, entry: _Entry) -> messages.Row:
 
 
 def _is_progress(previous: _Entry | None, ack: messages.AckState) -> bool:
-    """Return whether the ack is healthy and shows that the server is ready or has advanced."""
+    """Return whether an ack reports no problem, and shows that the server is ready or has progressed since its
+    `previous` ack.
+    """
     if ack.outcome is not _OK or ack.code:
         return False
     if previous is None or ack.level >= _READY:
@@ -218,17 +220,17 @@ def _split_into_reports(entries: Mapping[names.ServerId, _Entry]) -> list[_Piece
     ack has a detail text of the maximum length.
     """
     rows, groups = _grouped(entries.items())
-    long, budget_bytes = (
+    servers_with_roles, budget_bytes = (
         {row.server for row in rows if row.ack is not None and row.ack.roles},
         limits.FRAME_BYTES // 2,
     )
-    short = sum(len(group.servers) * (_OWN_ROW_BYTES + _size(group.shared)) for group in groups)
-    if short + len(rows) * _ROW_BYTES + len(long) * _FULL_ROW_BYTES <= budget_bytes:
+    group_bytes = sum(len(group.servers) * (_OWN_ROW_BYTES + _size(group.shared)) for group in groups)
+    if group_bytes + len(rows) * _ROW_BYTES + len(servers_with_roles) * _FULL_ROW_BYTES <= budget_bytes:
         return [(rows, groups)]
     pieces: list[list[tuple[names.ServerId, _Entry]]] = [[]]
     size = 0
     for server, entry in entries.items():
-        size += _FULL_ROW_BYTES if server in long else _ROW_BYTES
+        size += _FULL_ROW_BYTES if server in servers_with_roles else _ROW_BYTES
         if pieces[-1] and size > budget_bytes:
             pieces.append([])
             size = 0

@@ -65,7 +65,7 @@ def unreadable(body: bytes) -> events.Refusal | None:
 
 
 class Situation(msgspec.Struct, frozen=True):
-    """The state of a parent on which it bases the decision to admit a child."""
+    """The information that a parent uses to decide whether a child may connect."""
 
     content: mirror.Content
     keyring: signing.Keyring
@@ -73,8 +73,8 @@ class Situation(msgspec.Struct, frozen=True):
     site: names.SiteName | None = None
     """If the parent is a site relay, the site that it serves."""
     replaced: Container[tuple[names.ServerName, str]] = ()
-    """If the parent is the coordinator, the (server, role name) of each relay from an earlier document whose
-    server has not applied the active document yet.
+    """On the coordinator, the (server, role name) of each site relay that the active document has removed or moved.
+    A relay is listed until its server has applied the active document.
     """
 
 
@@ -161,19 +161,19 @@ def _shell_of_site(situation: Situation, admission: objects.Admission, hello: me
 
 def _role(situation: Situation, admission: objects.Admission, hello: messages.Hello) -> Verdict:
     placed = None if situation.expanded is None else situation.expanded.roles.get(names.RoleName(hello.name))
-    right = (
+    is_configured = (
         placed is not None
         and placed.running
         and placed.server == admission.name
         and placed.type == hello.kind.value
         and admission.state is objects.AdmissionState.PLACED
     )
-    serves_still = (
+    is_replaced_relay = (
         hello.kind is messages.ChildKind.IC
         and admission.state is objects.AdmissionState.PLACED
         and (admission.name, hello.name) in situation.replaced
     )
-    if not (right or serves_still):
+    if not (is_configured or is_replaced_relay):
         return publisher.Refuse(
             f"the configuration has no running {hello.kind} role {hello.name[:64]} on server "
             f"{admission.name}",

@@ -56,21 +56,21 @@ def take_group(
     Return the recorded acks by server, and the parts that were not recorded. The caller must pass the acks of those
     remaining parts to `take`.
     """
-    usual = split_acks.is_healthy(shared) and shared.level >= _ACCEPTED and shared.digest == digest
-    if not usual or ack_bounds.fitting(shared) is not shared:
+    is_accepted = split_acks.is_healthy(shared) and shared.level >= _ACCEPTED and shared.digest == digest
+    if not is_accepted or ack_bounds.fitting(shared) is not shared:
         return {}, parts
-    counted, left, split, epoch = {}, [], messages.SplitAck, slice(split_acks.EPOCH_BYTES)
+    recorded, remaining, split, epoch_slice = {}, [], messages.SplitAck, slice(split_acks.EPOCH_BYTES)
     for link, own, now in parts:
         child = linked.get(link)
         if child is None or not child.placed:
-            left.append((link, own, now))
+            remaining.append((link, own, now))
             continue
         child.heard, known = now, child.told
         if isinstance(known, split):
-            if own[epoch] <= known.own:  # the same epoch too: a beginning sorts before the whole
+            if own[epoch_slice] <= known.own:  # the same epoch too: a beginning sorts before the whole
                 continue
         elif known is not None and split_acks.epoch_of(own) <= known.epoch:
             continue
-        child.told = counted[child.peer] = split(shared, own)
+        child.told = recorded[child.peer] = split(shared, own)
         child.holds = digest
-    return counted, left
+    return recorded, remaining

@@ -21,13 +21,15 @@ TWINS = "two machines with one identity"
 
 
 class Admit(msgspec.Struct, frozen=True):
-    """The decision to admit a child."""
+    """A parent's decision to let a child connect, with the permissions that the child gets."""
 
     scope: permissions.Scope
     server: names.ServerName
     """The name of the child's server."""
     expired: bool = False
-    """Whether the child's certificate has expired. If so, it may only receive objects, ack them and renew."""
+    """Whether the child's certificate has expired. If so, the child may only receive signed objects, send acks and
+    renew its certificate.
+    """
 
 
 class Refuse(msgspec.Struct, frozen=True):
@@ -56,7 +58,7 @@ class Child:
     """The child's latest ack, in the form in which it arrived."""
     rollup_seq: int = 0
     missing: int = 0
-    """The number of consecutive heartbeats that showed missing objects."""
+    """The number of consecutive heartbeats in which the child reported that it lacks signed objects."""
     holds: str = ""
     """The digest of the document that the child has accepted."""
     pulled: str = ""
@@ -65,12 +67,14 @@ class Child:
     """
     proof: events.Proof = events.NO_PROOF
     doubled: bool = False
-    """Whether this connection has recently been competing with one from another machine with the same identity."""
+    """Whether another machine with the same identity has recently been competing with this child for the
+    connection.
+    """
     placed: bool = dataclasses.field(init=False)
     """Whether the child was admitted with the permissions of a server that is assigned to a site."""
     local: bool = dataclasses.field(init=False)
-    """Whether the child is on this machine. The value is copied from `proof.local`, as `placed` is from `admit`,
-    so that a loop over all children reads one object per child instead of three.
+    """Whether the child is on this machine. This field duplicates `proof.local`, and `placed` is likewise derived
+    from `admit`, so that a loop over all children reads one object per child instead of three.
     """
 
     def __post_init__(self) -> None:

@@ -49,9 +49,11 @@ class Twins:
         return len(self._taken.get(key, ())) > TAKEN_OVER
 
     def _forget(self, now: float) -> None:
-        self._reported = {key: now_s for key, now_s in self._reported.items() if now - now_s < WINDOW_S}
-        lately = {
-            key: tuple(now_s for now_s in times if now - now_s < WINDOW_S)
+        self._reported = {
+            key: replaced_at for key, replaced_at in self._reported.items() if now - replaced_at < WINDOW_S
+        }
+        recent = {
+            key: tuple(replaced_at for replaced_at in times if now - replaced_at < WINDOW_S)
             for key, times in self._taken.items()
         }
-        self._taken = {key: times for key, times in lately.items() if times}
+        self._taken = {key: times for key, times in recent.items() if times}

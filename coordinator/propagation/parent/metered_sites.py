@@ -21,7 +21,7 @@ from coordinator.propagation.protocol import messages, objects
 
 ACTIVE_S = 10.0
 PROTOCOL = 4
-"""The first protocol version whose relays follow an announced interval."""
+"""The first protocol version in which a site relay adopts the heartbeat interval that the coordinator announces."""
 
 
 class _Announced(msgspec.Struct, frozen=True):
@@ -43,7 +43,7 @@ class Schedule:
         """The configured interval for each server that runs a relay of a metered site."""
         self._announced: dict[names.LinkId, _Announced] = {}
         self._excused_until: dict[names.LinkId, float] = {}
-        """For a relay whose interval was shortened, the time by which it must have responded."""
+        """For each relay whose heartbeat interval was shortened, the time by which the relay must have responded."""
         self._numbers: objects.Numbers | None = None
         self._active_until = 0.0
 

@@ -60,8 +60,8 @@ def grouped(
     """Group the children by the signed objects that they lack, so that each group can be sent one offer. Also mark
     those objects as sent.
 
-    Most servers differ only in their own membership record. The caller sets `same_admissions` to skip that
-    comparison if no membership record has changed since the last offer to these children.
+    Most servers differ only in their own membership record. If no membership record has changed since the last
+    offer, the caller can set `same_admissions` to skip checking each server's record.
     """
     groups: dict[Lack, list[names.LinkId]] = {}
     alike: dict[_Kind, tuple[objects.Numbers, Lack | None]] = {}
@@ -76,9 +76,9 @@ def grouped(
                 child.sent = own
                 groups.setdefault(own_lack, []).append(child.link)
             continue
-        this = (sent.target, sent.trust, child.holds, child.pulled == digest, child.local)
-        if this != kind:
-            kind = this
+        child_kind = (sent.target, sent.trust, child.holds, child.pulled == digest, child.local)
+        if child_kind != kind:
+            kind = child_kind
             known = alike.get(kind)
             if known is None:
                 known = alike[kind] = _lack(content, child)
@@ -132,21 +132,24 @@ def due(content: mirror.Content, child: children.Child) -> objects.Numbers:
 def announced(
     content: mirror.Content, below: Iterable[children.Child]
 ) -> Mapping[objects.Numbers, Sequence[names.LinkId]]:
-    """Group the children by the serial numbers that the parent announces in its heartbeat to them.
+    """Group the children that can be sent the same heartbeat. Return the connections of each group, keyed by the
+    serial numbers that the heartbeat announces.
 
-    All assigned servers that were up to date at their last heartbeat share one frame. To make that possible, the
-    frame omits the serial number of each server's membership record. If such a server loses its membership record,
-    the parent notices the loss in the server's next heartbeat.
+    Each server has its own membership record, with its own serial number. That number is left out for assigned
+    servers that were up to date at their last heartbeat, so that all of them share one frame. If such a server
+    loses its membership record, the server's own next heartbeat reveals the loss.
     """
     groups: dict[objects.Numbers, list[names.LinkId]] = {}
-    most: list[names.LinkId] = []
+    up_to_date: list[names.LinkId] = []
     for child in below:
         if child.placed and not child.missing:
-            most.append(child.link)
+            up_to_date.append(child.link)
         else:
             groups.setdefault(due(content, child), []).append(child.link)
-    if most:
-        groups.setdefault(objects.Numbers(content.numbers.target, content.numbers.trust), []).extend(most)
+    if up_to_date:
+        groups.setdefault(objects.Numbers(content.numbers.target, content.numbers.trust), []).extend(
+            up_to_date
+        )
     return groups
 
 

@@ -28,10 +28,10 @@ class Sightings:
         if full:
             self.link_down(link)
         for row in rows:
-            values = self._rows.setdefault(row.server, {})
-            values.pop(link, None)
+            rows_by_link = self._rows.setdefault(row.server, {})
+            rows_by_link.pop(link, None)
             if row.linked:
-                values[link] = row  # requests go to the IC that reported it last
+                rows_by_link[link] = row  # requests go to the IC that reported it last
             if row.ack is not None:
                 self._acks[row.server] = row.ack
 
@@ -41,11 +41,13 @@ class Sightings:
             row.pop(link, None)
 
     def way(self, server: names.ServerId) -> names.LinkId | None:
-        """Return the connection to the relay through which the server is connected, if any."""
+        """Return the coordinator's connection to the site relay through which an unassigned server can be reached,
+        or None if the server is disconnected.
+        """
         return next(reversed(self._rows.get(server, {})), None)
 
     def ack(self, server: names.ServerId) -> messages.AckState | None:
-        """Return the last ack that the server sent to any relay."""
+        """Return the last ack that an unassigned server sent to any site relay."""
         return self._acks.get(server)
 
     def remark(self, server: names.ServerId) -> str:
@@ -56,7 +58,7 @@ class Sightings:
         return "" if link is None else self._rows[server][link].remark
 
     def keep(self, parked: Iterable[names.ServerId]) -> None:
-        """Forget the servers that are no longer unassigned."""
+        """Forget every server that is not in `parked`, the servers that are currently unassigned."""
         wanted = set(parked)
         for server in [*self._rows, *self._acks]:
             if server not in wanted:

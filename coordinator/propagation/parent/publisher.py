@@ -102,15 +102,15 @@ class Publisher:
         self._body_cache = shelf
         self._authorize = authorize
         self._epochs: dict[names.ServerId, names.Epoch] = {}
-        """The highest known epoch of each server. Acks that arrive on an open connection are reflected here only
-        after that connection closes.
+        """The highest known epoch (boot counter and sequence number) of each server's acks. The acks of a connected
+        child are entered here only when its connection closes.
         """
         self._waiting: dict[names.LinkId, float] = {}
         self._peers: dict[names.LinkId, events.Arrived] = {}
         self._bodies = chunks.Pieces(shelf)
         self._duplicates = duplicate_identity.Twins()
         self.deadline = 0.0
-        """When `Tick` is due."""
+        """The time at which the next `Tick` is due."""
         self._beat_at = 0.0
         self.metered = metered_sites.Schedule()
         self.fresh = b""
@@ -145,8 +145,8 @@ class Publisher:
         return True
 
     def remember(self, server: names.ServerId, epoch: names.Epoch) -> None:
-        """Record the highest known epoch (boot counter and sequence number) of a server's acks. The server may have
-        sent that ack to another parent.
+        """Record the highest known epoch (boot counter and sequence number) of a server's acks. The epoch may come
+        from an ack that the server sent to another parent.
         """
         known = self._epochs.get(server)
         if known is None or epoch > known:
@@ -155,8 +155,8 @@ class Publisher:
     def _known_boot(self, peer: names.ServerId, hello: messages.Hello) -> int:
         """Return the boot counter to send to a child in the `Welcome` frame.
 
-        After its disk was lost or restored, a child may reuse old ack sequence numbers, and its acks would then be
-        ignored. In that case the result exceeds the child's own boot counter, which makes the child raise its
+        A child whose disk was lost or restored may reuse old ack sequence numbers, so that its acks would be
+        ignored. Such a child is sent a boot counter that is higher than its own, which makes the child raise its
         counter.
         """
         known = self._epochs.get(peer)
@@ -406,8 +406,11 @@ class Publisher:
         return counted
 
     def take_group(self, shared: messages.AckState, parts: Parts) -> tuple[child_acks.Counted, Parts]:
-        """Record, in one pass, the acks of healthy servers that report the same progress (`shared`). Return the
-        recorded acks and the remaining parts. The caller must pass the acks of the remaining parts to `take_acks`.
+        """Record, in one pass, the compact acks of healthy servers that report the same progress.
+
+        `shared` is the content that the acks have in common, and `parts` holds the bytes that differ for each
+        server. Return the recorded acks, and the parts that this fast path cannot handle. The caller must rebuild
+        the acks of those parts and pass them to `take_acks`.
         """
         return child_acks.take_group(self.children, self.content.digest, shared, parts)
 

@@ -25,13 +25,13 @@ RAISE_BOOT = "boot"
 decimal.
 """
 RETRY = "retry"
-"""Retries whatever was rejected or has failed. A local command sends it to the server agent, which forwards it to
-its workers.
+"""Tells a server to retry everything that it has rejected or failed to apply. A local command sends this request to
+the server agent, which forwards it to its worker processes.
 """
 
 CHECK = "check"
 """Asks for the status of the prepared revision. A server agent also reports problems on its machine. A site relay
-reports why it cannot store the document, which all its servers depend on.
+reports any failure to store the document, because all its servers get the document from the relay.
 """
 
 LOG = "log"
@@ -48,14 +48,14 @@ METRICS = "metrics"
 COUNTS = "counts"
 """Asks a server agent for the subset of its metrics that the coordinator aggregates."""
 TRACE = "trace"
-"""Asks a site relay or a server agent how long a revision took there (`stopwatch.Asked`)."""
+"""Asks a site relay or a server agent how long it took to process a revision (`stopwatch.Asked`)."""
 RESTART = "restart"
 """Restarts a role. The coordinator sends a signed order to the server agent, which forwards the request to the
 role's worker.
 """
 ACTIVITY = "activity"
-"""Sends a server agent the coordinator's signed decisions about which instances are active. The response reports
-their state.
+"""Sends a server agent the coordinator's signed decisions about which program instances are active. The response
+reports the state of those instances.
 """
 STORE = "store"
 """Sends a server agent a signed order to copy the coordinator's store, or to delete its local coordinator data."""
@@ -81,16 +81,19 @@ by their content. The relay denies all other operations.
 """
 UNREACHABLE = "unreachable"
 LOST = "lost"
-"""The connection closed after the request was sent, so the request may or may not have been carried out (I13)."""
+"""The error code for a request whose connection closed after the request was sent. The request may or may not have
+been carried out (invariant I13).
+"""
 TIMED_OUT = "timed_out"
 TOO_LARGE = "too_large"
 BUSY = "busy"
 
 
 class Owner(msgspec.Struct, frozen=True):
-    """Identifies who is waiting for the response to a request. If `link` is None, this process made the request
-    itself under the number `id`. Otherwise this process is relaying the request that arrived with the number `id`
-    on the connection `link`.
+    """Identifies who is waiting for the response to a request.
+
+    If `link` is None, this process made the request itself, and `id` is its own number for the request. Otherwise
+    this process is relaying request `id` from the connection `link`.
     """
 
     link: names.LinkId | None
@@ -135,7 +138,9 @@ class _Incoming(msgspec.Struct):
 
 
 class _PendingRequests:
-    """Tracks each connection's pending requests for one direction, and records which of those requests are large."""
+    """Tracks either the sent or the received requests that are pending on each connection, so that their number can
+    be limited. Large requests have a separate limit.
+    """
 
     def __init__(self) -> None:
         self._of: dict[names.LinkId, dict[int, bool]] = {}
@@ -144,12 +149,12 @@ class _PendingRequests:
         """Register a pending request. Return False, and register nothing, if the request's number is already in use
         or the connection has too many pending requests.
         """
-        known = self._of.setdefault(link, {})
-        if number in known or len(known) >= most:
+        pending = self._of.setdefault(link, {})
+        if number in pending or len(pending) >= most:
             return False
-        if large and sum(known.values()) >= limits.ASKS_UNDER_WAY:
+        if large and sum(pending.values()) >= limits.ASKS_UNDER_WAY:
             return False
-        known[number] = large
+        pending[number] = large
         return True
 
     def ended(self, link: names.LinkId, number: int) -> None:

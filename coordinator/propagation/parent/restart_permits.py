@@ -1,8 +1,10 @@
-"""Enforces `--keep` within one site during a maintenance window, without the coordinator. The module is pure.
+"""Keeps enough replicas running (`--keep`) while the servers of one site restart during a maintenance window. The
+coordinator is not involved, and this module does no I/O.
 
-Before a server agent restarts a replica, it asks its site relay for a permit. The relay knows the latest ack of each
-server that is connected to it, and grants the permit only if enough other replicas of the site are up. The relay
-handles one request at a time and remembers the permits, so two servers cannot both count on each other.
+Before a server agent restarts a replica, it asks its site relay for a permit. The relay knows the latest ack of
+each connected server, and grants the permit only if enough other replicas of the site are up. The relay handles one
+request at a time and remembers the permits, so two servers cannot each restart on the assumption that the other
+stays up.
 """
 
 from collections.abc import Callable
@@ -25,7 +27,7 @@ CONNECT_S = (
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True):
-    """A server's request for a permit to start a revision."""
+    """A server's request to its site relay for permission to restart its replicas with a new revision."""
 
     revision: int
     digest: names.Digest
@@ -51,7 +53,8 @@ class Permits:
     def decide(
         self, server: names.ServerName, request: Request, expanded: expansion.Expanded, rows: Rows, now: float
     ) -> str:
-        """Grant a permit and return an empty string, or return the replicas for which the server must wait.
+        """Decide whether a server may restart its replicas now. Return an empty string if it may, and otherwise a
+        text that lists the replicas for which the server must wait.
 
         Replicas on offline servers are not counted. A replica that is already down may always restart.
         """

@@ -44,9 +44,7 @@ def fitting(state: messages.AckState) -> messages.AckState | None:
 
 
 def fitting_of_node(state: messages.AckState) -> messages.AckState:
-    """Return the ack of a worker process truncated to the size limits. Unlike a server's ack, a worker's ack may
-    list all roles.
-    """
+    """Truncate a worker process's ack to the size limits. Unlike a server's ack, a worker's ack may list all roles."""
     return _truncate(state, limits.ROLES)
 
 

@@ -17,10 +17,10 @@ from coordinator.support import redaction
 from coordinator.trust import signing
 
 KIND = "activity"
-"""The object kind that the message's signature covers. It differs from every `objects.Kind`."""
+"""The object kind under which the coordinator's failover message is signed. It differs from every `objects.Kind`."""
 ACTIVE, STANDBY, STOPPED = "active", "standby", "stopped"
 UNKNOWN = "unknown"
-"""The state of an instance whose mode is not known, so that it may be active."""
+"""The mode that is reported for an instance whose real mode is not known. Such an instance may be active."""
 
 
 class Decision(msgspec.Struct, frozen=True, array_like=True):
@@ -40,7 +40,7 @@ class Decision(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Active(msgspec.Struct, frozen=True, array_like=True):
-    """Identifies the active instance of a failover set, for a server whose programs refer to that set."""
+    """Tells a server which instance of a failover set is active, because programs on that server refer to the set."""
 
     set: str
     server: names.ServerName
@@ -59,7 +59,9 @@ class Decisions(msgspec.Struct, frozen=True, array_like=True):
     """The `Answer.at_s` of the server's last response, or 0 if the server has not responded yet."""
     roles: tuple[Decision, ...]
     followed: tuple[Active, ...] | None = None
-    """The active instance of every set that the server's programs refer to. None leaves them unchanged."""
+    """The active instance of every failover set that the server's programs refer to. None tells the server to keep
+    the values that it has.
+    """
     reports: bytes | None = None
     """The coordinator's `failover.records.Report` for each failover set. A server agent that supports these
     reports ignores `roles`.
@@ -78,7 +80,7 @@ class Told(msgspec.Struct, frozen=True, array_like=True):
     crashed: bool = False
     """Whether the active instance has crashed and has not been restarted yet."""
     stop_problem: str = ""
-    """What was wrong with the last stop of an active instance."""
+    """Why the instance did not stop cleanly when it was last active, or an empty string if it stopped cleanly."""
     position: int | None = None
     """The output of the `position` command during a handover. The value is negative if the position is unknown,
     and None if the role has no such command.
@@ -86,16 +88,18 @@ class Told(msgspec.Struct, frozen=True, array_like=True):
     was_active: bool = False
     """Whether the program's data was last used by an active instance."""
     follows: str = ""
-    """The address that a standby follows, if its server's Tiercast release reports the address."""
+    """For a standby, the address of the active instance that it replicates from. Older Tiercast releases do not
+    report this address.
+    """
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True):
-    """A server's response to the coordinator's failover message (`Decisions`). It contains the state of the roles
-    that the message lists, which the server reads after it has stored the message.
+    """A server's response to the coordinator's failover message (`Decisions`). The server first stores the message,
+    and then reports the state of each role that the message lists.
     """
 
     at_s: float
-    """The time on the server's own clock just before the server read the states."""
+    """The time on the server's own clock just before the server read the states of its roles."""
     roles: tuple[Told, ...]
     follows: bool = False
     """Whether the server has stored `Decisions.followed`."""

@@ -31,7 +31,9 @@ always run the active revision.
 WINDOW_SINCE = 4
 """The first protocol that supports `Target.window`."""
 POSITIONS = 1 << 32
-"""The exclusive upper limit of `position`. As a threshold, it selects all servers."""
+"""The exclusive upper limit of the hash values that `position` returns. A staged rollout with this threshold
+(`Early.below`) selects all servers.
+"""
 
 
 class Began(msgspec.Struct, frozen=True, array_like=True):
@@ -54,7 +56,7 @@ class Kept(msgspec.Struct, frozen=True, array_like=True):
     under: names.Serial
     """The serial number of the newest target for which this record is valid."""
     signed: tuple[bytes, ...]
-    """The signed target and revision record that the worker processes have."""
+    """The signed target and revision record that the server's worker processes are currently using."""
     runs: objects.Pointer | None
     """The revision that the server runs, if it is not the active revision of the target in `signed`."""
 
@@ -85,16 +87,16 @@ def is_early(target: objects.Target, server: names.ServerId, site: names.SiteNam
 
 
 def others(target: objects.Target) -> tuple[objects.Pointer, ...]:
-    """Return the revisions besides the active revision that a server may have to run: the prepared revision, and
-    the revision to revert to if the active revision is not confirmed.
+    """Return the revisions other than the active revision that a server may have to run. There are at most two: the
+    prepared revision, and the revision to revert to if the active revision is not confirmed.
     """
     previous = None if target.unconfirmed is None else target.unconfirmed.previous
     return tuple(pointer for pointer in (target.prepared, previous) if pointer is not None)
 
 
 def named(target: objects.Target, digest: str) -> objects.Pointer | None:
-    """Return the target's prepared revision or its revision to revert to, whichever has this digest. Return None if
-    neither has the digest.
+    """Look up a revision by its digest among the target's non-active revisions (see `others`). Return None if there
+    is no match.
     """
     return next((pointer for pointer in others(target) if pointer.digest == digest), None)
 

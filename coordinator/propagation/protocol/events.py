@@ -36,21 +36,28 @@ class Tick(msgspec.Struct, frozen=True):
 
 
 class Proof(msgspec.Struct, frozen=True):
-    """The facts about a peer, other than its id, that were established when the connection was authenticated."""
+    """What authentication has established about a peer besides its id, such as its public key and whether its
+    certificate has expired.
+    """
 
     key: str = ""
     """The digest of the peer's public key, in the form that membership records use. It is empty without TLS."""
     expired: bool = False
-    """Whether the peer's certificate had expired. If so, the peer may only receive objects, ack them and renew."""
+    """Whether the peer's certificate had expired. If so, the peer may only receive signed objects, send acks and
+    renew its certificate.
+    """
     local: bool = False
-    """Whether both ends are on this machine, in which case sending costs less than compressing."""
+    """Whether both ends of the connection are on this machine. If so, compression usually costs more than it saves.
+    """
 
 
 NO_PROOF = Proof()
 
 
 class Opened(msgspec.Struct, frozen=True):
-    """The connection attempt with the number `dial` succeeded, and TLS authenticated the parent as `peer`."""
+    """An input which reports that the connection attempt with the number `dial` has succeeded. `peer` is the parent
+    that TLS authenticated.
+    """
 
     dial: int
     link: names.LinkId
@@ -59,7 +66,7 @@ class Opened(msgspec.Struct, frozen=True):
 
 
 class DialFailed(msgspec.Struct, frozen=True):
-    """The connection attempt numbered `dial` failed."""
+    """An input which reports that the connection attempt with the number `dial` has failed."""
 
     dial: int
     reason: str
@@ -68,7 +75,9 @@ class DialFailed(msgspec.Struct, frozen=True):
 
 
 class Arrived(msgspec.Struct, frozen=True):
-    """A child connected, and TLS or the Unix socket authenticated it as `peer`."""
+    """An input which reports that a child has connected. `peer` is the identity that TLS or the Unix socket
+    authenticated.
+    """
 
     link: names.LinkId
     peer: names.ServerId
@@ -83,13 +92,15 @@ class Heard(msgspec.Struct, frozen=True):
 
 
 class Receiving(msgspec.Struct, frozen=True):
-    """A frame is arriving slowly. The peer is alive, but its heartbeats are queued behind that frame."""
+    """An input which reports that a frame is arriving slowly. The peer is alive, but its heartbeats are queued
+    behind that frame.
+    """
 
     link: names.LinkId
 
 
 class Gone(msgspec.Struct, frozen=True):
-    """The connection was closed by either side."""
+    """An input which reports that either side has closed a connection."""
 
     link: names.LinkId
     reason: str
@@ -103,7 +114,7 @@ class Stored(msgspec.Struct, frozen=True):
     ticket: int
     problem: str = ""
     lacks: str = "disk_full"
-    """If `problem` is set, the code of the resource that ran out."""
+    """If the write failed (`problem` is set), the error code of the resource that ran out, such as disk space."""
 
 
 class Judged(msgspec.Struct, frozen=True):
@@ -146,7 +157,9 @@ class Authenticated(msgspec.Struct, frozen=True):
     domain centre.
     """
     protocol: int = messages.PROTOCOL
-    """The negotiated protocol version. Only greetings are sent before the peer's hello or welcome arrives."""
+    """The negotiated protocol version. Until the version is known from the peer's hello or welcome, no other kind
+    of frame is sent.
+    """
 
 
 class Close(msgspec.Struct, frozen=True):

@@ -51,7 +51,9 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Carried(msgspec.Struct, frozen=True, array_like=True):
-    """A join request in the form in which it is relayed to the coordinator."""
+    """A machine's join request together with the machine's address, as the join endpoint relays it to the
+    coordinator.
+    """
 
     source: str
     """The machine's address as the listener saw it. It is used only for the audit log."""
@@ -65,7 +67,9 @@ class Answer(msgspec.Struct, frozen=True, array_like=True):
 
     code: str
     data: bytes
-    """A `Sealed` or a `Problem` in JSON. It is empty if the response comes from a relay."""
+    """The JSON encoding of a `Sealed` on success, or of a `Problem` on failure. The field is empty if the response
+    comes from a site relay.
+    """
 
 
 class Sealed(msgspec.Struct, frozen=True):

@@ -15,8 +15,8 @@ from coordinator import names
 from coordinator.propagation.protocol import objects
 
 PROTOCOL = 4
-"""The newest protocol that this version supports. A connection uses the lower protocol of its two ends, and
-`versions` describes the differences.
+"""The newest protocol version that this release supports. A connection uses the lower of the versions that its two
+ends support. The module `versions` describes the differences.
 """
 GREETING = 1
 """The value of the `protocol` field in every `Hello` and `Welcome`. The value stays fixed, because a peer with
@@ -25,8 +25,8 @@ protocol 1 rejects values above 2.
 
 
 class Level(enum.IntEnum):
-    """The progress of a server, worker process or role with one revision. The level can also decrease, as soon as
-    the condition for the higher level no longer holds.
+    """How far a server, worker process or role has got with one revision. The level can also go down, for example
+    if a role that was ready stops being ready.
     """
 
     NONE = 0
@@ -82,20 +82,25 @@ time.
 EXPIRED = "certificate_expired"
 """The ack code of a server whose certificate has expired and has not been renewed yet."""
 ARTIFACT_PENDING = "artifact_pending"
-"""The ack code of a role, and of its server, that waits for an artifact. The detail describes the progress."""
+"""The ack code of a role that is waiting for an artifact. The role's server reports the same code, and the ack's
+detail describes the progress of the download.
+"""
 WINDOW_CLOSED = "window_closed"
 """The ack code of a server that has stored a newer revision and starts it when its maintenance window opens. The
 rest of the ack describes the revision that is still running.
 """
 TURN_PENDING = "turn_pending"
-"""The ack code of a server whose maintenance window is open, but which waits for other replicas or for an operator
-before it starts the newer revision. The rest of the ack describes the revision that is still running.
+"""The ack code of a server that is waiting for its turn to start a newer revision. Its maintenance window is open,
+but it waits for other replicas or for an operator. The rest of the ack describes the revision that is still
+running.
 """
 REPLICAS_DOWN = "replicas_down"
-"""Like `TURN_PENDING`, but the site relay has denied the restart because too few other replicas are up."""
+"""The ack code of a server that may not start a newer revision yet, because its site relay sees too few other
+replicas up. The rest of the ack is the same as for `TURN_PENDING`.
+"""
 DEFERRING = frozenset({WINDOW_CLOSED, TURN_PENDING, REPLICAS_DOWN})
 ARTIFACT_DAMAGED = "artifact_damaged"
-"""The ack code of a server that is repairing an artifact from which a program is running."""
+"""The ack code of a server that is repairing a damaged artifact which a running program uses."""
 
 
 class ChildKind(enum.StrEnum):
@@ -117,7 +122,9 @@ class ChildKind(enum.StrEnum):
 
 
 PEOPLE = frozenset({ChildKind.WS, ChildKind.DC})
-"""The kinds of child that forward user requests. Only their requests may contain whole documents."""
+"""The kinds of child that forward user requests. Only these children may send requests that contain whole
+documents.
+"""
 
 
 class RoleAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -153,15 +160,21 @@ class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     code: str = ""
     detail: str = ""
     roles: tuple[RoleAck, ...] = ()
-    """A server lists only its unhealthy roles, at most `limits.ACK_ROLES`. A worker lists all its roles."""
+    """The states of individual roles. A worker process lists all its roles. A server lists only its unhealthy
+    roles, and at most `limits.ACK_ROLES` of them.
+    """
     holds: objects.Numbers = objects.Numbers()
-    """The serial numbers of the objects that the server has stored. They determine when old keys can be retired."""
+    """The serial numbers of the signed objects that the server has stored. The coordinator uses them to decide when
+    old signing keys can be retired.
+    """
     issuer: str = ""
     """The CA that issued the server's certificate (`signing.root_id`)."""
     program: str = ""
     """The sender's Tiercast version. It is empty if the sender uses protocol 1."""
     speaks: int = 1
-    """The newest protocol that the sender supports, which determines the document keys that it can read."""
+    """The newest protocol version that the sender supports. The version also determines which keys of the
+    configuration document the sender can read.
+    """
 
 
 class Row(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -179,14 +192,14 @@ OWN_BYTES = 16
 
 
 class Group(msgspec.Struct, frozen=True, array_like=True):
-    """A compact part of a site relay's report. It lists connected servers that have no warning and that report the
-    same progress, and stores the common content of their acks only once.
+    """A compact part of a site relay's report, for connected servers that have no warning and report the same
+    progress. The content that their acks have in common is stored only once.
     """
 
     servers: tuple[names.ServerId, ...]
     shared: AckState
     own: bytes
-    """The concatenated per-server parts, in the order of `servers`."""
+    """The bytes that differ between the servers' acks (see `split_acks`), concatenated in the order of `servers`."""
 
     def __post_init__(self) -> None:
         if len(self.own) != len(self.servers) * OWN_BYTES:
@@ -220,7 +233,7 @@ class Hello(Frame, frozen=True, tag=1):
     """The child's signed membership record. It is empty if the child is a worker."""
     ack: AckState | None
     speaks: int = 1
-    """The newest protocol of the child."""
+    """The newest protocol version that the child supports."""
     program: str = ""
 
 
@@ -234,15 +247,15 @@ class Welcome(Frame, frozen=True, tag=2):
     numbers: objects.Numbers
     admission: bytes
     trust: bytes = b""
-    """The signed `trust` object, if the child has an older one and may lack the keys that signed the other
-    objects.
+    """The signed trust bundle. It is sent only to a child with an older bundle, which may lack the keys that signed
+    the other objects.
     """
     speaks: int = 1
-    """The newest protocol of the parent."""
+    """The newest protocol version that the parent supports."""
     program: str = ""
     referrals: tuple[objects.ParentAddress, ...] = ()
-    """The addresses of the coordinators and of the site's relays. A server agent sends them because it has no
-    membership records other than its own.
+    """The addresses of the coordinators and of the site's relays, for the child to try. A server agent sends these
+    addresses because it cannot give the child its membership record: the agent has only its own record.
     """
 
 
@@ -270,10 +283,9 @@ class Offer(Frame, frozen=True, tag=4):
     objects: tuple[bytes, ...]
     body: Chunk | None
     after: names.Serial = names.NO_SERIAL
-    """The serial number of the membership record that precedes those in this offer.
-
-    A child that has not received that record yet accepts none of the offered membership records, and its next
-    heartbeats reveal the gap.
+    """The serial number of the membership record that comes just before the records in this offer. A child that
+    lacks that record ignores the offered membership records, and its next heartbeats tell the parent what is
+    missing.
     """
     runs: str = ""
     """The digest of the revision that a server agent's workers must run, if that is not the target's active
@@ -303,8 +315,8 @@ class Rollup(Frame, frozen=True, tag=7):
     """
 
     seq: int
-    """A sequence number that increases by one with every such report on a connection. After a gap, the parent
-    requests the whole table with `Newest`.
+    """The number of this report, which increases by one with each report on a connection. If the parent sees a gap,
+    it sends `Newest` to request a full report.
     """
     full: bool
     rows: tuple[Row, ...]
@@ -319,10 +331,12 @@ class Heartbeat(Frame, frozen=True, tag=8):
 
     fresh: bytes
     """The signed coordinator heartbeat, relayed unchanged, or empty bytes if none is known. A child sets this field
-    only to report a store position (see `store_signs`).
+    only to report a commit position of the store that it has seen (see `store_signs`).
     """
     numbers: objects.Numbers
-    """From a parent, the serial numbers that the child should have. From a child, the numbers that it has."""
+    """Serial numbers of signed objects. A parent sends the numbers that the child should have, and a child sends
+    the numbers that it has.
+    """
     told: int
     """A number whose meaning depends on the sender.
 
@@ -368,8 +382,8 @@ class Bye(Frame, frozen=True, tag=12):
     reason: str
     retry_after_s: float
     referrals: tuple[objects.ParentAddress, ...] = ()
-    """A standby coordinator sends the addresses of all coordinators. A server agent sends the same referrals as
-    in `Welcome`.
+    """The addresses of other parents for the child to try. A standby coordinator sends the addresses of all
+    coordinators, and a server agent sends the same addresses as in `Welcome`.
     """
 
 

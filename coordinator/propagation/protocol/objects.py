@@ -31,7 +31,9 @@ class Pointer(msgspec.Struct, frozen=True, array_like=True):
     revision: int
     digest: names.Digest
     size_bytes: int = 0
-    """The size of the document. It is needed for a prepared revision, which has no record yet."""
+    """The size of the document. A prepared revision has no revision record yet, so its size is known only from this
+    field.
+    """
 
 
 class Early(msgspec.Struct, frozen=True, array_like=True):
@@ -43,7 +45,9 @@ class Early(msgspec.Struct, frozen=True, array_like=True):
     servers: tuple[names.ServerId, ...] = ()
     """The explicitly selected servers, at most `limits.EARLY_SERVERS` of them."""
     below: int = 0
-    """Servers whose `effective.position` is below this threshold are selected too."""
+    """The threshold that selects further servers for a staged rollout: those whose hash value
+    (`effective.position`) is below this number.
+    """
 
 
 class Unconfirmed(msgspec.Struct, frozen=True, array_like=True):
@@ -56,8 +60,8 @@ class Unconfirmed(msgspec.Struct, frozen=True, array_like=True):
     it.
     """
     seconds: float
-    """The confirmation timeout. Each server counts its own running time from the moment when it accepts the
-    revision.
+    """The confirmation timeout. On each server, the timeout starts when the server accepts the revision, and counts
+    only the time during which the server is running.
     """
 
 
@@ -66,7 +70,9 @@ class Hold(msgspec.Struct, frozen=True, array_like=True):
 
     everyone: bool = False
     servers: tuple[names.ServerId, ...] = ()
-    """The individual servers that must wait, at most `limits.EARLY_SERVERS`."""
+    """The individual servers that must not start the pending revision yet. There are at most `limits.EARLY_SERVERS`
+    of them.
+    """
 
 
 class Window(msgspec.Struct, frozen=True, array_like=True):
@@ -75,17 +81,19 @@ class Window(msgspec.Struct, frozen=True, array_like=True):
     """
 
     period: str
-    """The daily window in local time, such as `22:00-05:00`. If it is empty, there is no time restriction, but the
-    servers still restart in turn.
+    """The daily maintenance window in local time, such as `22:00-05:00`. If it is empty, servers may restart at any
+    time of day, but they still take turns.
     """
     keep: int = 0
-    """The number of replicas that must stay up. `config.replica_sets.turns` derives the order of the restarts from
-    this number.
+    """The number of replicas that must stay up while servers restart. `config.replica_sets.turns` derives the order
+    of the restarts from this number.
     """
     keep_per: str = ""
     hold: Hold = Hold()
     promoted: tuple[names.ServerName, ...] = ()
-    """The servers on which a standby has become the active instance. They restart after the other instances."""
+    """The servers on which a standby has become the active instance. These servers restart after the servers of the
+    other instances.
+    """
     exempt: tuple[names.ServerId, ...] = ()
     """The servers that an operator has allowed to restart even if that violates `keep`."""
 
@@ -117,8 +125,8 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def published_mode(self) -> bool | None:
-        """Return whether the system is in compatibility mode according to this target. Return None if release 0.1.0
-        issued the target. Such a target is recognised by its empty `record` field.
+        """Return whether this signed target says that the system is in compatibility mode. Return None for a target
+        from release 0.1.0, which is recognised by its empty `record` field.
         """
         return self.compatible if self.record else None
 
@@ -127,8 +135,8 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
         return names.Version(self.generation, self.active.revision)
 
     def follows(self, other: "Target") -> bool:
-        """Return whether this target is a plain successor of `other`, which means that it has the same generation,
-        a higher serial number and a higher revision.
+        """Return whether this target is newer than `other` in the usual way, with the same generation, a higher
+        serial number and a higher revision.
 
         A result of False does not mean that this target is older. To find that out, the caller must compare
         `serial` and `version` separately.
@@ -185,8 +193,8 @@ class ParentAddress(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Admission(msgspec.Struct, frozen=True, array_like=True):
-    """A server's membership record. The records of all servers are numbered from one `seq` counter, so a single
-    serial number tells a parent which records a child already has.
+    """A server's membership record. One counter (`seq`) numbers the records of all servers, so a child's highest
+    serial number tells its parent which records the child already has.
     """
 
     generation: int
@@ -219,7 +227,7 @@ class StorePoint(msgspec.Struct, frozen=True, array_like=True):
     """The commit position of the store at the time when the coordinator signed a heartbeat."""
 
     group: str
-    """Identifies one history of the store. Positions from different histories cannot be compared."""
+    """The id of the store's history of commits. Commit positions can be compared only if they have the same id."""
     index: int
     term: int
 

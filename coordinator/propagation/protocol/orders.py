@@ -18,7 +18,7 @@ from coordinator.trust import signing
 _Kind = TypeVar("_Kind")
 
 KIND = "order"
-"""The kind that the signature of an `Order` covers. It differs from every `objects.Kind`."""
+"""The object kind under which an `Order` is signed. It differs from every `objects.Kind`."""
 
 
 class Number(msgspec.Struct, frozen=True, array_like=True, order=True):
@@ -42,7 +42,7 @@ class Order(msgspec.Struct, frozen=True, array_like=True):
 
 
 STORE_KIND = "store-order"
-"""The kind that the signature of a `StoreOrder` covers."""
+"""The object kind under which a `StoreOrder` is signed."""
 
 
 class StoreOrder(msgspec.Struct, frozen=True, array_like=True):
@@ -54,15 +54,15 @@ class StoreOrder(msgspec.Struct, frozen=True, array_like=True):
     boot: int
     number: Number
     address: str = ""
-    """This server's address in the store's next Raft group. An empty address means that the data is to be
-    deleted.
+    """The address at which the server takes part in the store's next Raft group. An empty address tells the server
+    to delete its coordinator data instead.
     """
     parents: tuple[tuple[str, int], ...] = ()
     """The address and port of each coordinator, starting with the active one."""
 
 
 JOB_KIND = "job-order"
-"""The kind that the signature of a `JobOrder` covers."""
+"""The object kind under which a `JobOrder` is signed."""
 
 
 class JobOrder(msgspec.Struct, frozen=True, array_like=True):

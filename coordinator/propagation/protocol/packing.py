@@ -14,9 +14,11 @@ from coordinator import errors
 from coordinator.propagation.protocol import wire
 
 MARK = 0xC1
-"""The first byte of a packed payload. No msgpack value starts with this byte."""
+"""The first byte of a compressed frame's payload. No msgpack value starts with this byte."""
 SMALL_WINDOW_BITS = 12
-"""A window of 4 KiB, which holds a few offers. It needs 32 KiB of memory, and the coordinator has one for each relay."""
+"""Selects a deflate window of 4 KiB, which holds a few offers. The window is small because the coordinator keeps a
+compressor for each site relay, and each compressor needs 32 KiB of memory at this size.
+"""
 
 
 class Packer:
@@ -53,6 +55,6 @@ class Unpacker:
             )
         if self._stream.eof:
             raise errors.ProtocolError(
-                "the peer ended its compression stream, which must last as long as the connection"
+                "the peer ended its compressed stream while the connection was still open"
             )
         return original

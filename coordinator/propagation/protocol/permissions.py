@@ -24,10 +24,14 @@ class Scope(enum.StrEnum):
 
 
 PULLS = frozenset({Scope.EVERYTHING, Scope.SERVER, Scope.NODE})
-"""The scopes that may read documents."""
+"""The permission scopes whose children may download documents."""
 ACKS = frozenset({Scope.SERVER, Scope.PARKED, Scope.NODE})
-"""The scopes that may send acks."""
+"""The permission scopes whose children may send acks."""
 OFFERS = frozenset({Scope.EVERYTHING, Scope.SERVER, Scope.PARKED})
-"""The scopes that may offer newer signed objects. An unassigned server may have some from an earlier assignment."""
+"""The permission scopes whose children may offer newer signed objects to their parent. An unassigned server may
+still have such objects from an earlier assignment.
+"""
 ROLLS_UP = frozenset({Scope.EVERYTHING})
-"""The scopes that may report on other servers. The parent decides which of the reports it accepts."""
+"""The permission scopes whose children may report the state of other servers. The parent decides which of those
+reports it accepts.
+"""

@@ -20,7 +20,7 @@ class Place(msgspec.Struct, frozen=True):
     address: str
     port: int
     why: str
-    """The reason, for example `nginx (pid 812) listens there`."""
+    """Why the address and port are unavailable, for example `nginx (pid 812) listens there`."""
 
 
 class Held(msgspec.Struct, frozen=True):

@@ -20,7 +20,9 @@ from coordinator import names
 from coordinator.propagation.protocol import messages, objects
 
 OWN = struct.Struct(">4I")
-"""The per-server part: the boot and seq of the epoch, then the generation and seq of the membership record."""
+"""The binary layout of an ack's per-server part: the boot counter and sequence number of the ack, followed by the
+generation and sequence number of the server's membership record.
+"""
 EPOCH_BYTES = 8
 _NO_EPOCH = names.Epoch(0, 0)
 _OK = messages.Outcome.OK

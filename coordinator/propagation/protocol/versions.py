@@ -38,8 +38,10 @@ SINCE: Final[Mapping[int, Mapping[str, tuple[str, ...]]]] = {
     2: {"ChildKind": ("unknown",)},
     3: {"frame": ("SplitAck",)},
 }
-"""What each protocol introduced. A peer with protocol 1 closes the connection on any unknown frame or enum value.
-From protocol 2 on, unknown frames are skipped, and the enum's `_missing_` replaces an unknown value.
+"""The features that each protocol version introduced.
+
+A peer with protocol 1 closes the connection on any unknown frame or enum value. A peer with protocol 2 or newer
+skips unknown frames, and replaces unknown enum values through the enum's `_missing_` method.
 """
 
 _Word = TypeVar("_Word", messages.Level, messages.Outcome)
@@ -105,8 +107,8 @@ def stated(state: messages.AckState, protocol: int) -> messages.AckState:
 
 
 def restates(protocol: int) -> bool:
-    """Return whether an ack can contain values that this protocol version lacks, so that `stated` must translate
-    the ack.
+    """Return whether acks must be translated (with `stated`) for a peer that uses this protocol version, because
+    they can contain values that the version lacks.
     """
     return protocol < messages.PROTOCOL and _NEWER[protocol].words
 
@@ -126,9 +128,9 @@ def addressed(
         yield links, frame
         return
     for protocol in sorted({older[link] for link in behind}):
-        ack = spoken(frame, protocol)
-        if ack is not None:
-            yield tuple(link for link in behind if older[link] == protocol), ack
+        translated = spoken(frame, protocol)
+        if translated is not None:
+            yield tuple(link for link in behind if older[link] == protocol), translated
     others = tuple(link for link in links if link not in older)
     if others:
         yield others, frame
@@ -172,8 +174,8 @@ def _ack(state: messages.AckState, protocol: int) -> messages.AckState:
 
 
 def _translate_enum(word: _Word, otherwise: _Word, protocol: int) -> _Word:
-    """Translate an enum value for an older protocol. Return `word` if that protocol knows the value. If it does
-    not, return `otherwise`, which must be the enum's fallback for unknown values.
+    """Translate the enum value `word` for a peer with an older protocol. If that protocol lacks the value, return
+    `otherwise`, which must be the value that the enum substitutes for unknown values.
     """
     return word if since(type(word).__name__, word.name.lower()) <= protocol else otherwise
 

@@ -22,7 +22,7 @@ HEADER_BYTES = 4
 UNREADABLE: Final = (
     "this server's status report cannot be read; the server may run a newer version of Tiercast"
 )
-"""The warning for a row whose ack cannot be decoded."""
+"""The warning that is shown for a server whose ack, in a site relay's report, cannot be decoded."""
 _COPIED_BYTES = 1024  # copying fewer bytes is cheaper than a view of them
 _LENGTH = struct.Struct(">I")
 _ROLLUP_PARTS = 4  # tag, seq, full, rows
@@ -42,12 +42,15 @@ _SPLIT_TAG: Final = _ENCODER.encode((messages.SplitAck.__struct_config__.tag, No
 _SPLIT = msgspec.msgpack.Decoder(messages.SplitAck)
 ACK_START_BYTES = HEADER_BYTES + len(_ACK_TAG)
 SMALL_BYTES = 1024
-"""The maximum size of a healthy server's ack."""
+"""The size limit for frames that are recognised without decoding. The ack of a healthy server is within this limit.
+"""
 
 
 def _starts(payload: bytes) -> tuple[bytes, ...]:
-    """Return a lookup table for recognising one type of small frame without decoding it. For each total frame size,
-    the table has the length prefix followed by `payload`, the bytes with which that type of frame starts.
+    """Build a lookup table for recognising one type of small frame without decoding it.
+
+    `payload` is the bytes with which every payload of that type starts. Entry `n` of the table is the start of such
+    a frame of `n` bytes: the length prefix, followed by `payload`.
     """
     return tuple(
         max(0, size - HEADER_BYTES).to_bytes(HEADER_BYTES, "big") + payload for size in range(SMALL_BYTES)
@@ -57,8 +60,8 @@ def _starts(payload: bytes) -> tuple[bytes, ...]:
 ACK_STARTS: Final = _starts(_ACK_TAG)
 SPLIT_STARTS: Final = _starts(_SPLIT_TAG)
 BEAT_STARTS: Final = _starts(_ENCODER.encode((messages.Heartbeat.__struct_config__.tag, b"", None, 0))[:4])
-"""The first bytes of a child's plain heartbeat, which carries no signed coordinator heartbeat, indexed by frame
-size.
+"""For each frame size, the first bytes of a child's plain heartbeat. A plain heartbeat carries no signed
+coordinator heartbeat.
 """
 decode_ack: Callable[[bytes], messages.AckState] = _ACK.decode
 """Decode an ack from the bytes after `ACK_START_BYTES`. Raises `msgspec.DecodeError`, `ValueError` or
@@ -142,9 +145,10 @@ def decode(payload: bytes | memoryview) -> messages.AnyFrame:
 
 
 def _decode_partially(payload: bytes, error: errors.ProtocolError) -> messages.AnyFrame:
-    """Recover the readable parts of a site relay's report that failed to decode, as can happen if it comes from a
-    newer version of Tiercast. Raises `UnknownFrameError` for an unknown frame type, and the original decoding error
-    for any other frame.
+    """Handle a frame that failed to decode, as can happen if a newer version of Tiercast sent it.
+
+    If the frame is a site relay's report, return its readable parts. If the frame's type is unknown, raise
+    `UnknownFrameError`. Otherwise raise the original decoding error, `error`.
     """
     parts = _PARTS.decode(payload)
     tag = msgspec.msgpack.decode(parts[0], type=int) if parts else 0
@@ -185,8 +189,8 @@ def _row(raw: msgspec.Raw) -> messages.Row | None:
         pass
     try:
         server, linked = _PARTS.decode(raw)[:_ROW_PARTS]
-        about = names.ServerId(msgspec.msgpack.decode(server, type=str))
-        known = messages.Row(about, msgspec.msgpack.decode(linked, type=bool), None)
+        server_id = names.ServerId(msgspec.msgpack.decode(server, type=str))
+        bare_row = messages.Row(server_id, msgspec.msgpack.decode(linked, type=bool), None)
     except (msgspec.DecodeError, ValueError, RecursionError):
         return None
-    return msgspec.structs.replace(known, remark=UNREADABLE) if known.linked else known
+    return msgspec.structs.replace(bare_row, remark=UNREADABLE) if bare_row.linked else bare_row

@@ -87,7 +87,8 @@ def decode(data: bytes, base: bytes | None, size_bytes: int) -> bytes:
         ) from None
     if len(body) != size_bytes:
         raise errors.ProtocolError(
-            f"the document has {len(body)} bytes, but its signed revision record specifies {size_bytes}"
+            f"the size of the received document does not match its signed revision record: {len(body)} bytes "
+            f"(expected {size_bytes})"
         )
     return body
 
@@ -103,8 +104,8 @@ class BodyCache:
         empty if a delta is not worthwhile.
         """
         self._trails: dict[str, prefix_digest.Trail] = {}
-        """The hash states of large received documents, which are kept because the next document is usually
-        similar.
+        """The intermediate sha256 states of large received documents. They speed up hashing the next document,
+        which is usually similar (see `prefix_digest`).
         """
 
     def __contains__(self, digest: object) -> bool:
@@ -159,14 +160,14 @@ class BodyCache:
         """
         if digest not in self._bodies:
             return None
-        used, body = self._choose_base(digest, base), self._bodies[digest]
-        encoding = self._encoding(digest, used)
-        if local and not used and len(encoding) * _LOCAL_WORTH_IT > len(body):
+        chosen_base, body = self._choose_base(digest, base), self._bodies[digest]
+        encoding = self._encoding(digest, chosen_base)
+        if local and not chosen_base and len(encoding) * _LOCAL_WORTH_IT > len(body):
             encoding = body
         if not 0 <= offset < len(encoding):
             return None
         data = encoding[offset : offset + limits.CHUNK_BYTES]
-        return messages.Chunk(digest, used, offset, len(encoding), len(body), data)
+        return messages.Chunk(digest, chosen_base, offset, len(encoding), len(body), data)
 
     def _choose_base(self, digest: names.Digest, base: str) -> str:
         """Choose the delta base for sending a document. Return `base` if a delta against that document is possible
@@ -211,10 +212,10 @@ class BodyCache:
 
     def learn(self, came: "Assembly", own: names.Digest) -> None:
         """Cache a document in the compressed form in which it arrived, so that a relay need not compress it again
-        for its children. `came` is the finished download.
+        for its children. `came` is the finished download, and `own` is the digest of the relay's previous document.
 
-        `own` is the digest of the previous document. If the parent sent the full document instead of a delta
-        against `own`, such a delta is assumed not to be worthwhile for the children either.
+        If the parent sent the full document rather than a delta against `own`, the relay assumes that a delta is
+        not worthwhile, and sends its children the full document too.
         """
         self._keep_encoding((came.digest, came.base), came.encoding)
         if came.base in ("", own):
@@ -235,7 +236,9 @@ class Assembly:
         self._size = size_bytes
         self.base = ""
         self.encoding = b""
-        """The complete encoding."""
+        """The bytes of the document as they arrived, before decompression. They are set once the last chunk has
+        arrived.
+        """
         self.trail: prefix_digest.Trail = ()
         """The intermediate hash states of the complete document. They are kept only for large documents."""
         self._pieces: list[bytes] = []
@@ -250,9 +253,8 @@ class Assembly:
 
     @property
     def came(self) -> tuple[names.Digest, str, bytes]:
-        """Return the document's digest, the digest of its delta base, and the zstd frame in which the document
-        arrived. The base is empty if the document was not a delta, and the frame is empty if the document was not
-        compressed.
+        """Describe how the document arrived, as (digest, digest of the delta's base document, zstd frame). The base
+        digest is empty if the document was not a delta, and the frame is empty if the document was not compressed.
         """
         return (self.digest, self.base, self.encoding if self.base else self.frame)
 
