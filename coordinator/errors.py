@@ -52,7 +52,7 @@ class NotFoundError(TiercastError):
 
 
 class NotAllowedError(TiercastError):
-    """The caller is authenticated and lacks the permission."""
+    """The caller is authenticated, but does not have permission for the operation."""
 
     code = "not_allowed"
 

@@ -36,9 +36,9 @@ def read(model: Any, plain: Mapping[str, Any]) -> Any:  # noqa: ANN401 a class o
     """Convert plain data to an instance of the model. Raises `ParamsError` if the data does not match the model.
     Unknown keys are errors unless the model allows them.
     """
-    unknown = {} if "extra" in model.model_config else {"extra": "forbid"}
+    options = {} if "extra" in model.model_config else {"extra": "forbid"}
     try:
-        return model.model_validate_json(msgspec.json.encode(plain), **unknown)
+        return model.model_validate_json(msgspec.json.encode(plain), **options)
     except Exception as error:  # noqa: BLE001 a validator may raise anything
         faults = tuple(_faults(error, plain))
     raise ParamsError(faults)  # outside of the handler: pydantic's exception contains the values
@@ -48,13 +48,13 @@ def schema(model: Any, prefix: str) -> tuple[dict[str, Any], dict[str, Any]]:  #
     """Return the model's JSON Schema, and the definitions that the schema refers to. The name of each definition
     starts with `prefix`.
     """
-    whole = model.model_json_schema(ref_template=f"#/$defs/{prefix}.{{model}}")
-    below = {f"{prefix}.{name}": entry for name, entry in whole.pop("$defs", {}).items()}
+    model_schema = model.model_json_schema(ref_template=f"#/$defs/{prefix}.{{model}}")
+    definitions = {f"{prefix}.{name}": entry for name, entry in model_schema.pop("$defs", {}).items()}
     if "extra" not in model.model_config:
-        for item in (whole, *below.values()):
+        for item in (model_schema, *definitions.values()):
             if "properties" in item:
                 item.setdefault("additionalProperties", False)
-    return whole, below
+    return model_schema, definitions
 
 
 def _faults(exception: Exception, plain: Mapping[str, Any]) -> Iterator[Fault]:

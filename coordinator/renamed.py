@@ -1,8 +1,9 @@
 """Keeps moved modules importable under their old names, with a `DeprecationWarning` that gives the new name.
 
 `MODULES` maps each old name to the current name. If a module moves again, update its line; never remove a line.
-Both names refer to the same module object, so classes and state are shared. The modules in `NAMES` are the
-exception, and contain only types.
+
+The old and the new name refer to the same module object, so classes and state are shared. The exception is the old
+modules listed in `NAMES`, which are separate objects that contain only types.
 """
 
 import importlib
@@ -380,10 +381,9 @@ NAMES = {
         "View": f"{_PREPARE}PreparedView",
     },
 }
-"""The former modules that defined API response types, which the commands of other packages still decode.
-
-Each entry maps a type's former name to its current location. A former module is a separate module object, because
-the current module may use the same name for something else.
+"""The old modules that defined API response types, which the commands of other packages still import. Each entry
+maps a type's old name to its current location. Each old module is a separate module object, because its successor
+may use the same name for something else.
 """
 
 ATTRIBUTES: dict[str, str] = {
@@ -422,7 +422,9 @@ ATTRIBUTES: dict[str, str] = {
 """Maps the former `module:name` of each renamed or moved class or function to its current `module:name`."""
 
 PACKAGES = {name.rpartition(".")[0] for name in MODULES}
-"""The packages that used to contain the moved modules. If a package's folder is gone, it is created on import."""
+"""The packages that used to contain the moved modules. If such a package no longer exists on disk, importing it
+creates a module object in memory.
+"""
 
 
 class Finder(importlib.abc.MetaPathFinder, importlib.abc.Loader):

@@ -78,7 +78,7 @@ class UploadPart(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     """
 
     pack: str
-    """The pack's id, which is its last 32 bytes in hexadecimal."""
+    """The id of the packed artifact: the last 32 bytes of the pack file, in hexadecimal."""
     size: int
     offset: int = 0
     data: bytes = b""

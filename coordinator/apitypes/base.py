@@ -117,59 +117,68 @@ class Planned(msgspec.Struct, frozen=True):
     left_out: int = 0
     """The number of lines and items that `text` omits. Set `full` in the request to get them."""
     steps: tuple[change_steps.Step, ...] = ()
-    """If the change is unsafe in a single step, the steps of the migration in which `apply` will make it.
-    `verdict` is then `refused`.
+    """The steps of the migration that `apply` will run, if the change is unsafe in a single step. In that case,
+    `verdict` is `refused`.
     """
     outdated: tuple[str, ...] = ()
-    """The join tokens and contexts whose address stops working after the last step, each with the command to use
-    instead.
+    """The join tokens and CLI contexts whose address stops working after the migration's last step, each with the
+    command to use instead.
     """
 
 
 class Apply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     source: Source
     if_revision: int = 0
-    """Apply only if this is the active revision. 0 means the revision that the plan was based on."""
+    """Apply only if this is the active revision. With 0, the revision on which the plan was based must still be
+    active.
+    """
     if_generation: int = 0
     """The generation that `if_revision` must belong to, or 0 to accept any generation."""
     if_digest: str = ""
-    """The document's expected digest, from a plan. If empty, any document is accepted."""
+    """Apply only if the new document has this digest, which an earlier plan reported. If the field is empty, any
+    document is accepted.
+    """
     if_base_digest: str = ""
-    """The digest that the active document must have. The digest distinguishes two systems with the same revision
-    number.
+    """Apply only if the active document has this digest. The check detects a request that was meant for another
+    system with the same revision number.
     """
     message: str = ""
     dry_run: bool = False
     allow_removals: int = -1
-    """The maximum number of servers and roles that may be removed. With -1, removing most of a large system is
-    rejected.
+    """The maximum number of servers and roles that the change may remove. With the default of -1, a change is
+    rejected only if it removes most of a large system.
     """
     steps: int = 0
     """How to handle a change that needs a migration. With 0 the change is rejected, with -1 all steps run, and
     with a positive number the migration pauses after that many steps.
     """
     strand: tuple[str, ...] = ()
-    """Offline servers that no step of a migration waits for. They may need a new address to reconnect."""
+    """The offline servers that a migration should not wait for. These servers may need a new address to reconnect."""
     stages: tuple[str, ...] = ()
-    """Roll out in these stages: `1`, `10%`, `site:NAME`, `server:NAME`, `label:KEY=VALUE` or `rest`. Without `rest`, the
-    rollout pauses before the remaining servers.
+    """The stages of a staged rollout. Each stage is a number of servers such as `1`, a percentage such as `10%`,
+    `site:NAME`, `server:NAME`, `label:KEY=VALUE` or `rest`. Without `rest`, the rollout pauses after the last
+    stage, before it reaches the remaining servers.
     """
     stage_s: float = 30.0
     """How long the servers of a stage must stay healthy before the next stage starts."""
     keep: int = 1
     """How many replicas of each template stay up during a staged rollout."""
     stages_default: bool = False
-    """Whether `stages` is only a default. If so, stages that add no server are dropped, and a change that cannot
-    be staged is applied without stages.
+    """Whether `stages` is a default rather than the user's explicit choice. If so, stages that add no server are
+    dropped, and a change that cannot be staged is applied without stages.
     """
     at_once: bool = False
-    """Ignore the stages and the maintenance window of the document."""
+    """Roll out to all servers immediately, ignoring the stages and the maintenance window that the document
+    specifies.
+    """
     confirm_s: float = 0.0
     """If this is not 0, every server reverts the change automatically unless the change is confirmed within this
     many seconds.
     """
     by: apitypes_stages.By = ""
-    """With `site`, stages consist of whole sites. The default comes from the document."""
+    """Whether the stages consist of single servers (`server`) or whole sites (`site`). The default comes from the
+    document.
+    """
     keep_per: apitypes_stages.KeepPer = ""
     """Whether `keep` counts replicas in the whole system or at each site."""
     window: str = ""
@@ -195,7 +204,7 @@ class Rollback(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     steps: int = 0
     """How to handle a rollback that needs a migration; see `Apply.steps`."""
     strand: tuple[str, ...] = ()
-    """Offline servers that no step of a migration waits for; see `Apply.strand`."""
+    """The offline servers that a migration should not wait for; see `Apply.strand`."""
     replace: bool = False
     """End the rollout in progress, and start this rollback in its place."""
 
@@ -229,7 +238,9 @@ class Applied(msgspec.Struct, frozen=True):
 class WaitRollout(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     rollout: str
     index: int = 0
-    """Wait until the response's index is greater than this value, but at most `wait_s` seconds."""
+    """For long polling, the `index` of the previous response. The request waits up to `wait_s` seconds for a
+    greater index.
+    """
     wait_s: float = 0.0
     by_site: bool = False
     """Include the counts of every site."""
@@ -276,20 +287,23 @@ class RolloutView(msgspec.Struct, frozen=True):
     absent: tuple[Blocking, ...]
     index: int
     by_site: tuple[SiteProgress, ...] = ()
-    """The progress of each site, if it was requested for the active revision's rollout."""
+    """The progress of each site. The field is set only on request, and only for the rollout of the active revision.
+    """
     outcome: str = ""
-    """For a superseded rollout, its result or its state when it was superseded, as in `RevisionView.outcome`."""
+    """If a newer revision has superseded this rollout, the rollout's result or its state at that moment. The values
+    are those of `RevisionView.outcome`.
+    """
     reached_after_ms: float | None = None
-    """The time until all reachable servers ran the revision, for a rollout during which other servers were
-    offline. The value is null if the time is unknown.
+    """If some servers were offline during the rollout, the milliseconds until all reachable servers ran the
+    revision. The value is null if the time is unknown.
     """
     waiting_for_window: int = 0
     """How many reachable servers have stored the revision and wait for their maintenance window to open."""
 
 
 class NextRevision(msgspec.Struct, frozen=True):
-    """The state of the servers that already run the new revision during a staged rollout. The `rollout` field of
-    the status does not count these servers.
+    """The state of the servers that already run the new revision during a staged rollout. These servers are not
+    counted in `StatusView.rollout`.
     """
 
     version: names.Version
@@ -310,9 +324,11 @@ class Status(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     site: str = ""
     not_converged: bool = False
     details: bool = False
-    """List servers by name, not only counts per site."""
+    """Whether to list individual servers in addition to the counts per site."""
     index: int = 0
-    """Wait until the response's index is greater than this value, but at most `wait_s` seconds."""
+    """For long polling, the `index` of the previous response. The request waits up to `wait_s` seconds for a
+    greater index.
+    """
     wait_s: float = 0.0
 
 
@@ -331,7 +347,7 @@ class ServerView(msgspec.Struct, frozen=True):
     since_s: float | None
     roles: tuple[str, ...] = ()
     id: str = ""
-    """The server's id. It is set only for unassigned (`parked`) and revoked (`expelled`) servers."""
+    """The server's id. The field is set only for unassigned (`parked`) and revoked (`expelled`) servers."""
     program: str = ""
     """The version of the server agent, or an empty string for release 0.1.0, which does not report it."""
     parent: str = ""
@@ -368,8 +384,8 @@ class StatusView(msgspec.Struct, frozen=True):
     """The most recently expelled (revoked) servers."""
     expelled_count: int = 0
     remarked: tuple[ServerView, ...] = ()
-    """The converged servers that have a problem with their identity or clock, sorted by name. Only the first ones
-    are listed.
+    """The servers that have converged but have a problem with their identity or clock, sorted by name. The list may
+    be truncated.
     """
     remarked_count: int = 0
     programs: Mapping[str, int] = {}
@@ -383,11 +399,11 @@ class StatusView(msgspec.Struct, frozen=True):
     migration: str = ""
     """The id of the migration in progress."""
     staged: int = 0
-    """The revision of the staged rollout in progress, or 0."""
+    """The revision that is being rolled out in stages, or 0 if there is none."""
     next_revision: NextRevision | None = None
     """The progress of the revision that is being rolled out in stages."""
     compatibility: str = ""
-    """The release whose behaviour the system keeps. The value is `0.1` while the compatibility mode is on."""
+    """The release that the system emulates in compatibility mode. The value is `0.1` while that mode is on."""
     dependent_groups: Mapping[str, str] = {}
     """The standby groups whose active instance stops if it loses its connection to the coordinator, each with the
     reason.
@@ -419,7 +435,7 @@ class RoleView(msgspec.Struct, frozen=True):
     code: str
     detail: str
     program: ProgramView | None = None
-    """The restart history of the role's program. It is set only if the role runs a program or has run one."""
+    """The restart history of the role's program. The field is set only if the role runs a program or has run one."""
     refused: bool = False
     """Whether the server has rejected the role's parameters. If so, `health` is `failed`."""
 
@@ -445,7 +461,7 @@ class Described(msgspec.Struct, frozen=True):
     nodes: tuple[NodeView, ...]
     reason: str
     last_roles: tuple[RoleView, ...] = ()
-    """If the server cannot be reached, the roles of the revision that it last reported, with their last known state."""
+    """If the server is unreachable, its roles and their states as the server last reported them."""
 
 
 class History(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -454,7 +470,9 @@ class History(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     server: str = ""
     """If set, list only the revisions that changed something on this server."""
     index: int = 0
-    """Wait until the response's index is greater than this value, but at most `wait_s` seconds."""
+    """For long polling, the `index` of the previous response. The request waits up to `wait_s` seconds for a
+    greater index.
+    """
     wait_s: float = 0.0
 
 
@@ -468,13 +486,14 @@ class RevisionView(msgspec.Struct, frozen=True):
     issued: float
     """When the revision was created, as Unix time."""
     outcome: str = ""
-    """The result of the revision's rollout, or its state when it was superseded. For a revision that is not
-    active on all servers, this is the state of its staged rollout. Empty if unknown.
+    """The result of the revision's rollout, or empty if the result is unknown. If a newer revision superseded the
+    rollout, this is the rollout's state at that moment. For a revision that is not active on all servers, this is
+    the state of its staged rollout.
     """
     parent: int = 0
-    """The revision that this one replaced, or 0 if that is no longer stored."""
+    """The revision that this revision replaced, or 0 if the replaced revision is no longer stored."""
     changed: str = ""
-    """What the revision changed on the requested server."""
+    """A summary of what the revision changed on the server that the request named."""
 
 
 class HistoryView(msgspec.Struct, frozen=True):
@@ -545,7 +564,7 @@ class Who(msgspec.Struct, frozen=True):
     domain: str = ""
     master_domain: str = ""
     scopes: tuple[str, ...] = ()
-    """The token's scopes. A token without scopes has all rights of its role."""
+    """The token's scopes. A token without scopes has all rights of its access role."""
     expires: float = 0.0
     """When the token expires, as Unix time, or 0 if it never expires."""
     first: bool = False

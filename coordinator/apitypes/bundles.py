@@ -35,8 +35,8 @@ class Acknowledged(msgspec.Struct, frozen=True):
     server: str
     revision: int
     state: str
-    """The server's result: `ready`, `failed`, `refused`, or the acknowledgement level that the server had
-    reached.
+    """The server's result: `ready`, `failed` or `refused`. If the server had not finished, the value is its last
+    acknowledgement level.
     """
     detail: str = ""
     outdated: bool = False

@@ -12,6 +12,6 @@ class SetCompatibility(msgspec.Struct, frozen=True, forbid_unknown_fields=True, 
 class CompatibilitySet(msgspec.Struct, frozen=True):
     enabled: bool
     changed: bool
-    """False if the system was already in the requested mode."""
+    """Whether the mode has changed. The value is false if the system was already in the requested mode."""
     roles: tuple[str, ...] = ()
     """The roles whose behaviour depends on the mode. Their worker processes restart when the mode changes."""

@@ -29,8 +29,9 @@ FIRST_FIELDS: Mapping[type[msgspec.Struct], int] = {
     commands.Delete: 2,
     commands.Range: 3,
 }
-"""For each type, the number of leading fields that are always included; zero for types that are not listed. These
-numbers must never change, and new fields must be added at the end.
+"""For each type, the number of leading fields that are always part of the digest, even if they have their default
+value. The number is zero for types that are not listed. These numbers must never change, and new fields must be
+added at the end.
 """
 
 

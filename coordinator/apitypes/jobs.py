@@ -31,7 +31,7 @@ class JobRow(msgspec.Struct, frozen=True):
     site: str
     schedule: str = ""
     online: bool = False
-    """Whether the server is connected. If it is not, there may be newer runs."""
+    """Whether the job's server is connected. An offline server may have runs that it has not reported yet."""
     reported: bool = False
     """Whether the server has ever reported the job."""
     last_run: job_messages.Run | None = None
@@ -40,7 +40,7 @@ class JobRow(msgspec.Struct, frozen=True):
     skipped: float = 0.0
     """When a scheduled run was last skipped, because the machine was off or the previous run had not finished."""
     queued_until: float = 0.0
-    """The time until which a requested run stays queued for the offline server."""
+    """If a requested run is waiting for an offline server, the time until which that run stays queued."""
 
 
 class JobsView(msgspec.Struct, frozen=True):

@@ -66,8 +66,9 @@ class Item(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Ranged(msgspec.Struct, frozen=True, kw_only=True):
-    """The keys that a range request found at `revision`, in sorted order. If `more` is set, repeat the request
-    with `after` and the same revision to get the next page.
+    """The keys that a range request found at the store revision `revision`, in sorted order. If `more` is set,
+    there is another page. To get that page, repeat the request at the same revision, with `after` set to the last
+    key.
     """
 
     revision: int
@@ -243,7 +244,7 @@ class LocalKeys(msgspec.Struct, frozen=True, kw_only=True):
     generation: int
     revision: int
     age_s: float
-    """The time since the coordinator last confirmed that the copy was current."""
+    """The seconds since the coordinator last confirmed that the server's copy of the keys was current."""
     items: tuple[Item, ...] = ()
 
 

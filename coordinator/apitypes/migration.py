@@ -10,7 +10,9 @@ from coordinator.apitypes import base as apitypes_base
 
 class Look(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     index: int = 0
-    """Wait until the response's index is greater than this value, but at most `wait_s` seconds."""
+    """For long polling, the `index` of the previous response. The request waits up to `wait_s` seconds for a
+    greater index.
+    """
     wait_s: float = 0.0
 
 
@@ -33,9 +35,9 @@ class MigrationView(msgspec.Struct, frozen=True):
     begun: float
     """When the migration started, as Unix time."""
     base: names.Version
-    """The version before the first step, which `cancel` restores."""
+    """The configuration version from before the migration, which `cancel` restores."""
     version: names.Version
-    """The active version."""
+    """The version of the active configuration."""
     rollout: str
     done: int
     """The number of steps that have been taken."""
@@ -54,7 +56,7 @@ class MigrationView(msgspec.Struct, frozen=True):
     problem: str = ""
     """Why the migration cannot continue."""
     stranded: tuple[str, ...] = ()
-    """Servers that the migration does not wait for and that have not reconnected."""
+    """The offline servers that the migration has skipped and that have not reconnected since."""
     index: int = 0
     outdated: tuple[str, ...] = ()
     """The join tokens and CLI contexts whose address the migration removes, each with the command to use instead."""

@@ -8,8 +8,8 @@ import msgspec
 from coordinator import limits, names
 
 ROSTER = "dc.roster"
-"""The operation with which a domain centre requests the `Roster`. It is sent over the role's own connection and
-needs no token.
+"""The API operation with which a domain centre requests the list of accounts (`Roster`). The request is sent over
+the role's own connection and needs no token.
 """
 
 
@@ -85,7 +85,7 @@ class SiteLimit(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class SiteLimitView(SiteLimit, frozen=True, forbid_unknown_fields=False):
-    """The sites to which an account is limited, in a response."""
+    """The sites to which an account is limited, as an API response reports them."""
 
 
 class PersonView(msgspec.Struct, frozen=True):
@@ -154,7 +154,7 @@ class CreateToken(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     domain: str = ""
     ttl_s: float = limits.TOKEN_TTL_S
     role: str = ""
-    """The highest role that the token may have. Defaults to the account's role."""
+    """The highest access role that the token may have. The default is the account's access role."""
     scopes: tuple[str, ...] = ()
     note: str = ""
     request_pem: str = ""
@@ -234,7 +234,7 @@ class DomainView(msgspec.Struct, frozen=True):
     administrators: int
     entities: tuple[EntityView, ...]
     configured: bool = True
-    """False if the domain was removed from the document. Its accounts can then no longer log in."""
+    """Whether the domain is still in the document. The accounts of a removed domain cannot log in."""
 
 
 class DomainsView(msgspec.Struct, frozen=True):
@@ -242,20 +242,20 @@ class DomainsView(msgspec.Struct, frozen=True):
 
 
 class Roster(msgspec.Struct, frozen=True):
-    """The list of domains and their accounts that a domain centre keeps. The list contains no credentials, so it
-    cannot be used to gain access.
+    """The list of domains and their accounts. Each domain centre keeps a copy of this list. The list contains no
+    credentials, so it cannot be used to gain access.
     """
 
     at: float
     version: names.Version
-    """The configuration version that was active when this record was created."""
+    """The configuration version that was active when this list was created."""
     domains: tuple[DomainView, ...]
     people: tuple[PersonView, ...]
 
 
 class Attach(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Attaches an entity (data of a domain) to a role. If the entity is already attached to another role, the new
-    role replaces that role.
+    """Attaches an entity (domain data, such as users or printers) to the role that stores it. An existing
+    attachment to another role is replaced.
     """
 
     name: str
@@ -333,8 +333,8 @@ class Imported(msgspec.Struct, frozen=True):
 
 
 class ListAudit(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Lists entries of the audit log. Either the entries with numbers below `before` are listed newest first, or
-    the entries with numbers above `after` are listed oldest first. The other fields are filters.
+    """Lists entries of the audit log. With `before`, the list has the entries with lower numbers, newest first.
+    With `after`, it has the entries with higher numbers, oldest first. The other fields are filters.
     """
 
     oldest_first: bool = False
@@ -365,7 +365,7 @@ class AuditView(msgspec.Struct, frozen=True):
     digest: str
     """The SHA-256 digest of the request, or empty if the request contained a secret."""
     version: names.Version
-    """The configuration version that was active when this record was created."""
+    """The configuration version that was active when this entry was written."""
 
 
 class AuditPage(msgspec.Struct, frozen=True):

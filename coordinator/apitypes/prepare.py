@@ -29,7 +29,7 @@ class Prepared(msgspec.Struct, frozen=True):
     version: names.Version
     digest: str
     base: names.Version
-    """The active version."""
+    """The version of the active configuration."""
     unchanged: bool
     plan_text: str = ""
     left_out: int = 0
@@ -69,7 +69,8 @@ class Checked(msgspec.Struct, frozen=True):
 
 class Relayed(msgspec.Struct, frozen=True):
     """A site relay that does not have the prepared revision, so the servers of its site cannot download the
-    revision. `state` is `refused`, `silent` or `coming`.
+    revision. `state` is `refused` (the relay has rejected the revision), `silent` (the relay does not respond) or
+    `coming` (the relay is downloading the revision).
     """
 
     role: str

@@ -67,7 +67,7 @@ class RoleDescribed(msgspec.Struct, frozen=True):
     site: str
     node: str
     version: names.Version
-    """The active version."""
+    """The version of the active configuration."""
     state: base.RoleView | None
     """The role's current state, or None if its server does not report one."""
     reason: str
@@ -88,7 +88,9 @@ class RoleDescribed(msgspec.Struct, frozen=True):
     fence: int = 0
     """The fencing token of the active instance."""
     voters: tuple[str, ...] = ()
-    """The servers that vote on the active instance. The coordinator also votes if their number is even."""
+    """The servers that vote on which instance is active. If the number of these servers is even, the coordinator
+    also votes.
+    """
     params: Mapping[str, Any] | msgspec.UnsetType = msgspec.UNSET
     """The role's parameters in the active revision, if they were requested. Values whose names suggest a secret
     are hidden.
@@ -108,10 +110,10 @@ class ReadLog(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     since: float = 0.0
     """Omit lines that are older than this Unix time."""
     previous: bool = False
-    """Return only the output of the run before the last start."""
+    """Return only the output of the program's previous run, from before its last start."""
     after: str = ""
     follow: bool = False
-    """Return only complete lines, and wait for one if there is none."""
+    """Return only complete lines. If there is no new line yet, wait for one."""
     wait_s: float = 0.0
 
 
@@ -162,8 +164,8 @@ class Switchover(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     URL path.
     """
     to: str = ""
-    """The role or the server of the instance that should become active. The default is the first synced standby
-    by `order`.
+    """The instance that should become active, given by its role or its server. The default is the first synced
+    standby by `order`.
     """
     rehearse: bool = False
     force: bool = False
@@ -180,4 +182,4 @@ class Switching(msgspec.Struct, frozen=True):
     to: str
     to_server: str
     warning: str | msgspec.UnsetType = msgspec.UNSET
-    """A warning about the data that may be lost. It is set only if the request had `force`."""
+    """A warning about the data that may be lost. The field is set only if the request had `force`."""

@@ -61,7 +61,7 @@ class Body(enum.Enum):
     VALUES = (limits.KV_TXN_BYTES * 2, True)  # as base64, with keys and numbers
     DOMAIN = (limits.DOMAIN_FILE_BYTES, True)
     DOCUMENT = (limits.HTTP_BODY_BYTES, True)
-    """A request in JSON, or the document itself."""
+    """The body is either a JSON request or the text of a configuration document."""
 
     @property
     def size_bytes(self) -> int:
@@ -82,8 +82,8 @@ class Route(msgspec.Struct, frozen=True):
     request: type[msgspec.Struct]
     answer: type[msgspec.Struct]
     handler: str
-    """`module:function` under `coordinator.mic`. It takes a request context, a `Caller` and the request, and
-    returns the response.
+    """The handler, as `module:function` under `coordinator.mic`. The handler takes a request context, a `Caller`
+    and the request, and returns the response.
     """
     summary: str
     mutates: bool = False
@@ -92,11 +92,13 @@ class Route(msgspec.Struct, frozen=True):
     """
     body: Body = Body.NONE
     body_type: type[msgspec.Struct] | None = None
-    """The type of the body, if the path provides the request's other fields."""
+    """The type of the HTTP body, if some fields of the request come from the URL path instead."""
     query: tuple[str, ...] = _OF_REQUEST
     """The query parameters. For GET, the default is every field of the request that is not in the path."""
     aliases: Mapping[str, str] = {}
-    """The names that fields have in the path or query, if those differ from the field names."""
+    """The names under which request fields appear in the URL path or query, if those names differ from the field
+    names.
+    """
     page: int = 0
     """The maximum number of entries in one response."""
     success: int = 200
@@ -117,8 +119,8 @@ class Route(msgspec.Struct, frozen=True):
     from_servers: bool = False
     """Whether any server may forward the operation, rather than only web roles."""
     secret: bool = False
-    """Whether the request contains a secret. If so, its digest is not stored either, because the digest would
-    allow guessing the secret.
+    """Whether the request contains a secret. If so, not even the request's digest is stored, because an attacker
+    could use the digest to guess the secret.
     """
     frequent: bool = False
     """Whether the operation is so frequent that only permission denials are audited."""
@@ -142,8 +144,8 @@ class Route(msgspec.Struct, frozen=True):
         """Return all error codes that the route can respond with."""
         body = ("too_large", "media_type", "slow") if self.body is not Body.NONE else ()
         document = ("invalid",) if self.body is Body.DOCUMENT else ()
-        change = ("unknown_outcome", "no_space") if self.mutates else ()
-        return tuple(dict.fromkeys((*_EVERYWHERE, *body, *document, *self.codes, *change)))
+        write_errors = ("unknown_outcome", "no_space") if self.mutates else ()
+        return tuple(dict.fromkeys((*_EVERYWHERE, *body, *document, *self.codes, *write_errors)))
 
 
 _EVERYWHERE = ("syntax", "usage", "unauthenticated", "not_allowed", "busy", "no_quorum", "no_coordinator",
@@ -558,7 +560,7 @@ ROUTES = (
 # fmt: on
 
 BY_VERB: Mapping[base.Verb, Route] = {route.verb: route for route in reversed(ROUTES)}
-"""The route of each operation. If an operation has several paths, this is the first."""
+"""The route of each API operation. If an operation has several routes, the first route is used."""
 
 OPEN = {
     "/": "The web UI for browsers, or a short guide for other clients.",

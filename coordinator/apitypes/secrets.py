@@ -7,8 +7,8 @@ from coordinator.apitypes import stages as apitypes_stages
 
 
 class Put(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Sets a new value for a secret. If roles use the secret, the fields after `dry_run` control the rollout, as
-    they do in an apply.
+    """Sets a new value for a secret. If roles use the secret, the new value is rolled out to them, and the request
+    accepts the same rollout options as an apply request.
     """
 
     name: str
@@ -41,7 +41,7 @@ class Stored(msgspec.Struct, frozen=True):
     applied: base.Applied | None = None
     """The revision that rolls out the new version of the secret, or None if no role uses the secret."""
     previous: int = 0
-    """The version that was in use before, or 0."""
+    """The version of the secret that was in use before this request, or 0 if there was none."""
 
 
 class Remove(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -100,7 +100,7 @@ class Use(msgspec.Struct, frozen=True):
     server: str
     role: str
     version: int
-    """The version with which the role runs, as last reported, or 0 if that is not known."""
+    """The version of the secret with which the role runs, as last reported, or 0 if the version is unknown."""
     current: int
     """The secret's version in the active revision, or 0 if the role does not use the secret in that revision."""
     state: str
@@ -122,4 +122,4 @@ class Known(msgspec.Struct, frozen=True):
     version: int
     """The highest version that the server has received."""
     is_current: bool
-    """Whether the server may know the current value, so that the secret should be rotated."""
+    """Whether the server may know the secret's current value, in which case the secret should be rotated."""

@@ -41,7 +41,7 @@ class LineView(msgspec.Struct, frozen=True):
 
     id: str
     state: str
-    """One of `open`, `used`, `expired` and `revoked`."""
+    """The state of the join token: `open` (still usable), `used`, `expired` or `revoked`."""
     server: str
     """The server name that the token is bound to or that it was used for, or empty if there is none yet."""
     server_id: str
@@ -84,7 +84,7 @@ class Expelling(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The body of an expel request, which contains the reason for revoking the server."""
 
     reason: str = ""
-    """The reason, which is recorded in the audit log."""
+    """Why the server is revoked. The reason is recorded in the audit log."""
 
 
 class Seat(msgspec.Struct, frozen=True):
@@ -93,7 +93,7 @@ class Seat(msgspec.Struct, frozen=True):
     server_id: str
     server: str
     state: str
-    """One of `placed`, `parked` and `expelled`."""
+    """The server's state: `placed` on a site, `parked` (unassigned) or `expelled` (revoked)."""
     site: str = ""
     secrets: tuple[apitypes_secrets.Known, ...] = ()
-    """After `expel`, every secret that the server has ever received."""
+    """In the response to `expel`, the secrets that the server has received at any time."""

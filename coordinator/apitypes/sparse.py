@@ -36,7 +36,7 @@ def _fields(request: msgspec.Struct) -> dict[str, Any]:
 
 
 def is_default(field: msgspec.structs.FieldInfo, value: object) -> bool:
-    """Return whether a field can be omitted, because the receiver would then use the same value as its default."""
+    """Return whether a field has its default value, and can therefore be omitted from a request."""
     if field.default_factory is not msgspec.NODEFAULT:
         return bool(field.default_factory() == value)
     return (

@@ -1,4 +1,6 @@
-"""Requests and responses for rollouts of every kind."""
+"""Defines the requests and responses for monitoring and controlling rollouts of every kind, such as staged rollouts
+and migrations.
+"""
 
 from typing import Literal
 
@@ -35,7 +37,9 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
 
 class Look(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     index: int = 0
-    """Wait until the response's index is greater than this value, but at most `wait_s` seconds."""
+    """For long polling, the `index` of the previous response. The request waits up to `wait_s` seconds for a
+    greater index.
+    """
     wait_s: float = 0.0
     any_kind: bool = False
     """Return the current rollout of any kind, including a plain apply, instead of the most recent staged one."""
@@ -43,7 +47,7 @@ class Look(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
 
 class Steering(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     revision: int = 0
-    """Act only if this revision is the one being rolled out. 0 accepts any revision."""
+    """Act only if this revision is being rolled out. With 0, act on any revision."""
     any_kind: bool = False
     """Act on the current rollout of any kind, including a plain apply, instead of the most recent staged one."""
     now: bool = False
@@ -55,11 +59,11 @@ class Steer(Steering, frozen=True, forbid_unknown_fields=True, kw_only=True):
 
 
 class Stage(msgspec.Struct, frozen=True):
-    """One stage of a rollout, with the counts of the servers that the stage adds."""
+    """One stage of a staged rollout. The counts cover only the servers of this stage, not those of earlier stages."""
 
     stage: str
     state: str
-    """The state of the stage: `waiting`, `done`, or the state of the rollout if this is the current stage."""
+    """The state of the stage: `waiting` or `done`. The current stage has the state of the whole rollout instead."""
     servers: int
     running: int
     """The number of the stage's servers that run the new revision or are starting it. A server that is offline
@@ -119,10 +123,10 @@ class StagesView(msgspec.Struct, frozen=True):
     keep: int
     index: int
     rollout: str = ""
-    """The rollout id, for querying the servers' progress. It is empty until the revision is active."""
+    """The rollout id, for querying the servers' progress. The id is empty until the revision is active."""
     outcome: str = ""
-    """The state of the servers on the new revision: `running`, `reached`, `converged` or `failed`. It is empty
-    until the last step of the rollout is complete.
+    """The result of the rollout: `running`, `reached` (all reachable servers run the new revision), `converged`
+    (all servers run it) or `failed`. The field is empty until the last step of the rollout is complete.
     """
     waiting_for: str = ""
     """A code for what the rollout is waiting for: `checks`, `servers`, `healthy_time`, `keep`, `reconnect`,

@@ -17,6 +17,6 @@ class Step(msgspec.Struct, frozen=True):
     action: str = ""
     """The name of the action that the step runs, or an empty string if the step activates a document."""
     difference: str = ""
-    """The difference from the previous step, as text."""
+    """The changes that this step makes to the document of the previous step, as text."""
     final: str = ""
     """Why the step cannot be undone, or an empty string if it can."""

@@ -7,7 +7,7 @@ from coordinator import names
 
 class Trace(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     rollout: str
-    """The rollout's id, its revision, or `active`."""
+    """The rollout to report on: its id, its revision number, or `active`."""
 
 
 class Step(msgspec.Struct, frozen=True):
@@ -35,7 +35,7 @@ class SiteTrace(msgspec.Struct, frozen=True):
     last_ms: float
     slowest: str
     steps: tuple[Step, ...] = ()
-    """The steps of the site's slowest server. Only the slowest sites have them."""
+    """The timed steps of the site's slowest server. Steps are reported only for the slowest sites."""
 
 
 class TraceView(msgspec.Struct, frozen=True):
@@ -49,7 +49,7 @@ class TraceView(msgspec.Struct, frozen=True):
     started: float
     """When the rollout started, as Unix time on the coordinator's clock."""
     total_ms: float
-    """The time from the request to the most recent ack."""
+    """The milliseconds from the change request to the most recent acknowledgement from a server."""
     critical: tuple[Step, ...]
     sites: tuple[SiteTrace, ...]
     """The sites, slowest first."""

@@ -200,17 +200,14 @@ class Events(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
 
 
 class Event(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One change in the state of the system. States that lasted only briefly between two events may not be
-    reported.
-    """
+    """One change in the state of the system. A state that lasts only briefly might not produce an event."""
 
     id: str
     kind: str
-    """The kind of event: `revision`, `rollout`, `server`, or `site` if so many servers changed at once that they
-    are only counted.
-
-    Stored events can also be `stages` (a staged rollout started, stopped, paused, resumed or was aborted, or a
-    revision was confirmed) or `hold` (a maintenance period or a freeze started or was ended early).
+    """The kind of event: `revision`, `rollout`, `server` or `site`. A `site` event counts the changed servers when
+    there are too many to list. Stored events have two more kinds. `stages` means that a staged rollout started,
+    stopped, paused, resumed or was aborted, or that a revision was confirmed. `hold` means that a maintenance
+    period or a freeze started or was ended early.
     """
     wall: float
     """When the event happened, as Unix time."""
@@ -228,9 +225,9 @@ class Event(msgspec.Struct, frozen=True, omit_defaults=True):
     author: str = ""
     message: str = ""
     changed: str = ""
-    """A one-line summary of what a revision changed. Only stored events have it."""
+    """A one-line summary of what a revision changed. Only events from the stored history have this field."""
     trace: str = ""
-    """The id of the trace in which a revision was applied. Only stored events have it."""
+    """The id of the trace in which a revision was applied. Only events from the stored history have this field."""
 
 
 class EventsView(msgspec.Struct, frozen=True):

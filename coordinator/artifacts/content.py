@@ -69,16 +69,16 @@ def _compare(source: sources.Source) -> None:
 
 
 def _matches(source: sources.Source, entry: Entry) -> bool:
-    place = source.locate(entry)
+    file_path = source.locate(entry)
     try:
-        mode = os.lstat(place).st_mode
+        mode = os.lstat(file_path).st_mode
     except OSError:
         return False
     match entry.kind:
         case Kind.FOLDER:
             return stat.S_ISDIR(mode)
         case Kind.LINK:
-            return stat.S_ISLNK(mode) and os.readlink(place) == entry.content  # noqa: PTH115 pathlib would normalise the target
+            return stat.S_ISLNK(mode) and os.readlink(file_path) == entry.content  # noqa: PTH115 pathlib would normalise the target
         case Kind.FILE:
             return mode == stat.S_IFREG | _read_only_mode(entry) and pack.is_intact(source, entry)
 
@@ -186,24 +186,24 @@ def _write_files(
     )
     written: dict[bytes, Entry] = {}
     for entry in (_TOP, *target.entries):
-        place = target.locate(entry)
+        file_path = target.locate(entry)
         if entry.kind is Kind.FOLDER:
-            os.mkdir(place)  # noqa: PTH102 paths are bytes
+            os.mkdir(file_path)  # noqa: PTH102 paths are bytes
         elif entry.kind is Kind.LINK:
-            os.symlink(entry.content, place)  # noqa: PTH211 as above
+            os.symlink(entry.content, file_path)  # noqa: PTH211 as above
         elif entry.size and entry.content in written:
-            _reuse(target, written[entry.content], (entry, place), duplicate)
+            _reuse(target, written[entry.content], (entry, file_path), duplicate)
         elif entry.size and base is not None and entry.content in in_base:
             _check_base(base, in_base[entry.content])
-            _reuse(base, in_base[entry.content], (entry, place), duplicate)
+            _reuse(base, in_base[entry.content], (entry, file_path), duplicate)
         else:
-            _receive(reader, entry, place, base)
+            _receive(reader, entry, file_path, base)
             written[entry.content] = entry
 
 
-def _receive(reader: pack.Reader, entry: Entry, place: bytes, base: sources.Source | None) -> None:
+def _receive(reader: pack.Reader, entry: Entry, file_path: bytes, base: sources.Source | None) -> None:
     try:
-        with open(place, "xb") as output:  # noqa: PTH123 paths are bytes
+        with open(file_path, "xb") as output:  # noqa: PTH123 paths are bytes
             reader.copy(entry, output)
             os.fchmod(output.fileno(), _read_only_mode(entry))
     except pack.DamagedPackError:
@@ -280,10 +280,10 @@ def _repair(installed: sources.Source, fresh: sources.Source) -> None:
     for entry in installed.entries:
         if _matches(installed, entry):
             continue
-        place = pathlib.Path(os.fsdecode(installed.locate(entry)))
-        if entry.kind is Kind.FOLDER or place.is_dir():
-            store.remove_tree(place)
+        file_path = pathlib.Path(os.fsdecode(installed.locate(entry)))
+        if entry.kind is Kind.FOLDER or file_path.is_dir():
+            store.remove_tree(file_path)
         if entry.kind is Kind.FOLDER:
-            place.mkdir()
+            file_path.mkdir()
         else:
-            os.replace(fresh.locate(entry), place)  # noqa: PTH105 paths are bytes
+            os.replace(fresh.locate(entry), file_path)  # noqa: PTH105 paths are bytes

@@ -36,8 +36,8 @@ class Want(Message, frozen=True, tag=2):
     digest: Digest
     name: Name
     bases: Annotated[tuple[Digest, ...], msgspec.Meta(max_length=BASES)] = ()
-    """The digests of the versions that the client already has, and against which the server may build a patch.
-    The most useful version comes first.
+    """The digests of the versions that the client already has, most useful first. The server may send a patch
+    against one of these versions.
     """
     suspect: bool = False
     """Whether the last download was damaged, in which case the server should check its cached pack."""
@@ -69,7 +69,7 @@ class Progress(msgspec.Struct, frozen=True, array_like=True):
     problem: Text = ""
     """Why the download is stalled. The download resumes automatically."""
     failure: Text = ""
-    """An error code if the problem needs an operator, as a full disk does."""
+    """An error code if an operator must fix the problem, for example because the disk is full."""
 
     @property
     def text(self) -> str:

@@ -1,12 +1,16 @@
 """Reads and writes packs. A pack is one file that contains an artifact, either in full or as a patch against an
 artifact that the receiver already has (the base).
 
-A pack consists of `MAGIC`, a `Header`, `Block` records, and the SHA-256 digest of all that, which is the pack's
-id. The header has the manifest as a zstd patch against the base's manifest. The blocks have the content that the
-base lacks, in the order of the manifest, as zstd patches against the base's most similar files.
+A pack has these parts:
 
-Invariant: `Reader` checks the manifest against the expected digest before returning the manifest, and checks
-every file against the manifest. A pack can therefore come from an untrusted source.
+- The constant `MAGIC` identifies the format.
+- A `Header` holds the artifact's manifest, as a zstd patch against the manifest of the base.
+- `Block` records hold the file contents that the base lacks, in the order of the manifest. Each block is a zstd
+  patch against the most similar files of the base.
+- The SHA-256 digest of all preceding bytes ends the pack and serves as its id.
+
+Invariant: `Reader` checks the manifest against the expected digest before returning the manifest, and checks every
+file against the manifest. A pack can therefore come from an untrusted source.
 """
 
 import hashlib
@@ -194,8 +198,8 @@ class _SimilarFiles:
                 self._indexes.update(dict.fromkeys(_similarity_keys(entry.path), index))
 
     def ranges(self, entry: Entry, offset: int, length: int) -> list[_Range]:
-        """Return the byte ranges of the previous version that serve as the compression reference for this part of a
-        new file. The list may be empty.
+        """Return the byte ranges in the artifact's previous version against which a part of the new file `entry`
+        should be compressed. The list may be empty.
         """
         if self._base is None:
             return []
@@ -222,8 +226,8 @@ def _similarity_keys(path: bytes) -> Iterator[tuple[int, bytes]]:
 
 def _patch(data: bytes | bytearray, reference: bytes) -> bytes:
     parameter = zstd.CompressionParameter
-    reach = min(_WINDOW_LOG_MAX, max(_WINDOW_LOG_MIN, (len(data) + len(reference)).bit_length()))
-    options: dict[int, int] = {parameter.compression_level: LEVEL, parameter.window_log: reach}
+    window_log = min(_WINDOW_LOG_MAX, max(_WINDOW_LOG_MIN, (len(data) + len(reference)).bit_length()))
+    options: dict[int, int] = {parameter.compression_level: LEVEL, parameter.window_log: window_log}
     if len(reference) > 2 * SMALL_BYTES:
         options[parameter.enable_long_distance_matching] = 1
     compressor = zstd.ZstdCompressor(options=options, zstd_dict=_prefix(reference))
@@ -255,9 +259,9 @@ def is_intact(source: sources.Source, entry: Entry) -> bool:
     """Return whether a file's content matches its digest in the manifest. Raises `OSError` if the file cannot be
     read because the machine has run out of a resource, such as file descriptors.
     """
-    place = source.locate(entry)
+    file_path = source.locate(entry)
     try:
-        return os.path.isfile(place) and sources.file_digest(place) == entry.content  # noqa: PTH113 paths are bytes
+        return os.path.isfile(file_path) and sources.file_digest(file_path) == entry.content  # noqa: PTH113 paths are bytes
     except OSError as error:
         if errors.lacking(error):
             raise
@@ -305,7 +309,7 @@ class Reader:
         entries = manifest.decode(encoded)
         if manifest.encode(entries) != encoded:
             raise DamagedPackError(
-                "the list of files in the transferred artifact is not in the canonical encoding"
+                "the transferred artifact is invalid: its list of files is not encoded in the canonical form"
             )
         return entries
 
@@ -330,7 +334,7 @@ class Reader:
         block = self._record(Block)
         if sum(length for _, _, length in block.reference) > _REFERENCE_BYTES:
             raise DamagedPackError(
-                "a block of the transferred patch refers to more data from the artifact's previous version than the format allows"
+                "the transferred artifact is invalid: a block of its patch refers to too much data from the previous version"
             )
         return _apply(block.patch, _read_reference(self._base, block.reference), block.size)
 

@@ -22,11 +22,15 @@ def family(name: str) -> str:
 
 
 def bases(held: Sequence[store.Held], digest: str, name: str) -> tuple[str, ...]:
-    """Return the digests of the stored artifacts that can be the base of a patch for this artifact. They are the
-    other intact versions of the same application, in the order of `held`.
+    """Return the digests of the stored artifacts against which the artifact `name` could be downloaded as a patch.
+    These are the other intact versions of the same application, in the order of `held`.
     """
-    intact = (one for one in held if not one.is_damaged)
-    others = (one.digest for one in intact if one.digest != digest and family(one.name) == family(name))
+    intact = (artifact for artifact in held if not artifact.is_damaged)
+    others = (
+        artifact.digest
+        for artifact in intact
+        if artifact.digest != digest and family(artifact.name) == family(name)
+    )
     return tuple(others)[: messages.BASES]
 
 
@@ -34,15 +38,15 @@ def unused_at_relay(held: Sequence[store.Held], pinned: Collection[str], now: fl
     """Return the digests of the artifacts that a relay can remove. `pinned` are the artifacts that the roles of
     its site use.
     """
-    families = {family(one.name) for one in held if one.digest in pinned}
+    families = {family(artifact.name) for artifact in held if artifact.digest in pinned}
     ranks: dict[str, int] = {}
     unused = []
-    for one in sorted(held, key=lambda one: -one.used_at):
-        group, idle_s = family(one.name), now - one.used_at
+    for artifact in sorted(held, key=lambda artifact: -artifact.used_at):
+        group, idle_s = family(artifact.name), now - artifact.used_at
         ranks[group] = ranks.get(group, 0) + 1
         is_spare = ranks[group] <= RELAY_VERSIONS and (group in families or idle_s < UNUSED_S)
-        if not (one.digest in pinned or is_spare or idle_s < RECENT_S):
-            unused.append(one.digest)
+        if not (artifact.digest in pinned or is_spare or idle_s < RECENT_S):
+            unused.append(artifact.digest)
     return unused
 
 

@@ -30,7 +30,7 @@ RELAY_FOLDER = "artifacts"
 """The name of a site relay's store in the relay's state directory."""
 PASSABLE = 0o711  # a program may run as another user
 RESERVE_BYTES, RESERVE_SHARE = 64 * 1024 * 1024, 20
-"""The free space that artifacts must leave on a disk: 64 MiB, or one twentieth of a small disk."""
+"""The free space that artifacts must leave on a disk: 64 MiB or one twentieth of the disk, whichever is smaller."""
 
 
 class Held(msgspec.Struct, frozen=True):

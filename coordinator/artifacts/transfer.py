@@ -58,7 +58,7 @@ Input = Connected | Opened | Installed | Failed | messages.Response
 
 class Dial(msgspec.Struct, frozen=True):
     """An instruction to close the current connection, wait `delay_s` seconds, and connect to a download source.
-    `source` is the index of that source, modulo the number of sources.
+    `source` is an index into the list of sources, and wraps around at the end of that list.
     """
 
     source: int

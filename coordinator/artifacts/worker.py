@@ -1,6 +1,6 @@
-"""Runs the functions of `content` in a child process with a low priority.
+"""Imports, exports and verifies artifacts (see `content`) in a child process with a low priority.
 
-Patches and manifests need up to a few hundred MiB and seconds of CPU time. A child process returns that memory when
+These tasks need up to a few hundred MiB of memory and seconds of CPU time. A child process returns that memory when
 it exits, and never delays the heartbeats of its parent.
 """
 

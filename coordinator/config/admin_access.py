@@ -37,8 +37,8 @@ class Way(msgspec.Struct, frozen=True):
 
 
 class Lost(msgspec.Struct, frozen=True):
-    """The reason why a change would lock administrators out, and the steps that avoid this. The list of steps is
-    empty if a migration solves the problem.
+    """The reason why a change would lock administrators out, and the manual steps that avoid the lockout. The list
+    of steps is empty if a migration solves the problem.
     """
 
     message: str

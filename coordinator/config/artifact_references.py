@@ -33,7 +33,7 @@ Params = Mapping[str, Any]
 class Reference(NamedTuple):
     name: str
     digest: str = ""
-    """The artifact's digest. It is empty until the coordinator appends the digest to the reference."""
+    """The artifact's digest. The field is empty until the coordinator appends the digest to the reference."""
 
     def __str__(self) -> str:
         return f"{self.name}{PINNED}{self.digest}" if self.digest else self.name
@@ -71,7 +71,7 @@ def check(declared: Mapping[str, str]) -> None:
     for key, text in declared.items():
         if _KEY.fullmatch(key) is None:
             raise ValueError(
-                f"invalid key {key[:80]!r} in artifacts: begin with a letter, and use letters, digits, '_' and '-'"
+                f"invalid key {key[:80]!r} in `artifacts`: a key must start with a letter and contain only letters, digits, '_' and '-'"
             )
         if parse(text) is None:
             raise ValueError(f"invalid artifact name {text[:80]!r}: {NAME_FORM}")

@@ -1,5 +1,7 @@
-"""Reads the bandwidth limit of a site. `rollout_settings.portable` stores the limit in a label, because older
-servers accept labels.
+"""Reads the bandwidth limit of a site.
+
+The limit is stored in a site label (see `rollout_settings.portable`), because older servers accept any label but
+reject unknown keys.
 """
 
 from coordinator import limits, names

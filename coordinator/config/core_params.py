@@ -16,10 +16,10 @@ DC = names.RoleTypeName("dc")
 WS = names.RoleTypeName("ws")
 
 SHARED_NODE = frozenset({IC, DC, WS})
-"""The core types that share one worker process on each server. The coordinator always has its own."""
+"""The core role types that share one worker process on each server. The coordinator always has its own process."""
 STATEFUL = frozenset({IC, DC})
 MIRRORS = frozenset({IC, DC})
-"""The core types whose state is a copy of the coordinator's, so that another instance can replace them."""
+"""The core role types that only hold a copy of the coordinator's state, so that another instance can replace them."""
 
 Port = Annotated[int, msgspec.Meta(ge=1, le=65535)]
 

@@ -23,7 +23,9 @@ class Through(msgspec.Struct, frozen=True):
 
 
 class Entry(msgspec.Struct, frozen=True):
-    """How the request for a change reached the coordinator, for rule D12."""
+    """Describes how a change request reached the coordinator. Rule D12 uses this information to keep a change from
+    locking out the administrator who makes it.
+    """
 
     through: Through | None = None
     """The web role that forwarded the request, or None if it is not known."""
@@ -50,14 +52,14 @@ class Pair(msgspec.Struct, frozen=True):
     inhabited: Mapping[str, str]
     """A description of the accounts and data in each domain."""
     entry: Entry | None = None
-    """How the request reached the coordinator. None if `old` is not the active document, because requests arrive
-    only through the endpoints of the active document.
+    """How the change request reached the coordinator. The field is None if `old` is not the active document,
+    because requests arrive only through the endpoints of the active document.
     """
     away: frozenset[names.ServerName] = frozenset()
     """The offline servers."""
     stepping: bool = False
-    """Whether `new` is a step of a migration, which keeps the old state working until every server knows the new
-    one.
+    """Whether `new` is a step of a migration. Such a step keeps the old settings working until every server knows
+    the new settings.
     """
 
 
@@ -100,11 +102,11 @@ def stateful(pair: Pair, placed: expansion.PlacedRole) -> bool:
     """Return whether a role leaves data behind when it is removed. Return True if the answer is unknown."""
     if placed.type in core_params.STATEFUL:
         return True
-    known = pair.catalogue.get(placed.type)
-    if known is None:
+    role_type = pair.catalogue.get(placed.type)
+    if role_type is None:
         return placed.params.get("stateful") is True
     try:
-        return known.stateful(known.read(placed.params))
+        return role_type.stateful(role_type.read(placed.params))
     except msgspec.ValidationError:
         return True
 
@@ -120,8 +122,8 @@ def replaced_in_place(pair: Pair, new: expansion.PlacedRole) -> bool:
 
 
 def stood_by(old: expansion.PlacedRole, new: expansion.PlacedRole) -> bool:
-    """Return whether a role moves to the server of its standby. The coordinator activates the standby after the
-    old instance stops.
+    """Return whether a role is moving to the server on which its standby runs. In that case, the coordinator
+    activates the standby after the old instance has stopped.
     """
     return bool(old.lease) and old.params.get("standby_on") == new.server
 

@@ -9,7 +9,7 @@ from coordinator.config import addresses, expansion, model, topology
 
 _SOURCE = re.compile(r"""^[^#\n]*?\bschema["']?\s*:\s*["']?tiercast/2""", re.MULTILINE)
 _EXPANDED = frozenset(("aliases", "templates", "servers", "roles", "structure"))
-"""The sections that are compared after expansion."""
+"""The document sections that are compared only after templates and aliases have been expanded."""
 
 
 def is_source(texts: Iterable[str]) -> bool:
@@ -18,11 +18,11 @@ def is_source(texts: Iterable[str]) -> bool:
 
 
 def kept(old: model.Document, new: model.Document, texts: Iterable[str]) -> model.Document:
-    """Return the document to store for a change from `old` to `new`. Differences that are only a matter of notation
-    are dropped, so that they do not count as a change.
+    """Return the document to store when `new` replaces `old`. Differences in notation are dropped, so that they do
+    not count as a change.
 
     `texts` are the source files of `new`. If they use `tiercast/2` and describe the same system as `old`, the
-    result is `old`. For `tiercast/1`, only differences in the notation of addresses are dropped.
+    result is `old`. If they use `tiercast/1`, only differences in the notation of addresses are dropped.
     """
     new = addresses.kept(old, new)
     return old if new != old and is_source(texts) and same_system(old, new) else new

@@ -53,7 +53,7 @@ class PlacedRole(msgspec.Struct, frozen=True, gc=False):
     second: bool = False
     """Whether this is the role's second instance, which runs on the server given in `standby_on`."""
     contest: str = ""
-    """For a role with a `lease`, the name of its standby set, in which one instance is active; see `standby`."""
+    """The name of the standby set to which the role belongs, if the role has a `lease`; see the module `standby`."""
 
     @property
     def running(self) -> bool:
@@ -83,8 +83,8 @@ class Expanded(msgspec.Struct, frozen=True):
     by_type: Mapping[names.RoleTypeName, tuple[PlacedRole, ...]]
     """The roles of each type that are both placed and enabled."""
     seconds: tuple[PlacedRole, ...] = ()
-    """The instances on the servers that `standby_on` names. They are also in `by_server`, but not in `roles` or
-    `by_type`.
+    """The second instances of the roles with `standby_on`, which run on the servers that `standby_on` names. These
+    instances are also in `by_server`, but not in `roles` or `by_type`.
     """
 
 
@@ -120,7 +120,7 @@ def expand(document: model.Document, *, aliased: bool = True, referring: bool = 
     for role in roles.values():
         if role.running:
             by_type.setdefault(role.type, []).append(role)
-    kinds = {kind: tuple(some) for kind, some in by_type.items()}
+    kinds = {kind: tuple(roles_of_type) for kind, roles_of_type in by_type.items()}
     return Expanded(document, roles, by_server, kinds, seconds)
 
 
@@ -159,9 +159,9 @@ def _second_instances(
         other = placed.params["standby_on"]
         if isinstance(other, str) and other in sites and other != placed.server:
             server = document.servers.get(names.ServerName(other), _NOWHERE)
-            written = document.roles[placed.name]
-            template = document.templates.get(written.like or "", _NO_TEMPLATE)
-            interface = written.interface or template.interface or control_interface(server)
+            definition = document.roles[placed.name]
+            template = document.templates.get(definition.like or "", _NO_TEMPLATE)
+            interface = definition.interface or template.interface or control_interface(server)
             yield msgspec.structs.replace(
                 placed,
                 server=names.ServerName(other),

@@ -52,8 +52,8 @@ class Subject(msgspec.Struct, frozen=True):
 
 
 class SharedPath(tuple[str | int, ...]):  # noqa: SLOT001 a tuple cannot have slots
-    """The path of a value in a role template, together with the name of the role that was being validated when the
-    value was checked.
+    """The path of a value in a role template, which also records the role in whose parameters the value was being
+    validated.
     """
 
     role: str
@@ -103,8 +103,8 @@ class Findings:
         self.add(Finding(rule, "warning", path, message, hint))
 
     def add(self, finding: Finding, subject: Subject | None = None) -> None:
-        """Add a validation error or warning. If the same one has already been added for another role or site, no
-        second entry is created; this role or site is added to the existing entry.
+        """Add a validation error or warning. If an identical one already exists for another role or site, the two
+        are merged into one entry that counts the affected roles and sites.
         """
         path, located = self._locate(finding.path)
         subject = subject or located

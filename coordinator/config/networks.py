@@ -18,8 +18,8 @@ ROUTED = ""
 
 def of_site(document: model.Document, site: names.SiteName | None) -> str:
     """Return the name of a site's network: the site's own name if it is private, and `ROUTED` otherwise."""
-    known = None if site is None else document.sites.get(site)
-    return site if site and known is not None and known.labels.get(LABEL) == PRIVATE else ROUTED
+    definition = None if site is None else document.sites.get(site)
+    return site if site and definition is not None and definition.labels.get(LABEL) == PRIVATE else ROUTED
 
 
 def private_servers(document: model.Document) -> Mapping[names.ServerName, str]:

@@ -15,7 +15,9 @@ _WORD = re.compile(rb"(?<![0-9A-Za-z.:])[0-9A-Fa-f]*+[.:][0-9A-Za-z.:]++")
 
 
 class Left(msgspec.Struct, frozen=True):
-    """A role whose parameters contain its own old address or the old address of another role."""
+    """A role whose parameters contain an outdated address, because the role that listened there has moved. The two
+    roles may be the same.
+    """
 
     role: names.RoleName
     address: str
@@ -24,11 +26,11 @@ class Left(msgspec.Struct, frozen=True):
 
 
 def left(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[Left]:
-    """Yield the roles of the new document whose parameters contain a hard-coded address at which another role, or
-    the role itself, no longer listens.
+    """Yield the roles whose parameters contain a hard-coded address that the change makes outdated, because the
+    role that listened on that address has moved.
 
-    If the address still belongs to a server, it is reported only if the parameters also contain the port of the
-    role that moved away.
+    If a server still has the address, the address alone may be valid. A role is then reported only if its
+    parameters also contain the port of the role that moved.
     """
     private = networks.across(old.document, new.document)
     moved = _moved(old, new, private)

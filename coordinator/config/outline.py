@@ -15,7 +15,9 @@ from coordinator import names
 from coordinator.config import model
 
 _SEEN = ("port", "stateful")
-"""The parameters that change rules read: the port on which a parent listens, and whether a role keeps data."""
+"""The role parameters that affect the change rules. They determine the port on which a server's parent listens, and
+whether a role keeps data.
+"""
 
 
 def outline(document: model.Document) -> names.Digest:

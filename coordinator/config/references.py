@@ -68,7 +68,7 @@ def role_of(reference: str) -> names.RoleName:
 
 
 def is_text(reference: str) -> bool:
-    """Return whether an apparent reference to an unknown role is more likely part of the program's own syntax, such
+    """Return whether text that looks like a reference to an unknown role is probably the program's own syntax, such
     as the Python format field `{port:d}`.
     """
     return _OF_PROGRAMS.fullmatch(role_of(reference)) is not None
@@ -138,7 +138,7 @@ def _words(path: Path, words: object) -> Iterator[tuple[Path, str]]:
 
 
 def _alone(match: re.Match[str]) -> bool:
-    """Return whether the match is not part of `${...}`, `%{...}` or `{{...}}`."""
+    """Return whether a matched `{...}` is a real reference, rather than part of `${...}`, `%{...}` or `{{...}}`."""
     before, after = match.string[: match.start()][-1:], match.string[match.end() :][:1]
     return before not in {"$", "%"} and (before, after) != ("{", "}")
 

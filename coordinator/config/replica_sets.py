@@ -48,8 +48,9 @@ def keys(name: str, site: str, keep_per: str) -> tuple[Key, ...]:
 
 
 def to_keep(key: Key, keep: int, keep_per: str) -> int:
-    """Return how many replicas must stay up in one site or in the whole system. By default, each site keeps one
-    and the system keeps `keep`.
+    """Return how many replicas of a replica set must stay up at the site that `key` names, or in the whole system
+    if `key` names no site. If `keep_per` is empty, the whole system needs `keep` replicas, and each site needs at
+    most one.
     """
     return min(keep, 1) if key[1] and not keep_per else keep
 
@@ -57,12 +58,12 @@ def to_keep(key: Key, keep: int, keep_per: str) -> int:
 def turns(
     expanded: expansion.Expanded, keep: int, keep_per: str, promoted: Collection[names.ServerName] = ()
 ) -> dict[names.ServerName, int]:
-    """Compute the restart order for a maintenance window. Return a turn number for each server, starting at 0.
-    Servers with the same number can restart together without violating `keep`.
+    """Compute the order in which servers restart during a maintenance window. Return a turn number for each server,
+    starting at 0. Servers with the same number can restart together and still leave `keep` replicas running.
 
-    A server with an active instance restarts after the servers of that instance's standbys, unless those servers
-    also run active instances. The instance with the first `order` counts as active, unless another instance is on a
-    server in `promoted`.
+    Standbys restart before their active instance, unless a standby's server also runs an active instance. The
+    instance that comes first by `order` is assumed to be active, unless another instance runs on one of the
+    `promoted` servers.
     """
     standbys = _standbys(expanded, frozenset(promoted)) if keep else {}
     on_server = {

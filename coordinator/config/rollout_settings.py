@@ -68,7 +68,7 @@ def _check_number(stage: str, earlier: Sequence[str]) -> None:
         if other[0].isdigit() and other.endswith("%") == is_share and int(other.removesuffix("%")) >= number:
             raise errors.UsageError(
                 f"the rollout stage {stage} adds no server, because it is not larger than the earlier stage {other}",
-                hint="make each number larger than the one before it, because a stage's number includes the servers of earlier stages",
+                hint="list the stages in increasing order; each number or percentage is a total that includes the earlier stages",
             )
 
 

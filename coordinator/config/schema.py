@@ -27,19 +27,21 @@ def json_schema(catalogue: role.Catalogue) -> dict[str, Any]:
         ref_template="#/$defs/{name}",
     )
     components = dict(components)
-    fitting = {kind: _by_reference(schema, components) for kind, schema in zip(structs, schemas, strict=True)}
+    params_schemas = {
+        kind: _by_reference(schema, components) for kind, schema in zip(structs, schemas, strict=True)
+    }
     for kind in kinds:
         if pydantic_params.is_model(catalogue[kind].params):
-            fitting[kind], below = pydantic_params.schema(catalogue[kind].params, kind)
-            components |= below
-        fitting.setdefault(kind, {"type": "object"})
+            params_schemas[kind], definitions = pydantic_params.schema(catalogue[kind].params, kind)
+            components |= definitions
+        params_schemas.setdefault(kind, {"type": "object"})
     components["Role"] = {
         **components["Role"],
-        "allOf": [_when(kind, fitting[kind], own=True) for kind in kinds],
+        "allOf": [_when(kind, params_schemas[kind], own=True) for kind in kinds],
     }
     components["Template"] = {
         **components["Template"],
-        "allOf": [_when(kind, _partial(fitting[kind]), own=False) for kind in kinds],
+        "allOf": [_when(kind, _partial(params_schemas[kind]), own=False) for kind in kinds],
     }
     components |= _source_components(components)
     is_flat = {"properties": {"schema": {"const": model.SCHEMA}}, "required": ["schema"]}
@@ -104,14 +106,14 @@ def _with_variables(schema: Any, components: Mapping[str, Any], added: dict[str,
     return result
 
 
-def _is_described(known: role.RoleType) -> bool:
+def _is_described(role_type: role.RoleType) -> bool:
     """Return whether msgspec can generate a JSON Schema for the parameters of this role type. msgspec supports
     some types only for decoding.
     """
-    if pydantic_params.is_model(known.params):
+    if pydantic_params.is_model(role_type.params):
         return False
     try:
-        msgspec.json.schema(known.params)
+        msgspec.json.schema(role_type.params)
     except TypeError:
         return False
     return True
@@ -131,8 +133,8 @@ def _partial(schema: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 def _when(kind: str, params: Mapping[str, Any], *, own: bool) -> dict[str, Any]:
-    """Return a JSON Schema `if`/`then` rule that checks the parameters of a role of the type `kind` against the
-    schema `params`. If `own` is set, the rule does not apply to roles that use a template.
+    """Return a JSON Schema `if`/`then` clause: if a role has the type `kind`, its parameters must match the schema
+    `params`. If `own` is set, the clause does not apply to roles that use a template.
     """
     condition: dict[str, Any] = {"properties": {"type": {"const": kind}}, "required": ["type"]}
     if own:

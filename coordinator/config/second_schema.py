@@ -1,7 +1,7 @@
-"""Lists the parts of a flat document that only `tiercast/2` may use.
+"""Lists the sections and parameters that require `schema: tiercast/2`.
 
-The compiler marks its result as `tiercast/1` unless the result contains one of these parts, and rule S01 rejects them
-in a `tiercast/1` document.
+Rule S01 rejects these features in a `tiercast/1` document. The compiler labels its output `tiercast/1` unless the
+output uses one of them.
 """
 
 from collections.abc import Iterator, Mapping

@@ -97,8 +97,8 @@ def newest(expanded: expansion.Expanded) -> dict[str, Reference]:
 def pinned(
     expanded: expansion.Expanded, pins: Mapping[str, str], catalogue: role.Catalogue
 ) -> model.Document:
-    """Return the document with its pins (secret versions and digests) replaced by `pins`, which is keyed by
-    secret name.
+    """Return the document with each reference to a secret pinned to a version. `pins` maps each secret's name to
+    its pin, which is the version and the digest of the value. Existing pins are replaced.
 
     A pin is written next to the name of its secret, so the roles of a template share one pin.
     """

@@ -52,8 +52,8 @@ class Fault(msgspec.Struct, frozen=True):
     missing: str = ""
     """The required key that is missing."""
     meant: Any = msgspec.UNSET
-    """The value that was probably intended, or the intended key if `at_key` is set. It allows the rest of the
-    document to be checked.
+    """The value that was probably intended, or the intended key if `at_key` is set. Validation continues with this
+    replacement, so that the rest of the document can be checked.
     """
 
 
@@ -82,8 +82,8 @@ def faults(value: Any, kind: Any, path: findings.Path = ()) -> Iterator[Fault]: 
 
 
 def _plain(kind: Any) -> Any:  # noqa: ANN401
-    """Return the type without `NewType` wrappers and without annotations that only describe it. Constraints are
-    kept.
+    """Return a type without its `NewType` wrappers and descriptive annotations. Annotations that constrain the
+    value are kept.
     """
     while isinstance(kind, typing.NewType) or _only_described(kind):
         kind = kind.__supertype__ if isinstance(kind, typing.NewType) else typing.get_args(kind)[0]
@@ -109,17 +109,18 @@ def _constraint_faults(value: Any, kind: Any, path: findings.Path) -> Iterator[F
     """Yield the errors of a value whose type has a constraint, such as a length or a pattern. The constraint is
     checked only if the value matches the underlying type.
     """
-    inside = False
+    has_type_fault = False
     for fault in faults(value, typing.get_args(kind)[0], path):
-        inside = True
+        has_type_fault = True
         yield _check_suggestion(fault, kind) if fault.path == path else fault
-    if not inside:
+    if not has_type_fault:
         yield from (_by_example(fault, kind, value) for fault in _leaf(value, kind, path))
 
 
 def _check_suggestion(fault: Fault, kind: Any) -> Fault:  # noqa: ANN401
-    """Check that the correction which an error's hint suggests would itself be valid. If it would not, return the
-    error with examples as its hint instead. For example, quoting `10` makes it a string, but not a valid duration.
+    """Make sure that an error's hint does not suggest an invalid value. For example, a hint to quote `10` would
+    give a string, but not a valid duration. Return the error, with such a hint replaced by examples of valid
+    values.
     """
     try:
         msgspec.convert(fault.meant, kind)

@@ -39,11 +39,11 @@ _INSTEAD = {
     "site": ("like", "place the role on a server in the `structure` section"),
     "servers": ("domains", "list the servers of a site in the `structure` section"),
 }
-"""Hints for keys that users often write but Tiercast does not know. Each entry has a valid key and the hint. The
-hint applies only to a map in which that valid key is allowed.
+"""Hints for keys that users often write but Tiercast does not know. Each value is a pair of a valid key and the
+hint. The valid key identifies the context: the hint is shown only in a section that allows that key.
 """
 _MISSING = {
-    "schema": "write schema: tiercast/2",
+    "schema": "write `schema: tiercast/2`",
     "general": "write general: {master_domain: NAME}, with a name from `domains`",
     "interfaces": "write interfaces: {lan: ADDRESS}",
     "command": "write command: [PROGRAM, ARGUMENT]",
@@ -63,11 +63,11 @@ def same_key(key: str, known: Collection[str]) -> str:
 
 def unknown_key(key: str, known: Collection[str]) -> str:
     """Return the hint for a key that resembles no known key."""
-    beside, hint = _INSTEAD.get(_plain(key), ("", ""))
-    if beside in known:
+    valid_key, hint = _INSTEAD.get(_plain(key), ("", ""))
+    if valid_key in known:
         return hint
-    below = "; put the parameters of the role type under `params`" if "params" in known else ""
-    return f"the valid keys here are {', '.join(sorted(known))}{below}" if known else ""
+    params_hint = "; put the parameters of the role type under `params`" if "params" in known else ""
+    return f"the valid keys here are {', '.join(sorted(known))}{params_hint}" if known else ""
 
 
 def missing_key(name: str, words: Sequence[str]) -> str:

@@ -1,6 +1,7 @@
 """Reads the interval of the heartbeats between the coordinator and the relays of a site.
 
-The compiler stores the `heartbeat` setting of a site in a label, because older servers accept labels.
+The compiler stores a site's `heartbeat` setting in a label, because older servers accept any label but reject
+unknown keys.
 """
 
 from collections.abc import Mapping
@@ -40,8 +41,8 @@ def intervals_s(expanded: expansion.Expanded) -> Mapping[names.SiteName, int]:
 def with_standbys(expanded: expansion.Expanded) -> Mapping[names.SiteName, names.RoleName]:
     """Return the sites that run an instance of a standby set, each with the name of one such role.
 
-    These sites must keep the default heartbeat interval. Their relay has to notice the loss of a coordinator
-    quickly, because a lease may depend on reaching the next coordinator.
+    These sites must keep the default heartbeat interval. If a coordinator fails, the site relay has to switch to
+    another coordinator quickly, or the lease of an active instance may expire.
     """
     roles = (*expanded.by_type.get(references.PROCESS, ()), *expanded.seconds)
     return {placed.site: placed.name for placed in roles if placed.lease and placed.site is not None}

@@ -31,7 +31,7 @@ class Contest(msgspec.Struct, frozen=True):
     """A standby set: several instances of a program, of which one is active."""
 
     name: str
-    """The name of the role, or `group:` followed by the name of the group."""
+    """The name of the standby set: the name of its role, or `group:` followed by the name of its group."""
     instances: tuple[Instance, ...]
     """The instances in order of preference: sorted by `order`, with the instances from `standby_on` last."""
     addresses: Mapping[Instance, str]
@@ -65,9 +65,11 @@ def contest_of(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> Co
 
 
 def remaining(expanded: expansion.Expanded, name: str, holder: names.RoleName) -> Contest | None:
-    """Return the single remaining instance of a former standby set, or None if no instance remains.
+    """Return what is left of the standby set `name` after a change has reduced it to one instance, or None if no
+    instance remains.
 
-    `holder` is the role that was active. That role counts as remaining even if it no longer has a group.
+    `holder` is the role that was active. That role counts as the remaining instance even if it no longer belongs to
+    a group.
     """
     every = [one for one in expanded.by_type.get(references.PROCESS, ()) if "standby" in one.params]
     grouped = [one for one in every if f"{GROUP}{one.group}" == name]

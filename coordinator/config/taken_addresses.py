@@ -19,7 +19,7 @@ def waits(old: model.Document, new: model.Document) -> Waits:
         if name in new.servers
         for address in (
             *server.interfaces.values(),
-            *(one for some in server.former.values() for one in some),
+            *(former_address for addresses in server.former.values() for former_address in addresses),
         )
     }
     return {

@@ -145,27 +145,27 @@ def coordinator_parents(expanded: expansion.Expanded) -> tuple[Parent, ...]:
 
 def ics(expanded: expansion.Expanded, server: names.ServerName) -> tuple[Parent, ...]:
     """Return the relays of this server's site, sorted by `order`."""
-    standing = place(expanded.document, server)
-    site = None if standing is None else standing.site
+    server_place = place(expanded.document, server)
+    site = None if server_place is None else server_place.site
     return tuple(_service(role) for role in instances(expanded, core_params.IC) if role.site == site)
 
 
 def services(expanded: expansion.Expanded, kind: names.RoleTypeName) -> tuple[Parent, ...]:
-    """Return the addresses on which the coordinators (`kind` is `mic`) or the site relays (`kind` is `ic`) accept
-    connections from the tier below.
+    """Return the addresses on which the coordinators (if `kind` is `mic`) or the site relays (if `kind` is `ic`)
+    listen for the components that get their configuration from them.
     """
     return tuple(_service(role) for role in instances(expanded, kind))
 
 
 def _parents(expanded: expansion.Expanded, server: names.ServerName) -> Iterator[Parent]:
     document = expanded.document
-    standing = place(document, server)
-    own_site = servers_of(document, standing.site) if standing else ()
+    server_place = place(document, server)
+    own_site = servers_of(document, server_place.site) if server_place else ()
     yield from (_service(role) for role in _ics(expanded, own_site))
     yield from coordinator_parents(expanded)
     yield from (_shell(document, other) for other in own_site if other != server)
     for site in sorted(document.structure):
-        if (standing is None or site != standing.site) and networks.of_site(
+        if (server_place is None or site != server_place.site) and networks.of_site(
             document, site
         ) == networks.ROUTED:
             yield from (_shell(document, other) for other in servers_of(document, site) if other != server)
@@ -192,8 +192,8 @@ def _shell(document: model.Document, server: names.ServerName) -> Parent:
 
 
 def _control_address(document: model.Document, server: names.ServerName) -> str:
-    known = document.servers.get(server)
-    return expansion.control_address(known) if known else ""
+    definition = document.servers.get(server)
+    return expansion.control_address(definition) if definition else ""
 
 
 def _group(role: expansion.PlacedRole) -> tuple[str, str]:

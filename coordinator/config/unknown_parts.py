@@ -14,7 +14,7 @@ from coordinator.config import expansion, findings, model
 
 _OF_ROLES = ("structure", "roles", "templates", "sites")
 _KINDS = frozenset(("type", "like", "enabled"))
-"""The fields that determine whether a role counts as an enabled role of a given type."""
+"""The fields of a role that determine its type and whether it is enabled."""
 
 
 class Doubt(msgspec.Struct, frozen=True):
@@ -23,9 +23,9 @@ class Doubt(msgspec.Struct, frozen=True):
     lost: tuple[findings.Path, ...]
     """The paths at which part of the text could not be read into the document."""
     sites: frozenset[str]
-    """Sites whose roles are not all known."""
+    """The sites whose list of roles is uncertain because of an error."""
     misnamed: frozenset[str]
-    """The sections, such as `roles`, in which a name that `structure` refers to is not defined."""
+    """The sections, such as `roles`, that lack a name which `structure` refers to."""
     misspelt: Mapping[names.RoleTypeName, Sequence[expansion.PlacedRole]]
     """For each core role type, the roles whose unknown type is probably a misspelling of that core type."""
 
@@ -78,7 +78,7 @@ def _unresolved(
 
 
 def _by_role(expanded: expansion.Expanded) -> Iterator[str]:
-    """Yield the sites that have a role without a type."""
+    """Yield the sites whose set of role types is uncertain, because one of their roles has no type."""
     return (
         placed.site for placed in expanded.by_type.get(names.RoleTypeName(""), ()) if placed.site is not None
     )

@@ -67,8 +67,8 @@ class Sites(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def choices(self) -> tuple[tuple[str, str], ...]:
-        """All alternatives of the site limit, each a pair of site names and label conditions. A site is allowed if
-        it matches at least one pair.
+        """Return the alternatives that make up this site limit. Each alternative is a pair of site names and label
+        conditions, and a site is allowed if it matches at least one pair.
         """
         return (self.names, self.labels), *self.others
 
@@ -91,7 +91,7 @@ class Person(msgspec.Struct, frozen=True):
     """The public id of the token with which the account authenticated."""
     domain: str = ""
     scopes: Scopes = ()
-    """The token's scopes. A token without scopes has all rights of its rank."""
+    """The token's scopes. A token without scopes has all rights of its access role."""
     first: bool = False
     """Whether the caller authenticated with the one-time secret from `server init`, before any account existed."""
     expires: float = 0.0
@@ -105,7 +105,7 @@ class Person(msgspec.Struct, frozen=True):
 
 
 NOBODY = Person("", Rank.VIEWER, "")
-"""The account of the coordinator's own actions and of unauthenticated callers."""
+"""The placeholder account that is used for the coordinator's own actions and for unauthenticated callers."""
 
 
 def called(name: str, domain: str, master: str) -> str:
@@ -125,7 +125,7 @@ class PersonRecord(msgspec.Struct, frozen=True, array_like=True):
     """The password hash from `trust.passwords`, or an empty string if the account has only tokens."""
     note: str = ""
     made: float = 0.0
-    """When the record was created, as Unix time."""
+    """When the account was created, as Unix time."""
     by: str = ""
     request: str = ""
     """The id of the request that created the account, which is used to detect a retry."""
@@ -154,9 +154,9 @@ class TokenRecord(msgspec.Struct, frozen=True, array_like=True):
     digest: str
     name: str
     rank: Rank
-    """The rank that the token currently grants."""
+    """The access role that the token currently grants."""
     made: float
-    """When the record was created, as Unix time."""
+    """When the token was created, as Unix time."""
     domain: str = ""
     kind: Kind = Kind.FIRST
     expires: float = 0.0
@@ -166,7 +166,7 @@ class TokenRecord(msgspec.Struct, frozen=True, array_like=True):
     by: str = ""
     request: str = ""
     cap: Rank = Rank.ADMINISTRATOR
-    """The highest rank that the token can have, even if its account is promoted."""
+    """The highest access role that the token can have, even if its account is promoted."""
     sites: Sites | None = None
     """The sites to which the token's account is limited."""
     groups: tuple[str, ...] = ()
@@ -177,8 +177,8 @@ class TokenRecord(msgspec.Struct, frozen=True, array_like=True):
         return SSO_SESSIONS + self.id.encode() if self.kind is Kind.SSO else token_key(self.id)
 
     def of(self, rank: Rank, sites: Sites | None = None) -> "TokenRecord":
-        """Return a copy of the token's record that reflects a new access role and site limit of its account. The
-        token's role never rises above its `cap`.
+        """Return a copy of the token's record, updated for the account's new access role (`rank`) and site limit
+        (`sites`). The token's access role never rises above its `cap`.
         """
         return msgspec.structs.replace(self, rank=min(self.cap, rank), sites=sites)
 
@@ -306,7 +306,8 @@ async def known(store: port.Store, domain: str = "") -> tuple[PersonRecord, ...]
 async def tokens_of(store: port.Store, domain: str = "", name: str = "") -> tuple[TokenRecord, ...]:
     """Return the tokens of an account, of a domain, or of the whole system. There are at most `limits.TOKENS`.
 
-    The one-time secret from `server init` belongs to no account, even if an account has the same name.
+    The one-time token from `server init` is never listed for an account, even if the account has the same name as
+    that token.
     """
     every = (*await _tokens_under(store, TOKENS), *await sso_sessions(store))
     own = (token for token in every if not name or (token.name == name and token.kind is not Kind.FIRST))

@@ -1,11 +1,15 @@
-"""Limits password attempts per source address, per account and source, and per account across all sources.
+"""Rate-limits password attempts per source address, per account and source address, and per account across all
+addresses.
 
-The limits are token buckets, and the module does no I/O. Each attempt is charged in advance and refunded if it
-succeeds. The coordinator saves the buckets for the next leader (`kept`, `restore`).
+The limits are token buckets, and the module does no I/O.
 
-One source cannot lock an account out for other sources, because the shared bucket refills faster than one source
-can drain it. If an account has recently logged in from a source, attempts from other sources do not count against
-that source at all. Memory use is limited: the least recently used entry is evicted first.
+- Each attempt is counted in advance, and is taken off the count if it succeeds.
+- An attacker at one address cannot lock an account, because the account's bucket refills faster than one address
+  can drain it.
+- If an account has recently logged in from an address, failed attempts from other addresses never block logins from
+  that address.
+- Memory use is limited: the least recently used entry is evicted first.
+- The coordinator saves the buckets for the next leader (`kept`, `restore`).
 """
 
 import collections
@@ -19,8 +23,8 @@ from coordinator.support import rate_limit
 OF_SOURCE = rate_limit.Pace(limits.TRIES_OF_SOURCE, limits.TRY_OF_SOURCE_S)
 OF_ACCOUNT_HERE = rate_limit.Pace(limits.TRIES_AT_ACCOUNT, limits.TRY_AT_ACCOUNT_S)
 OF_ACCOUNT = rate_limit.Pace(limits.TRIES_AT_ACCOUNT_ALL, limits.TRY_AT_ACCOUNT_ALL_S)
-"""The limit for one account across all sources. It is higher than `OF_ACCOUNT_HERE`, so that one or two sources
-cannot exhaust it.
+"""The rate limit for one account across all source addresses. This limit is higher than the limit per address
+(`OF_ACCOUNT_HERE`), so that one or two addresses cannot lock the account.
 """
 
 _Key = tuple[str, ...]
@@ -47,7 +51,9 @@ class Tries:
         self._tries = rate_limit.Buckets(kept)
         self._entered: collections.OrderedDict[_Key, None] = collections.OrderedDict()
         self.marks = 0
-        """A counter that increases with every failed attempt and with every first login from a source."""
+        """A counter that shows the coordinator whether the limits have changed since it last saved them. The
+        counter increases with every failed attempt, and with an account's first login from each source address.
+        """
 
     def take(self, account: str, source: str, now: float) -> float:
         """Count one login attempt against the rate limits, and return 0. If a limit has been reached, do not count
@@ -84,10 +90,10 @@ class Tries:
         sources of successful logins. Each list has at most `KEPT_MOST` entries.
         """
         keys = [key for key in self._tries if isinstance(key, tuple)]
-        left = [(key, self._tries.look(key, _PACES[key[0]], now).spent) for key in keys]
-        left = [item for item in left if item[1] > 0.0]
-        left.sort(key=lambda item: item[1] / _PACES[item[0][0]].burst, reverse=True)
-        return Kept(tuple(left[:KEPT_MOST]), tuple(self._entered)[-KEPT_MOST:])
+        spent = [(key, self._tries.look(key, _PACES[key[0]], now).spent) for key in keys]
+        spent = [item for item in spent if item[1] > 0.0]
+        spent.sort(key=lambda item: item[1] / _PACES[item[0][0]].burst, reverse=True)
+        return Kept(tuple(spent[:KEPT_MOST]), tuple(self._entered)[-KEPT_MOST:])
 
     def restore(self, kept: Kept, now: float, ago_s: float) -> None:
         """Restore the login rate limits that the previous leader saved `ago_s` seconds ago. The buckets that are

@@ -35,7 +35,7 @@ class PasswordWorkers:
         self._random = random
         self._threads = anyio.CapacityLimiter(limits.PASSWORDS_AT_ONCE)
         self.inside = 0
-        """The number of attempts that are running or queued."""
+        """The number of password operations that are running or queued."""
 
     async def hashed(self, password: bytes) -> str:
         """Return the hash of a password. Raises `CrowdedError` if the queue is full."""

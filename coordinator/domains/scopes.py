@@ -1,8 +1,8 @@
 """Parses and evaluates token scopes, such as `cfg`, `cfg:r`, `kv:/app/:rw` and `people:operator`.
 
-A scope names an area of the API, which is the part of an operation's name before the dot, and says whether the
-token may write (`rw`) or only read (`r`). A scope for keys can add a key prefix, and a scope for accounts names
-the highest rank that the token may manage.
+A scope names an area of the API, and says whether the token may write (`rw`) or only read (`r`). An area is the
+part of an operation's name before the dot. A scope for keys can add a key prefix, and a scope for accounts names
+the highest access role (rank) that the token may manage.
 
 Scopes only remove rights. A token without scopes has all rights of its account; a token with scopes has only the
 rights that they list. The same restrictions apply to every token and account that the token creates, and to every
@@ -16,10 +16,12 @@ import msgspec
 from coordinator import errors, limits
 
 KEYED = frozenset({"kv", "secrets"})
-"""Areas whose scopes may name a prefix. A key begins with a slash, and the name of a secret never does."""
+"""The API areas whose scopes can be limited to a prefix of keys or secret names. A key begins with a slash, and the
+name of a secret never does.
+"""
 RANKED = {"people": ("viewer", "operator", "administrator")}
-"""The areas whose scopes name a rank, each with its ranks in ascending order. A scope without a rank is
-read-only.
+"""The API areas whose scopes name the highest access role that the token may manage, each with its access roles in
+ascending order. A scope that names no access role is read-only.
 """
 READ, WRITE = "r", "rw"
 
@@ -31,8 +33,9 @@ class Scope(msgspec.Struct, frozen=True, array_like=True):
 
     area: str
     prefix: str = ""
-    """The key prefix; an empty prefix allows all keys. In a scope for accounts, the field holds the highest rank
-    that the token may manage, and an empty value allows no rank.
+    """The key prefix to which the scope is limited; an empty prefix allows all keys. In a scope for accounts, the
+    field instead holds the highest access role that the token may manage, or is empty if the token may manage no
+    account.
     """
     writes: bool = True
 
@@ -49,11 +52,11 @@ def parse(text: str) -> Scope:
         prefix, access = rest, ""
     if prefix in RANKED.get(area, ()) and access != READ:
         return Scope(area, prefix)
-    known = (
+    is_valid = (
         _AREA.fullmatch(area) is not None and len(prefix.encode(errors="replace")) <= limits.STORE_KEY_BYTES
     )
     if (
-        not known
+        not is_valid
         or (prefix and (area not in KEYED or prefix.startswith("/") != (area == "kv")))
         or not prefix.isprintable()
     ):

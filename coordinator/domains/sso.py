@@ -49,9 +49,11 @@ class Settings(msgspec.Struct, frozen=True):
         return self.issuer, self.client_id, self.username_claim, self.groups_claim
 
     def grant(self, groups: Collection[str]) -> Grant | None:
-        """Return the rights of a member of these groups, or None if none of the groups is mapped.
+        """Return the rights of a user who is a member of these groups, or None if none of the groups is mapped to
+        an access role.
 
-        The highest role applies. The mappings with that role are combined in the order of the groups' names.
+        The user gets the highest access role among the groups. If several groups have that access role, their site
+        limits and scopes are combined in the order of the groups' names.
         """
         grants = [self.groups[group] for group in sorted(groups) if group in self.groups]
         if not grants:
@@ -61,10 +63,10 @@ class Settings(msgspec.Struct, frozen=True):
 
 
 def _combined(first: Grant, second: Grant) -> Grant:
-    """Combine the rights of two groups that have the same access role.
+    """Combine the rights that two groups with the same access role grant to a user.
 
-    A token has one site limit and one list of scopes. If the two grants differ in both, combining them would allow
-    the scopes of one grant at the sites of the other. In that case, only the first grant applies.
+    A token has only one site limit and one list of scopes. If the groups differ in both, a combined token would get
+    the scopes of one group at the sites of the other. In that case, only the rights of the first group apply.
     """
     if _covers(first, second):
         return first

@@ -18,7 +18,7 @@ from coordinator import errors
 MAGIC = b"tiercast bundle 1\n"
 RECEIPT_MAGIC = b"tiercast receipt 1\n"
 RECEIPT = "receipt"
-"""The kind of signed statement that marks it as a receipt."""
+"""The `kind` of the signed statement in a bundle's receipt."""
 SIGNED = "signed"
 SIGNED_BYTES = 128 * 1024 * 1024
 RECEIPT_BYTES = 1024 * 1024
@@ -61,7 +61,7 @@ def parts_of(file: BinaryIO) -> list[Part]:
     """
     if file.read(len(MAGIC)) != MAGIC:
         raise errors.DamagedError(
-            "the file is not a bundle", hint="create a bundle with `tiercast bundle create`"
+            "the file is not a Tiercast bundle", hint="create a bundle with `tiercast bundle create`"
         )
     damaged = errors.DamagedError(
         "the bundle was altered or is incomplete", hint="copy the bundle file again, or create a new bundle"

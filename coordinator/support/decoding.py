@@ -22,8 +22,8 @@ _MARKS = (  # the longer first: UTF-32 begins like UTF-16
 
 
 def words(*known: str) -> msgspec.Meta:
-    """Return the annotation for a string field of a response that has a set of known values. The JSON Schema
-    lists those values, but a client also accepts other values from a newer server.
+    """Return the type annotation for a string field that works like an open enum in an API response. The JSON
+    Schema lists the `known` values, but a client also accepts other values from a newer server.
     """
     return msgspec.Meta(extra_json_schema={"enum": sorted(known)})
 

@@ -1,8 +1,8 @@
-"""Reads the format version of stored data before the rest of the data is decoded.
+"""Reads the format version of stored data before the rest of the data is decoded. Data written by a newer release
+is therefore never reported as damaged and never overwritten.
 
-Stored data is an array or an object. An array starts with its version, except in the first format, which has
-none. An object has the version in a field. Data written by a newer release is never reported as damaged and never
-overwritten.
+If the data is an object, one of its fields holds the version. If the data is an array, the version is the first
+item, except that arrays in the first format have no version.
 """
 
 from types import ModuleType
@@ -13,7 +13,7 @@ import msgspec
 from coordinator import errors
 
 FIRST: Final = 1
-"""The first format version, which is also assumed for data that has none."""
+"""The first format version. Data without a version number is assumed to be in this format."""
 _UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError)
 
 

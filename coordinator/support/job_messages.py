@@ -10,7 +10,9 @@ import msgspec
 STATUS = "jobs"
 """Asks a server agent for the `Report` of its jobs."""
 START = "job-start"
-"""Sends a signed `orders.JobOrder` to a server agent. The request can fail with `NOT_READY` or `QUEUE_FULL`."""
+"""The request that tells a server agent to start a job, with a signed `orders.JobOrder`. The request can fail with
+`NOT_READY` or `QUEUE_FULL`.
+"""
 RESULT = "job-result"
 """Asks a server agent for the `Result` of one run. The request can fail with `NO_RUN`."""
 VERBS = (STATUS, START, RESULT)

@@ -19,7 +19,7 @@ class Pace(NamedTuple):
 
 
 class Bucket:
-    """One token bucket, stored as the amount that has been spent and not yet refilled."""
+    """One token bucket of a rate limit. It records how many tokens have been spent and not yet refilled."""
 
     __slots__ = ("_pace", "_updated", "spent")
 
@@ -64,8 +64,8 @@ class Buckets:
         return bucket
 
     def spend(self, key: Hashable, pace: Pace, cost: float, now: float) -> None:
-        """Take `cost` tokens from the key's bucket, or give tokens back if `cost` is negative. The amount that a
-        bucket has spent is capped at twice its `burst`.
+        """Take `cost` tokens from the key's bucket, or give tokens back if `cost` is negative. A bucket can be
+        overdrawn, but its spent amount never exceeds twice its `burst`.
         """
         self._charge(key, self.look(key, pace, now), pace, cost)
 

@@ -20,11 +20,13 @@ _WITHOUT_INPUT = (
     ArithmeticError, AttributeError, EOFError, ImportError, IndexError, MemoryError, NameError, OSError, RecursionError,
     msgspec.MsgspecError,
 )  # fmt: skip
-"""The exceptions whose messages contain only types, fields, modules and system error texts."""
+"""The exception types whose messages never quote input. These messages contain only system error texts and the
+names of types, fields and modules.
+"""
 _SECRETS = re.compile(r"(tca_[0-9a-f]{12}_)[0-9a-f]{64}|(tc1\.[0-9a-f]{64}\.[0-9a-f]{12}\.)[0-9a-f]{64}")
 _QUOTED = re.compile(r" '(?!\\.')[^'<>]{2,}'")
-"""Matches input that the YAML reader quotes, such as an alias or a tag. A single quoted character, such as an
-escaped tab, is allowed.
+"""Matches the pieces of input that YAML error messages quote, such as an alias or a tag. A single quoted character,
+such as an escaped tab, is not matched.
 """
 
 
@@ -101,8 +103,8 @@ def _headline(error: BaseException) -> str:
 
 
 def _text(error: BaseException) -> str:
-    """Return the exception's message, or an empty string if the message may quote input. Tiercast's own
-    exceptions never quote secrets.
+    """Return the exception's message, or an empty string if the message may quote input and could therefore reveal
+    a secret. Tiercast's own exceptions never quote secrets.
     """
     if type(error).__module__.partition(".")[0] in _OWN:
         return str(error)

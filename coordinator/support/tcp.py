@@ -1,8 +1,11 @@
 """Opens and accepts TCP connections.
 
-`connect` notices within a second when a network outage ends. The kernel retransmits a lost SYN after 1 s, but
-then only after 3 s and 7 s, so a second attempt is started to fill the gaps. `Accepting` exists because asyncio's
-`sock_accept` loses a connection that arrives while the call is being cancelled.
+`connect` notices within a second when a network outage ends. The kernel retransmits a lost SYN after 1 s, but then
+only after 3 s and 7 s, so `connect` starts a second connection attempt to cover the time between those
+retransmissions.
+
+`Accepting` replaces asyncio's `sock_accept`, which loses a connection that arrives while the call is being
+cancelled.
 """
 
 import asyncio  # noqa: TID251 the sockets of hop, api and store are asyncio's
@@ -70,14 +73,14 @@ def waited_s(connected: socket.socket) -> float:
     """Return the seconds since the kernel last received data on a connection, including any time before the
     connection was accepted. Raises `OSError` on failure.
     """
-    known = connected.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_RECV.size)
-    return int(_LAST_DATA_RECV.unpack(known)[0]) / 1000
+    tcp_info = connected.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_RECV.size)
+    return int(_LAST_DATA_RECV.unpack(tcp_info)[0]) / 1000
 
 
 def round_trip_s(connected: socket.socket) -> float:
     """Return the kernel's estimate of a connection's round-trip time. Raises `OSError` on failure."""
-    known = connected.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _ROUND_TRIP.size)
-    return int(_ROUND_TRIP.unpack(known)[0]) / 1e6
+    tcp_info = connected.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _ROUND_TRIP.size)
+    return int(_ROUND_TRIP.unpack(tcp_info)[0]) / 1e6
 
 
 class Accepting:

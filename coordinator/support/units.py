@@ -23,7 +23,9 @@ _BANDWIDTH = re.compile(rf"({_NUMBER}) ?([kKMG])(?:bit(?:/s)?|bps)")
 _BITS_PER_UNIT = {"K": 10**3, "M": 10**6, "G": 10**9}
 
 PROTOCOL: Final = 4
-"""The first protocol version whose servers accept the whole grammar in a document (rule D13)."""
+"""The first protocol version whose servers accept every notation for durations and sizes that this module parses
+(rule D13).
+"""
 _OLD_DURATION_OR_SIZE = re.compile(r"[0-9]{1,9}(\.[0-9]{1,3})?(ms|s|m|h)|[1-9][0-9]{0,8}[KMG]")
 
 

@@ -27,7 +27,7 @@ class Summary(msgspec.Struct, frozen=True, array_like=True):
         """Return the one-line summary of the changes on a server, or an empty string if nothing changed on that
         server.
         """
-        return next((line for line, some in self.servers if server in some), "")
+        return next((line for line, servers in self.servers if server in servers), "")
 
 
 def summary(difference: diff.Difference) -> Summary:
@@ -35,15 +35,22 @@ def summary(difference: diff.Difference) -> Summary:
     lines: dict[str, list[names.ServerName]] = {}
     for server, descriptions in sorted(_by_server(difference).items()):
         lines.setdefault(_joined(descriptions), []).append(server)
-    return Summary(_joined(_whole(difference)), tuple((line, tuple(some)) for line, some in lines.items()))
+    return Summary(
+        _joined(_whole(difference)),
+        tuple((line, tuple(server_names)) for line, server_names in lines.items()),
+    )
 
 
 def _whole(difference: diff.Difference) -> Iterator[str]:
     for kind, items in (("site", difference.sites), ("server", difference.servers)):
         for action in ("added", "removed", "changed"):
-            some = [one.name for one in items if one.action == action]
-            if some:
-                yield f"{kind} {some[0]} {action}" if len(some) == 1 else f"{len(some)} {kind}s {action}"
+            item_names = [one.name for one in items if one.action == action]
+            if item_names:
+                yield (
+                    f"{kind} {item_names[0]} {action}"
+                    if len(item_names) == 1
+                    else f"{len(item_names)} {kind}s {action}"
+                )
     groups: dict[tuple[str, str, str], list[names.RoleName]] = {}
     for change in difference.roles:
         groups.setdefault((change.action, change.template, _paths(change)), []).append(change.role)

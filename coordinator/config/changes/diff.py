@@ -98,12 +98,12 @@ class Difference(msgspec.Struct, frozen=True):
     nodes: tuple[NodeChange, ...] = ()
     roles: tuple[RoleChange, ...] = ()
     settings: tuple[Change, ...] = ()
-    """Changes in the other sections of the document."""
+    """The changes in the document's other sections, which are not covered by the lists of sites, servers and roles."""
     unchanged: int = 0
     """The number of running roles that the change does not affect."""
     templates: tuple[ItemChange, ...] = ()
     idle: tuple[ItemChange, ...] = ()
-    """The changes to roles that run neither before nor after the change."""
+    """The changes to roles that are not running, neither in the old nor in the new document."""
 
     @property
     def unused_templates(self) -> tuple[ItemChange, ...]:
@@ -175,8 +175,8 @@ def between(old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Ca
 
 
 def _with_template(change: RoleChange, old: model.Document, new: model.Document) -> RoleChange:
-    written = new.roles.get(change.role) or old.roles[change.role]
-    return msgspec.structs.replace(change, template=written.like) if written.like else change
+    placed = new.roles.get(change.role) or old.roles[change.role]
+    return msgspec.structs.replace(change, template=placed.like) if placed.like else change
 
 
 def changed(old: object, new: object, path: str = "") -> Iterator[Change]:
@@ -222,8 +222,8 @@ def _role_change(
 
 
 def _data_folder(old: expansion.PlacedRole, catalogue: role.Catalogue) -> str:
-    known = catalogue.get(old.type)
-    return f"state/{old.name}/" if known is not None and known.keeps_data else ""
+    role_type = catalogue.get(old.type)
+    return f"state/{old.name}/" if role_type is not None and role_type.keeps_data else ""
 
 
 def _changed_values(
@@ -257,11 +257,11 @@ def _action(
 def _reloads_in_place(
     old: expansion.PlacedRole, new: expansion.PlacedRole, catalogue: role.Catalogue
 ) -> bool:
-    known = catalogue.get(new.type)
-    if known is None:
+    role_type = catalogue.get(new.type)
+    if role_type is None:
         return False
     try:
-        return known.hot(known.read(old.running_params), known.read(new.running_params))
+        return role_type.hot(role_type.read(old.running_params), role_type.read(new.running_params))
     except msgspec.ValidationError:
         return False
 
@@ -282,14 +282,14 @@ def _items(old: Mapping[Any, model.Struct], new: Mapping[Any, model.Struct]) -> 
 
 
 def _servers(old: model.Document, new: model.Document) -> tuple[ItemChange, ...]:
-    """Return the changed servers, including those that have only moved to another site."""
+    """Return the changed servers. A server that only moves to another site also counts as changed."""
     result = {item.name: item for item in _items(old.servers, new.servers)}
     before, after = topology.places(old), topology.places(new)
     for name in old.servers.keys() & new.servers.keys():
         if before.get(name) != after.get(name):
-            place = Change("site", before.get(name), after.get(name))
-            known = result.get(name)
-            result[name] = ItemChange(name, "changed", (place, *(known.changes if known else ())))
+            site_change = Change("site", before.get(name), after.get(name))
+            existing = result.get(name)
+            result[name] = ItemChange(name, "changed", (site_change, *(existing.changes if existing else ())))
     return tuple(result[name] for name in sorted(result))
 
 

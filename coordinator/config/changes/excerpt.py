@@ -28,7 +28,9 @@ class _Plan(transition.Plan, frozen=True, kw_only=True):
 class _Difference(diff.Difference, frozen=True, kw_only=True):
     texts: tuple[text_changes.TextChange, ...]
     groups: tuple[group_summary.Summary, ...]
-    """The first groups of identical changes. The count of each group includes its omitted items."""
+    """The groups of identical changes that fit into the response. Each group's count also covers the items that are
+    not listed.
+    """
 
 
 class _Short(_Difference, frozen=True, kw_only=True):
@@ -58,37 +60,37 @@ def difference(difference: diff.Difference, *, full: bool) -> Told:
 
 def of_plan(made: transition.Plan, room_bytes: int) -> msgspec.Raw:
     """Encode a plan as JSON, shortened to about `room_bytes` if it is larger."""
-    cut = _SizeBudget(room_bytes)
-    refusals, warnings = cut.first("refusals", made.refusals), cut.first("warnings", made.warnings)
-    absent, differs = cut.first("absent", made.absent), _difference(made.difference, cut)
-    if not cut.left_out:
+    budget = _SizeBudget(room_bytes)
+    refusals, warnings = budget.first("refusals", made.refusals), budget.first("warnings", made.warnings)
+    absent, differs = budget.first("absent", made.absent), _difference(made.difference, budget)
+    if not budget.left_out:
         return msgspec.Raw(msgspec.json.encode(msgspec.structs.replace(made, difference=differs)))
-    short = _Plan(made.verdict, differs, refusals, warnings, absent, made.removals, left_out=cut.left_out)
+    short = _Plan(made.verdict, differs, refusals, warnings, absent, made.removals, left_out=budget.left_out)
     return msgspec.Raw(msgspec.json.encode(short))
 
 
 def of_difference(difference: diff.Difference, room_bytes: int) -> msgspec.Raw:
     """Encode a difference as JSON, shortened to about `room_bytes` if it is larger."""
-    cut = _SizeBudget(room_bytes)
-    short = _difference(difference, cut)
-    if cut.left_out:
-        return msgspec.Raw(msgspec.json.encode(_Short(**_fields(short), left_out=cut.left_out)))
+    budget = _SizeBudget(room_bytes)
+    short = _difference(difference, budget)
+    if budget.left_out:
+        return msgspec.Raw(msgspec.json.encode(_Short(**_fields(short), left_out=budget.left_out)))
     return msgspec.Raw(msgspec.json.encode(short))
 
 
-def _difference(difference: diff.Difference, cut: "_SizeBudget") -> _Difference:
+def _difference(difference: diff.Difference, budget: "_SizeBudget") -> _Difference:
     fields = _fields(difference)
-    groups = cut.groups(group_summary.summaries(difference))
+    groups = budget.groups(group_summary.summaries(difference))
     for name in ("sites", "servers", "settings", "templates", "idle"):
-        fields[name] = cut.first(name, getattr(difference, name))
-    texts = cut.texts(text_changes.found(difference))
+        fields[name] = budget.first(name, getattr(difference, name))
+    texts = budget.texts(text_changes.found(difference))
     for name in ("nodes", "roles"):
-        fields[name] = cut.first(name, getattr(difference, name))
+        fields[name] = budget.first(name, getattr(difference, name))
     return _Difference(**fields, texts=texts, groups=groups)
 
 
-def _fields(some: msgspec.Struct) -> dict[str, Any]:
-    return {name: getattr(some, name) for name in some.__struct_fields__}
+def _fields(struct: msgspec.Struct) -> dict[str, Any]:
+    return {name: getattr(struct, name) for name in struct.__struct_fields__}
 
 
 class _SizeBudget:
@@ -110,8 +112,8 @@ class _SizeBudget:
         return tuple(items)
 
     def groups(self, summaries: Iterable[group_summary.Summary]) -> tuple[group_summary.Summary, ...]:
-        """Return as many group summaries from the start of the list as fit into the part of the response that is
-        reserved for summaries.
+        """Return the first `summaries`, stopping when the response has no more space for summaries of identical
+        changes.
         """
         share = _SizeBudget(self._room // GROUPS_SHARE)
         fitting = share.first("groups", list(itertools.islice(summaries, GROUPS)))
@@ -119,16 +121,16 @@ class _SizeBudget:
         return fitting
 
     def texts(self, changes: Sequence[text_changes.Shared]) -> tuple[text_changes.TextChange, ...]:
-        """Return as many line diffs from the start of the list as fit into the part of the response that is
-        reserved for changed texts.
+        """Return the line diffs of the first `changes`, stopping when the response has no more space for line
+        diffs.
         """
-        report, share = list[text_changes.TextChange](), self._room // TEXTS_SHARE
+        fitting, share = list[text_changes.TextChange](), self._room // TEXTS_SHARE
         for change in changes:
             item = change.told()
             share -= len(msgspec.json.encode(item))
             if share < 0:
-                self.left_out["texts"] = len(changes) - len(report)
+                self.left_out["texts"] = len(changes) - len(fitting)
                 break
-            report.append(item)
+            fitting.append(item)
             self._room -= len(msgspec.json.encode(item))
-        return tuple(report)
+        return tuple(fitting)

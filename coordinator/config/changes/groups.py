@@ -70,8 +70,9 @@ def of_roles(changes: Iterable[diff.RoleChange], *, single: bool = False) -> lis
 
 
 def of_items(items: Iterable[diff.ItemChange]) -> list[list[diff.ItemChange]]:
-    """Group changed sites, servers or roles that do not run by their action and changed fields. Removals come
-    first, followed by the other groups from smallest to largest.
+    """Group identical changes to sites, to servers, or to roles that are not running. Changes are identical if they
+    have the same action and the same changed fields. Removals come first, followed by the other groups from
+    smallest to largest.
     """
     alike: dict[Hashable, list[diff.ItemChange]] = {}
     for item in items:

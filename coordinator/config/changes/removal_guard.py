@@ -17,9 +17,11 @@ from coordinator.support import wording
 UNSAID = -1
 """The API's default limit on removals: a change is rejected only if it removes most of a large system."""
 NO_SITE = -2
-"""The command line's default limit on removals: a change is also rejected if it removes a whole site."""
+"""The command line's default limit on removals: a change is rejected if it removes a whole site or most of a large
+system.
+"""
 UNGUARDED = -3
-"""The value that allows any removal. Release 0.2.0 treats this value like `UNSAID`."""
+"""The limit on removals that allows any change. Release 0.2.0 treats this value like `UNSAID`."""
 
 
 class Removals(msgspec.Struct, frozen=True):
@@ -50,8 +52,8 @@ def removals(old: model.Document, new: model.Document, difference: diff.Differen
     sites = tuple(
         sorted(site for site, servers in old.structure.items() if not _stays(site, servers, new, staying))
     )
-    stopped = [one for one in difference.roles if one.action is diff.Action.STOP]
-    roles = sum(one.old is not None and one.old.server not in removed_servers for one in stopped)
+    stopped = [change for change in difference.roles if change.action is diff.Action.STOP]
+    roles = sum(change.old is not None and change.old.server not in removed_servers for change in stopped)
     empty = sum(not old.structure[site] for site in sites)
     fewer_roles = len(stopped) - difference.count(diff.Action.START)
     return Removals(
@@ -60,7 +62,9 @@ def removals(old: model.Document, new: model.Document, difference: diff.Differen
         roles,
         len(removed_servers) + roles + empty,
         _most(len(before) - len(after), len(before))
-        or _most(fewer_roles, difference.unchanged + sum(one.old is not None for one in difference.roles)),
+        or _most(
+            fewer_roles, difference.unchanged + sum(change.old is not None for change in difference.roles)
+        ),
     )
 
 
@@ -76,23 +80,23 @@ def _stays(
     return site in new.structure or any(server in staying for server in servers)
 
 
-def _most(fewer: int, before: int) -> bool:
-    return fewer > max(limits.REMOVALS_UNSAID, before // 2)
+def _most(removed: int, before: int) -> bool:
+    return removed > max(limits.REMOVALS_UNSAID, before // 2)
 
 
 def check(gone: Removals, allowed: int, *, waived: bool = False) -> None:
-    """Raise `RefusedError` if the change removes more than is allowed. `allowed` is the maximum number of removals,
-    or one of `UNSAID`, `NO_SITE` and `UNGUARDED`.
+    """Raise `RefusedError` if a change removes more than is allowed. `gone` is what the change removes. `allowed`
+    is the maximum number of removals, or one of the special values `UNSAID`, `NO_SITE` and `UNGUARDED`.
 
     `waived` disables the default limits, and is set for a rollback and in compatibility mode. An explicit number
     always applies.
     """
-    unsaid = allowed < 0
-    if allowed == UNGUARDED or (unsaid and waived):
+    uses_default = allowed < 0
+    if allowed == UNGUARDED or (uses_default and waived):
         return
-    if gone.count <= allowed or (unsaid and not (gone.most or (allowed == NO_SITE and gone.sites))):
+    if gone.count <= allowed or (uses_default and not (gone.most or (allowed == NO_SITE and gone.sites))):
         return
-    if unsaid:
+    if uses_default:
         reason = f"removing {'most of the system' if gone.most else 'a whole site'} requires a confirmation"
     else:
         reason = (

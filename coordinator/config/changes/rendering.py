@@ -156,9 +156,9 @@ class _Page:
                 break
             lines.append(text)
             self._left_out += size(item) if size(item) > 1 else 0
-        left = sum(map(size, items[len(lines) :]))
-        self._left_out += left
-        return [*lines, f"{wording.and_more(left)} {things}"] if left else lines
+        omitted = sum(map(size, items[len(lines) :]))
+        self._left_out += omitted
+        return [*lines, f"{wording.and_more(omitted)} {things}"] if omitted else lines
 
     def roles(self, changes: Sequence[diff.RoleChange]) -> list[str]:
         """Return the plan's lines for the changed roles. Identical changes share one line, unless the full output
@@ -175,8 +175,8 @@ class _Page:
         return self.first(grouped, lambda group: _items(group, noun), f"{noun}s", len)
 
     def texts(self, changes: Sequence[text_changes.Shared]) -> list[str]:
-        """Return the line diffs of as many changed texts as fit, followed by a line that says how many texts were
-        omitted.
+        """Return the plan's line diffs for changed files and other long values. If not all diffs fit, the last line
+        says how many were omitted.
         """
         lines: list[str] = []
         for change in changes:
@@ -187,9 +187,9 @@ class _Page:
             if self._room < 0:
                 break
             lines.append(text)
-        left = len(changes) - len(lines)
-        self._left_out += left
-        return [*lines, wording.and_more(left, "changed text")] if left else lines
+        omitted = len(changes) - len(lines)
+        self._left_out += omitted
+        return [*lines, wording.and_more(omitted, "changed text")] if omitted else lines
 
 
 def summary(plan: transition.Plan) -> str:

@@ -9,8 +9,8 @@ from coordinator.support import wording
 
 
 def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
-    """Yield a warning for each instance that a change removes from a standby set, and for each standby set that
-    would combine instances which were independent before.
+    """Yield warnings about changes to standby sets: one for each instance that leaves its set, and one for each set
+    that would combine instances which used to be independent.
     """
     before, after = standby.contests(old), standby.contests(new)
     if not before and not after:
@@ -19,8 +19,8 @@ def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
     for contest in before.values():
         yield from _leaving(contest, new_sets)
     for contest in after.values():
-        running = [one for one in contest.instances if one in old_sets]
-        if len({old_sets[one] for one in running}) > 1:
+        running = [instance for instance in contest.instances if instance in old_sets]
+        if len({old_sets[instance] for instance in running}) > 1:
             yield (
                 f"{_listed(running)} have not been replicating each other's data. The first of these instances that is active stays active; "
                 "the others restart as its standbys, which replaces their data"
@@ -37,13 +37,13 @@ def _sets(expanded: expansion.Expanded) -> dict[standby.Instance, str]:
 
 
 def _leaving(contest: standby.Contest, new_sets: dict[standby.Instance, str]) -> Iterator[str]:
-    staying = [one for one in contest.instances if one in new_sets]
-    if len({new_sets[one] for one in staying}) > 1:
+    staying = [instance for instance in contest.instances if instance in new_sets]
+    if len({new_sets[instance] for instance in staying}) > 1:
         yield f"{_listed(staying)} no longer form one group, so more than one of them can be active"
-    for one in contest.instances:
-        if staying and one not in new_sets and contest.homes.get(one.role) == one.server:
+    for instance in contest.instances:
+        if staying and instance not in new_sets and contest.homes.get(instance.role) == instance.server:
             yield (
-                f"{one} stops. If it is the active instance, a synced standby ({_listed(staying)}) becomes active "
+                f"{instance} stops. If it is the active instance, a synced standby ({_listed(staying)}) becomes active "
                 "without a check that it has received the last writes; run `tiercast switchover` first to verify that the standby has those writes"
             )
 

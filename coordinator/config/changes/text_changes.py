@@ -42,7 +42,9 @@ class Shared(msgspec.Struct):
 
     change: diff.Change
     owner: str = ""
-    """The server, site or `setting` that the text belongs to, if it does not belong to roles."""
+    """If the changed text does not belong to roles, its owner: a server, a site, or `setting` for a setting of the
+    document.
+    """
     roles: list[diff.RoleChange] = []
 
     def told(self) -> TextChange:
@@ -151,8 +153,9 @@ def difference(old: object, new: object) -> tuple[str, ...]:
 
 
 def _aligned(value: object, other: object) -> object:
-    """Return `value` in the same form as `other`, so that the two versions of a file can be compared. If `other`
-    is a map with a text and a mode or owner, a plain text is wrapped in such a map too.
+    """Return one version of a file (`value`) in the same form as the other version, so that the two can be
+    compared. If `other` is a map that has the text together with a mode or owner, a plain `value` is wrapped in
+    such a map too.
     """
     if isinstance(value, str) and isinstance(other, Mapping) and isinstance(other.get("text"), str):
         return {"text": value}

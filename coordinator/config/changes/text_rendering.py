@@ -33,10 +33,10 @@ def block(change: text_changes.TextChange, room: Room) -> str:
     most = len(change.lines) if room.full else min(LINES, room.lines)
     lines = [INDENT + line for line in _readable(change.lines[:most], cut=not room.full)]
     room.lines -= len(lines)
-    left = len(change.lines) - most
-    if left > 0:
-        room.left_out += left
-        lines.append(INDENT + wording.and_more(left, "line"))
+    omitted = len(change.lines) - most
+    if omitted > 0:
+        room.left_out += omitted
+        lines.append(INDENT + wording.and_more(omitted, "line"))
     return "\n".join([head, *lines])
 
 
@@ -70,17 +70,17 @@ def _run(lines: Sequence[str], start: int, sign: str) -> int:
 
 
 def _line(line: str, other: str, *, cut: bool) -> str:
-    """Format one line of a diff for the terminal. `other` is the line that this line replaces or is replaced by, or
-    empty if there is none. If `cut` is set, a long line is shortened to the part that differs.
+    """Format one line of a diff for the terminal. `other` is the line's counterpart on the other side of the diff,
+    or empty if there is none. If `cut` is set, a long line is shortened to the part that differs.
     """
-    sign, text, beside = line[:1], line[1:], other[1:]
+    sign, text, other_text = line[:1], line[1:], other[1:]
     if sign == "@":
         return line
     if cut and len(text) > CHARACTERS:
-        common = _common(text, beside) if other else 0
+        common = _common(text, other_text) if other else 0
         start = max(0, min(common - BEFORE, len(text) - CHARACTERS))
-        text, beside = _window(text, start), _window(beside, start)
-    if other and (_seen(text) == _seen(beside) or _differs_in_tabs(text, beside)):
+        text, other_text = _window(text, start), _window(other_text, start)
+    if other and (_seen(text) == _seen(other_text) or _differs_in_tabs(text, other_text)):
         return sign + json.dumps(text)
     return sign + visible(text)
 
@@ -88,7 +88,9 @@ def _line(line: str, other: str, *, cut: bool) -> str:
 def _common(text: str, other: str) -> int:
     """Return the length of the common prefix."""
     pairs = enumerate(zip(text, other, strict=False))
-    return next((place for place, (item, two) in pairs if item != two), min(len(text), len(other)))
+    return next(
+        (index for index, (char, other_char) in pairs if char != other_char), min(len(text), len(other))
+    )
 
 
 def _window(text: str, start: int) -> str:

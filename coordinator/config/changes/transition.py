@@ -28,7 +28,9 @@ class Live(msgspec.Struct, frozen=True):
     version: names.Version | None
     document: model.Document
     servers: frozenset[names.ServerName] = frozenset()
-    """The servers that still have the document, because they have not yet sent the acknowledgement `released`."""
+    """The servers that may still use the document, because they have not yet acknowledged that they have released
+    it.
+    """
     attached: Mapping[names.RoleName, tuple[str, ...]] = {}
     """The domain entities that are attached to each role of the document, for rule D7."""
     inhabited: Mapping[str, str] = {}
@@ -130,18 +132,18 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
       in `absent`.
     """
     expanded = expansion.expand(target)
-    lives = tuple((item, expansion.expand(item.document)) for item in live)
-    world = _PlanInput(lives, expanded, absent, unenrolled, entry, stepping)
-    before = world.live[0][1] if live else expansion.expand(_empty_document(target))
-    difference, lost = _warn_of_data_loss(diff.between(before, expanded, catalogue), older or {})
-    fates = _offline_outcomes(world)
-    offline_outcomes = (*fates, *_outcomes_of_skipped(world, abandoned))
+    live_documents = tuple((item, expansion.expand(item.document)) for item in live)
+    inputs = _PlanInput(live_documents, expanded, absent, unenrolled, entry, stepping)
+    before = inputs.live[0][1] if live else expansion.expand(_empty_document(target))
+    difference, data_warnings = _warn_of_data_loss(diff.between(before, expanded, catalogue), older or {})
+    outcomes = _offline_outcomes(inputs)
+    offline_outcomes = (*outcomes, *_outcomes_of_skipped(inputs, abandoned))
     if live and target == live[0].document:
         return Plan("unchanged", difference, absent=offline_outcomes)
     unreadable = tuple(change_rules.unreadable(expanded, catalogue, older or {}))
-    result = _obstacles(world, catalogue, members) + _stranded(fates) + unreadable
-    refusals, warnings = _apply_overrides(result, target.overrides, today)
-    warnings += lost
+    obstacles = _obstacles(inputs, catalogue, members) + _stranded(outcomes) + unreadable
+    refusals, warnings = _apply_overrides(obstacles, target.overrides, today)
+    warnings += data_warnings
     warnings += tuple(Warned("standby", text) for text in standby_changes.warnings(before, expanded))
     removals = removal_guard.removals(before.document, target, difference)
     return Plan(
@@ -155,10 +157,10 @@ def _warn_of_data_loss(
     """Warn about servers on version 0.1.0, which delete the data of a role that is removed from them."""
     roles, lost = list[diff.RoleChange](), dict[names.ServerName, list[str]]()
     for change in difference.roles:
-        forgets = change.old is not None and older.get(change.old.server, KEEPS_DATA) < KEEPS_DATA
-        if change.keeps and change.old is not None and forgets:
+        deletes_data = change.old is not None and older.get(change.old.server, KEEPS_DATA) < KEEPS_DATA
+        if change.keeps and change.old is not None and deletes_data:
             lost.setdefault(change.old.server, []).append(change.role)
-        roles.append(msgspec.structs.replace(change, keeps="") if forgets else change)
+        roles.append(msgspec.structs.replace(change, keeps="") if deletes_data else change)
     if not lost:
         return difference, ()
     texts = (
@@ -175,28 +177,28 @@ def _empty_document(target: model.Document) -> model.Document:
 
 
 def _obstacles(
-    world: _PlanInput, catalogue: role.Catalogue, members: frozenset[names.ServerName] | None
+    inputs: _PlanInput, catalogue: role.Catalogue, members: frozenset[names.ServerName] | None
 ) -> tuple[change_rules.Obstacle, ...]:
     result: dict[tuple[str, str], change_rules.Obstacle] = {}
-    new_places = topology.places(world.target.document)
-    for index, (live, expanded) in enumerate(world.live):
+    new_places = topology.places(inputs.target.document)
+    for index, (live, expanded) in enumerate(inputs.live):
         old_places = topology.places(expanded.document)
-        between = document_pair.Pair(
+        pair = document_pair.Pair(
             old=expanded,
-            new=world.target,
+            new=inputs.target,
             old_places=old_places,
             new_places=new_places,
-            renamed=document_pair.renamed_sites(expanded, world.target, old_places, new_places),
+            renamed=document_pair.renamed_sites(expanded, inputs.target, old_places, new_places),
             catalogue=catalogue,
-            silent=world.absent - world.unenrolled if index == 0 else live.servers,
+            silent=inputs.absent - inputs.unenrolled if index == 0 else live.servers,
             members=members,
             attached=live.attached,
             inhabited=live.inhabited,
-            entry=world.entry if index == 0 else None,
-            away=world.absent,
-            stepping=world.stepping,
+            entry=inputs.entry if index == 0 else None,
+            away=inputs.absent,
+            stepping=inputs.stepping,
         )
-        for obstacle in change_rules.obstacles(between):
+        for obstacle in change_rules.obstacles(pair):
             report = (
                 obstacle
                 if index == 0
@@ -251,24 +253,24 @@ def _override_fault(rule: str, override: model.Override | None, today: dt.date |
     return ""
 
 
-def _offline_outcomes(world: _PlanInput) -> tuple[AbsentServer, ...]:
-    """Return whether each offline server will be able to reconnect after the change. A server is included if it is
-    in the new or the active document, or if it still has an older document.
+def _offline_outcomes(inputs: _PlanInput) -> tuple[AbsentServer, ...]:
+    """Work out, for each offline server, whether it will be able to reconnect after the change. This covers the
+    servers in the new or the active document, and any server that still has an older document.
     """
-    servers = set(topology.places(world.target.document))
-    servers.update(*(topology.places(expanded.document) for _, expanded in world.live[:1]))
-    servers.update(*(live.servers for live, _ in world.live))
-    offline = sorted(world.absent & servers)
+    servers = set(topology.places(inputs.target.document))
+    servers.update(*(topology.places(expanded.document) for _, expanded in inputs.live[:1]))
+    servers.update(*(live.servers for live, _ in inputs.live))
+    offline = sorted(inputs.absent & servers)
     if not offline:
         return ()
-    listening = _listening_endpoints(world)
+    listening = _listening_endpoints(inputs)
     known = [
-        (live, topology.places(expanded.document), _Addresses(expanded, world.target.document))
-        for live, expanded in world.live
+        (live, topology.places(expanded.document), _Addresses(expanded, inputs.target.document))
+        for live, expanded in inputs.live
     ]
     fates: list[AbsentServer] = []
     for name in offline:
-        is_unenrolled = name in world.unenrolled
+        is_unenrolled = name in inputs.unenrolled
         fates.append(
             AbsentServer(name, "not enrolled yet")
             if is_unenrolled
@@ -277,13 +279,13 @@ def _offline_outcomes(world: _PlanInput) -> tuple[AbsentServer, ...]:
     return tuple(fates)
 
 
-def _outcomes_of_skipped(world: _PlanInput, abandoned: Sequence[Live]) -> tuple[AbsentServer, ...]:
+def _outcomes_of_skipped(inputs: _PlanInput, abandoned: Sequence[Live]) -> tuple[AbsentServer, ...]:
     if not abandoned:
         return ()
-    lives = tuple((item, expansion.expand(item.document)) for item in abandoned)
+    live_documents = tuple((item, expansion.expand(item.document)) for item in abandoned)
     servers = frozenset(server for item in abandoned for server in item.servers)
-    beside = msgspec.structs.replace(world, live=lives, absent=world.absent | servers)
-    return tuple(fate for fate in _offline_outcomes(beside) if fate.name in servers)
+    with_skipped = msgspec.structs.replace(inputs, live=live_documents, absent=inputs.absent | servers)
+    return tuple(outcome for outcome in _offline_outcomes(with_skipped) if outcome.name in servers)
 
 
 _Endpoints = frozenset[tuple[str, str, int]]
@@ -315,8 +317,8 @@ def _offline_outcome(
     known: Sequence[tuple[Live, Mapping[names.ServerName, names.SiteName], _Addresses]],
     listening: _Endpoints,
 ) -> AbsentServer:
-    """Return whether an offline server will be able to reconnect after the change. The check uses the addresses in
-    the older document that the server still has, or those in the active document if the server has no older one.
+    """Work out whether an offline server will be able to reconnect after the change. The server will try the
+    addresses in the last document that it received, which may be older than the active document.
     """
     documents = [item for item in known if name in item[0].servers] or list(known[:1])
     for _, sites, addresses in documents:
@@ -333,21 +335,22 @@ def _describe_dead_endpoints(parent_endpoints: _Endpoints) -> str:
     return f"the server would connect to {wording.listing(places, NAMED)}, where nothing listens after the change"
 
 
-def _listening_endpoints(world: _PlanInput) -> _Endpoints:
-    """Return every endpoint that will be listening when the target is active. The coordinator is included even if
-    its server is offline, because the coordinator is making this plan.
+def _listening_endpoints(inputs: _PlanInput) -> _Endpoints:
+    """Return every endpoint that servers will be able to connect to once the new document is active. The
+    coordinator counts even if its server is reported as offline, because the coordinator itself is running this
+    code.
     """
-    expanded = world.target
-    present = [server for server in topology.places(expanded.document) if server not in world.absent]
+    expanded = inputs.target
+    online = [server for server in topology.places(expanded.document) if server not in inputs.absent]
     servers = expanded.document.servers
     private = networks.private_servers(expanded.document)
     shells = {
         (private.get(server, networks.ROUTED), address, limits.PORT_SHELL)
-        for server in present
+        for server in online
         for address in expansion.listens(servers[server], expansion.control_interface(servers[server]))
     }
     mics = topology.coordinator_parents(expanded)
-    ics = (item for item in topology.services(expanded, core_params.IC) if item.server not in world.absent)
+    ics = (item for item in topology.services(expanded, core_params.IC) if item.server not in inputs.absent)
     services = {
         (private.get(parent.server, networks.ROUTED), address, parent.port)
         for parent in (*mics, *ics)
@@ -357,8 +360,8 @@ def _listening_endpoints(world: _PlanInput) -> _Endpoints:
     return frozenset(shells | services)
 
 
-def _stranded(fates: tuple[AbsentServer, ...]) -> tuple[change_rules.Obstacle, ...]:
-    lost = [fate.name for fate in fates if fate.outcome == "would be stranded"]
+def _stranded(offline_servers: tuple[AbsentServer, ...]) -> tuple[change_rules.Obstacle, ...]:
+    lost = [server.name for server in offline_servers if server.outcome == "would be stranded"]
     if not lost:
         return ()
     listed = wording.listing(lost)

@@ -1,9 +1,13 @@
-"""Detects the parts of an earlier change that a new document would revert.
+"""Detects where a new document would revert an earlier change, typically because the document was edited from an
+outdated copy.
 
-A typical cause is that the new document was edited from an outdated copy. The functions are pure and work on
-canonical bytes. A path is reported only if the active document still has the value that the change set, and the
-new document has an earlier value. The earlier value may be from just before the change, or from an older revision
-that `holding` finds.
+A path is reported only if both of these conditions hold:
+
+- The active document still has the value that the earlier change set.
+- The new document has an older value. That value may be from just before the change, or from a still older revision
+  (see `holding`).
+
+The functions are pure and work on the canonical encoding of documents.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -23,9 +27,11 @@ class Found(msgspec.Struct, frozen=True):
     """
 
     undone: tuple[Place, ...]
-    """The paths that the new document resets to their value from just before the change."""
+    """The paths that the new document resets to the value that they had just before the earlier change."""
     replaced: tuple[Place, ...]
-    """The paths that the new document sets to any other value, whether new or from an older revision."""
+    """The paths at which the new document overwrites the earlier change with some other value, which may be new or
+    from an older revision.
+    """
 
 
 def told(place: Place) -> str:
@@ -47,11 +53,11 @@ def places(before: bytes, after: bytes, active: bytes, target: bytes) -> Found:
 
 
 def holding(older: bytes, active: bytes, target: bytes, wanted: Iterable[Place]) -> frozenset[Place]:
-    """Return the paths in `wanted` at which the new document `target` has the same value as the earlier revision
-    `older`.
+    """Return the paths in `wanted` at which the new document `target` goes back to the value that the earlier
+    revision `older` had.
 
-    A multi-line text also counts if `target` restores the lines from `older` and other lines have been edited
-    since.
+    For a multi-line text, it is enough that `target` restores the lines from `older`; other lines of the text may
+    have been edited since.
     """
     bodies = tuple(_SECTIONS.decode(body) for body in (older, active, target))
     paths = set[Place]()
@@ -82,7 +88,9 @@ _Bodies = tuple[Mapping[str, Any], ...]
 
 
 def _names(bodies: _Bodies) -> list[str]:
-    """Return the keys whose values were modified both by the earlier change and by the new document."""
+    """Return the keys of a map that both an earlier change and the new document modify. `bodies` holds the map
+    before that change, after that change, in the active document and in the new document.
+    """
     before, after, active, target = bodies
     keys = before.keys() | after.keys()
     return sorted(

@@ -123,9 +123,11 @@ class _Flattener:
         return Compiled(msgspec.structs.replace(document, schema=schema), self._origins, self._variables)
 
     def _implied_templates(self) -> Iterator[tuple[Path, str]]:
-        """Create a role template for each role definition that can generate many roles, has parameters and has no
-        `like`. The generated roles then share one copy of the parameters. Yield the source path and the name of
-        each new template.
+        """Create role templates automatically, so that the roles generated from one definition share a single copy
+        of their parameters. Yield the source path and the name of each new template.
+
+        A definition gets a template if it can generate many roles, has parameters, and does not already use a
+        template (`like`).
         """
         used = {role.definition for role in self._shared.layout.roles.values()}
         bases = {d.layers[-1][0]: d.layers[-1][1] for d in used if d.field("like") is None}
@@ -181,10 +183,10 @@ class _Flattener:
     def _is_stateful(self, shape: _Shape) -> bool:
         if shape.kind in core_params.STATEFUL or shape.kind == core_params.MIC:
             return True
-        known = self._catalogue.get(names.RoleTypeName(shape.kind))
+        role_type = self._catalogue.get(names.RoleTypeName(shape.kind))
         try:
-            if known is not None:
-                return known.stateful(known.read(shape.params))
+            if role_type is not None:
+                return role_type.stateful(role_type.read(shape.params))
         except msgspec.ValidationError:
             pass  # a parameter is still a placeholder, or is reported by the static rules
         return bool(shape.params.get("stateful")) or "standby" in shape.params
@@ -315,8 +317,9 @@ class _Flattener:
         return model.Server(**fields)
 
     def _structure(self) -> dict[str, dict[str, tuple[str, ...]]]:
-        """Add the generated placements to the top-level `structure`. The entries from the source stay unchanged,
-        so that the static rules can check them.
+        """Return the flat document's `structure` section: the entries from the source, plus the placements of the
+        generated servers and roles. The entries from the source stay unchanged, so that the static rules can check
+        them.
         """
         result: dict[str, dict[str, tuple[str, ...]]] = {
             site: dict(servers.items()) for site, servers in self._source.structure.items()

@@ -36,7 +36,9 @@ class Definition(msgspec.Struct, eq=False):
     key: str
     """The role's key in the `roles` section of the source document."""
     layers: tuple[tuple[Path, source.SourceRole], ...]
-    """The layers with their source paths, starting with the most specific layer."""
+    """The parts of the role's definition, such as those in a site and in its site template. Each part has its
+    source path, and the most specific part comes first.
+    """
 
     def field(self, name: str) -> Any:  # noqa: ANN401 any field of a role
         """Return the value of a role field. A site's own definition of the role takes precedence over the
@@ -59,7 +61,9 @@ class Blueprint(msgspec.Struct, frozen=True, eq=False):
     """A site or site template together with everything that it inherits."""
 
     layers: tuple[tuple[Path, source.SiteTemplate], ...] = ()
-    """The layers with their source paths, starting with the most specific layer."""
+    """The site and the site templates that it inherits from, each with its source path, starting with the most
+    specific one.
+    """
     roles: Mapping[str, Definition] = {}
     places: Mapping[str, tuple[str, Path]] = {}
     """For each role, the short name of its server and the path at which it is placed."""
@@ -175,9 +179,7 @@ def _check_count(things: str, number: int, limit: int, path: Path) -> None:
 
 
 def _copied_bytes(layer: source.SiteTemplate) -> int:
-    """Return the size in bytes of the settings that each site copies from this site template. The roles are not
-    included.
-    """
+    """Return how many bytes of settings, not counting roles, each site inherits from this site template."""
     servers = [
         server if isinstance(server, str) else msgspec.structs.replace(server, variables={})
         for server in layer.servers.values()

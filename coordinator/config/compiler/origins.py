@@ -67,8 +67,8 @@ class Origins:
         """Return the path in the source document at which one of a site's values is written. `below` is the value's
         path within the site.
 
-        An empty `below` refers to the whole site. Errors about a whole site concern its roles, so the result is
-        then the site itself or its nearest site template that defines roles.
+        If `below` is empty, the error being located concerns the site's roles as a whole. The result is then the
+        place that defines those roles: the site itself, or else its nearest site template with roles.
         """
         layers = site.blueprint.layers
         if not below:

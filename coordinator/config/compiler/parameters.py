@@ -13,7 +13,7 @@ from coordinator.config import expansion, findings, references
 from coordinator.config.compiler import placeholders
 
 PROGRAM_TYPES = frozenset(references.PROGRAMS)
-"""The role types whose commands, environment and files the server fills in."""
+"""The role types for which the server fills in the placeholders in commands, environment values and files."""
 ROLE_NAMES, SERVER_NAME = "start_after", "standby_on"
 """The parameters of a program that may refer to roles or a server by short name. The compiler replaces each short
 name with the full name.
@@ -42,8 +42,8 @@ class Leaf(msgspec.Struct, frozen=True, gc=False):
 
 
 def with_file_templates(params: Params) -> Params:
-    """Replace each file's `template` key with a `text` key of type `FileTemplate`, so that `template` and `text`
-    override each other in a merge.
+    """Return a role's parameters with each file's `template` key replaced by a `text` key of type `FileTemplate`.
+    With a common key, a role's `text` can override an inherited `template`, and the reverse.
     """
     files = params.get("files")
     if not isinstance(files, dict) or not any(map(_is_template, files.values())):
@@ -108,8 +108,9 @@ def assigned(params: Params, keys: Keys, value: object) -> dict[str, Any]:
 
 
 def fillers(kind: str, params: Params) -> Iterator[tuple[Keys, Any, placeholders.Filler]]:
-    """Yield the path and the value of each parameter that may contain placeholders. The third item says whether
-    the server or the compiler fills in `{site}`, `{server}` and `{role}` in that value.
+    """Yield the path and the value of each role parameter that may contain placeholders, together with its
+    `Filler`. The `Filler` says whether the server or the compiler replaces `{site}`, `{server}` and `{role}` in
+    that value.
     """
     program = kind in PROGRAM_TYPES
     on_server = (
@@ -145,8 +146,8 @@ class Scanner:
         return parsed
 
     def leaves(self, kind: str, template: Params, own: Params) -> tuple[Leaf, ...]:
-        """Merge a role's own parameters with those of its template, and return the values that must be evaluated
-        separately for each generated role.
+        """Merge a role's own parameters with those of its template, and return the values that contain
+        placeholders. Only these values have to be evaluated separately for each generated role.
         """
         return tuple(
             Leaf(keys, value, filler, inherited=contains(own, keys) < len(keys))

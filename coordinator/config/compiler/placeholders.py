@@ -13,7 +13,9 @@ import msgspec
 OF_THE_SERVER = ("files", "state", "server", "address", "role", "site", "active")
 """The placeholders that a server fills in when it starts a program."""
 OF_THE_PLACE = ("site", "server", "role")
-"""The placeholders that the compiler fills in for any text that the server does not process."""
+"""The placeholders for a role's site, server and name. The compiler fills them in, except in texts whose
+placeholders the server fills in.
+"""
 REFERENCES = ("address", "port")
 PASSED_ON: Mapping[str, str] = {"artifact": "artifacts", "secret": "secrets", "secret_value": "secrets"}
 """The kinds of `{kind:name}` that a server fills in, each with the role parameter that must declare the name.
@@ -34,7 +36,9 @@ class Filler(enum.Enum):
     """The component that fills in `{site}`, `{server}` and `{role}` in a text."""
 
     SERVER = "server"
-    """The server fills in the commands, the environment and the files of a program."""
+    """The server fills in the placeholders. This applies to the commands, the environment and the files of a
+    program.
+    """
     COMPILER = "compiler"
 
 

@@ -70,7 +70,9 @@ class Meter:
         self.steps = 0
 
     def spend(self, steps: int) -> None:
-        """Add steps to the meter. Raises `ExceededError` if the total exceeds the limit."""
+        """Count `steps` more evaluation steps for the template being rendered. Raises `ExceededError` if the total
+        exceeds the limit.
+        """
         self.steps += steps
         if self.steps > STEPS:
             raise ExceededError(f"the file template needs too many evaluation steps (limit {STEPS:,} steps)")
@@ -80,7 +82,9 @@ METER: contextvars.ContextVar[Meter] = contextvars.ContextVar("meter")
 
 
 class Value:
-    """The base class of the objects that a template may read. Such an object is printed as its name."""
+    """The base class of the objects that a Jinja file template may read. If a template prints such an object, the
+    output is the object's name.
+    """
 
     name: str
 
@@ -109,7 +113,7 @@ def _check_size(size: int) -> None:
 
 
 def _weighed(value: Any) -> Any:  # noqa: ANN401 any value of a template
-    """Add evaluation steps to the meter in proportion to a value's size, and return the value. Raises
+    """Count the size of a value towards the file template's limit on evaluation steps, and return the value. Raises
     `ExceededError` if the value is too large.
     """
     if isinstance(value, Iterator):
@@ -158,14 +162,14 @@ def _check_growth(name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -
         _check_size(str(value).count(str(old)) * (len(str(new)) - len(str(old))))
     elif name in {"join", "indent", "tojson"}:
         width = max((other if isinstance(other, int) else len(str(other)) for other in others), default=0)
-        places = (
+        repeats = (
             len(value)
             if name == "join"
             else len(str(value).splitlines())
             if name == "indent"
             else len(str(value))
         )
-        _check_size(max(places, 1) * width)
+        _check_size(max(repeats, 1) * width)
 
 
 def _metered(name: str, function: Any) -> Callable[..., Any]:  # noqa: ANN401 a filter or test of any signature
@@ -234,7 +238,7 @@ def _through(name: str, value: nodes.Node, *args: nodes.Expr) -> nodes.Expr:
 
 
 def _at_run_time(function: Callable[..., object]) -> Callable[..., object]:
-    """Keep Jinja from evaluating a filter while it compiles a template."""
+    """Wrap a filter so that Jinja calls it only while rendering a template, and never while compiling the template."""
     return jinja2.pass_context(lambda _context, *args: function(*args))
 
 

@@ -1,6 +1,8 @@
-"""The `tiercast/2` language: the flat document plus site templates, variables and selection.
+"""Defines the `tiercast/2` document format, which extends the flat document with site templates, variables and the
+selection of servers by label.
 
-Each struct that extends one of `model` inherits its fields, so a field that is added there is available here too.
+Several structs here are subclasses of those in `model`, so a field that is added to `model` is available in
+`tiercast/2` too.
 """
 
 # ruff: noqa: RUF012 msgspec gives each instance its own copy of an empty default
@@ -155,7 +157,9 @@ class SourceDocument(model.Document, frozen=True):
 
 
 def has_key(path: tuple[str | int, ...]) -> bool:
-    """Return whether a key that `tiercast/1` rejected as unknown is valid at this path in `tiercast/2`."""
+    """Return whether `tiercast/2` allows the key at this path. It is called for keys that `tiercast/1` rejects as
+    unknown.
+    """
     if len(path) == 1:
         return path[0] in SourceDocument.__struct_fields__
     kind = {"sites": SourceSite, "servers": SourceServer, "roles": SourceRole}.get(str(path[0]))

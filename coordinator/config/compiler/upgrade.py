@@ -1,6 +1,7 @@
 """Converts a flat document to a `tiercast/2` source that compiles to the same roles.
 
-The conversion escapes the words in braces that `tiercast/1` passes to a program as text and `tiercast/2` would reject.
+In `tiercast/1`, an unknown word in braces is passed to the program as text, whereas `tiercast/2` rejects it as an
+unknown placeholder. The conversion therefore escapes such words.
 """
 
 import re

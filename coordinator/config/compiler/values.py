@@ -122,7 +122,9 @@ class Context:
         """The variables that were read, with the places of their definitions."""
         self.quiet = quiet
         self.is_rendered = False
-        """Whether the current text comes from a file template, which may list roles of other sites on purpose."""
+        """Whether the current text was rendered from a file template. Such a text may deliberately refer to roles
+        of other sites.
+        """
         self._scopes: layout.Scopes | None = None
         self._variables: dict[tuple[str, Filler], Any] = {}
         self._evaluating: list[str] = []
@@ -340,13 +342,15 @@ class Context:
             hint = self.shared.collector.near(
                 name, known, f"add {name} to `{parameter}` in the role's `params`"
             )
-            return self.error(slot.word, f"{slot.word} is not declared in the role's `{parameter}`", hint)
+            return self.error(
+                slot.word, f"{slot.word} is not declared in the role's `{parameter}` parameter", hint
+            )
         return f"{{{slot.kind}:{name}}}"
 
 
 def subject_of(role: layout.Role) -> findings.Subject:
-    """Return the names of a role, its server and its site for a validation error. The collector uses these names to
-    merge the same error in several similar roles into one.
+    """Return the names of a role, its server and its site, to attach to a validation error. With these names, the
+    same error in several similar roles can be reported only once.
     """
     return findings.Subject(
         role.site.name if role.site else "", role.server.name if role.server else "", role.name

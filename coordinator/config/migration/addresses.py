@@ -14,7 +14,9 @@ from coordinator.config import core_params, expansion, model, networks, topology
 from coordinator.config.migration import kinds, mic
 
 A_FEW, PARTS = 5, 10
-"""A batch contains `A_FEW` servers or the fraction 1/`PARTS` of all servers that change, whichever is larger."""
+"""The batch size for address changes is `A_FEW` servers, or 1/`PARTS` of all servers whose address changes,
+whichever is larger.
+"""
 _Former = Mapping[str, tuple[str, ...]]
 
 
@@ -29,9 +31,11 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
         if name in active and active[name] != goal
     }
     changing = frozenset(
-        name for name, some in old.items() if _is_in_use(active[name], draft.servers[name], some)
+        name
+        for name, old_addresses in old.items()
+        if _is_in_use(active[name], draft.servers[name], old_addresses)
     )
-    later = changing - _next_batch(sorted(changing), sum(map(bool, old.values())), turn)
+    postponed = changing - _next_batch(sorted(changing), sum(map(bool, old.values())), turn)
     private = networks.private_servers(draft)
     owners = {
         (private.get(name), address): name
@@ -40,13 +44,13 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     }
     servers, notes = dict(draft.servers), list[str]()
     gates: list[kinds.Gate] = []
-    for name, some in old.items():
-        if name in later:
+    for name, old_addresses in old.items():
+        if name in postponed:
             servers[name] = active[name]
             continue
         free = [
             (alias, address)
-            for alias, address in some
+            for alias, address in old_addresses
             if owners.get((private.get(name), address), name) == name
         ]
         former_addresses = _grouped(free) if changing else _grouped(_addresses_in_use(turn, name, free))
@@ -56,9 +60,11 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
             )
         if name in changing:
             notes += [_note(name, draft.servers[name], *item) for item in sorted(former_addresses.items())]
-        elif some and not former_addresses:
-            notes.append(f"{name} stops listening on {', '.join(address for _, address in some)}")
-    if any(some and name not in changing for name, some in old.items()):  # the migration is in progress
+        elif old_addresses and not former_addresses:
+            notes.append(f"{name} stops listening on {', '.join(address for _, address in old_addresses)}")
+    if any(
+        old_addresses and name not in changing for name, old_addresses in old.items()
+    ):  # the migration is in progress
         gates += kinds.running(turn.observed) if changing else kinds.settled(turn.observed)
     if servers != draft.servers:
         draft = msgspec.structs.replace(draft, servers=servers)
@@ -66,9 +72,10 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
 
 
 def _is_in_use(active: model.Server, goal: model.Server, old: Iterable[tuple[str, str]]) -> bool:
-    """Return whether the active document still uses one of the addresses in `old` as a current address of the
-    server. An address that the server also has in the goal document counts only if the server agent currently
-    listens on it.
+    """Return whether a server has yet to switch away from one of the addresses in `old`. `active` and `goal` are
+    the server's definitions in the active document and in the migration's goal.
+
+    An address that the server keeps in the goal counts only while the server agent listens on that address.
     """
     used = {*active.interfaces.values()} - {*goal.interfaces.values()} | {expansion.control_address(active)}
     return any(address in used for _, address in old)
@@ -101,8 +108,9 @@ def _next_batch(
 
 
 def _old(active: model.Server, goal: model.Server) -> Iterator[tuple[str, str]]:
-    """Yield an `(interface, address)` pair for each address that a server has in the active document but gives up
-    in the goal document. The interface is the one whose new address replaces the old address.
+    """Yield the addresses that a server gives up in a migration, as `(interface, address)` pairs. `interface` names
+    the interface that provides the replacement address. `active` and `goal` are the server's definitions before and
+    after the migration.
     """
     stays = set(goal.interfaces.values())
     control = expansion.control_interface(goal)
@@ -114,10 +122,12 @@ def _old(active: model.Server, goal: model.Server) -> Iterator[tuple[str, str]]:
             yield alias if alias in goal.interfaces else control, address
     for alias, addresses in active.former.items():
         for address in addresses:
-            now = alias if alias in goal.interfaces else control
-            also = address in active.interfaces.values() and address != expansion.control_address(goal)
-            if (address not in stays or also) and address not in goal.former.get(alias, ()):
-                yield now, address
+            interface = alias if alias in goal.interfaces else control
+            is_still_assigned = (
+                address in active.interfaces.values() and address != expansion.control_address(goal)
+            )
+            if (address not in stays or is_still_assigned) and address not in goal.former.get(alias, ()):
+                yield interface, address
 
 
 def _addresses_in_use(
@@ -137,16 +147,16 @@ def _addresses_in_use(
 
 
 def _contact_addresses(before: model.Server, active: model.Server) -> Iterator[str]:
-    """Yield the addresses at which a server is contacted by servers that still have an older document. `before`
-    is the server's definition in that older document.
+    """Yield the addresses that peers with an outdated document use to reach a server. `before` is the server's
+    definition in the outdated document, and `active` is its current definition.
     """
     yield expansion.control_address(before)
     yield from {*before.interfaces.values()} - {*active.interfaces.values()}
 
 
 def _of_store(observed: kinds.Observed, name: names.ServerName) -> Iterator[str]:
-    """Yield the address at which the other store members reach this server. The `mic` module migrates that
-    address.
+    """Yield the address at which the other members of the coordinator's store connect to the server `name`. Changes
+    to that address are planned by the module `mic`.
     """
     members = [item.partition("=")[::2] for item in observed.facts.get(mic.FACT, "").split(",")]
     if len(members) > 1:

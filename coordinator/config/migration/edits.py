@@ -19,8 +19,8 @@ def unplaced(document: model.Document, server: names.ServerName) -> model.Docume
 
 
 def emptied(document: model.Document, server: names.ServerName, active: expansion.Expanded) -> model.Document:
-    """Remove a server from the document's `structure` section. A role that the document would move to that server
-    is placed on its server from the active document instead.
+    """Remove a server from the document's `structure` section. If a role was going to move to that server, the role
+    stays on the server where it runs in the `active` document.
     """
     sites = topology.places(document)
     if server not in sites:
@@ -71,7 +71,9 @@ def role_at(
 def placed(
     document: model.Document, spot: tuple[names.SiteName, names.ServerName], source: model.Document
 ) -> model.Document:
-    """Add a server to the structure, with its definition from `source`."""
+    """Add a server to the document's `structure` section. `spot` gives the site and the server, and the server's
+    definition is copied from the document `source`.
+    """
     site, server = spot
     structure = {**document.structure, site: {server: (), **document.structure.get(site, {})}}
     servers = {server: source.servers[server], **document.servers}
@@ -86,7 +88,11 @@ def with_site(document: model.Document, site: names.SiteName, active: expansion.
         return document
     served = {domain for other in document.sites.values() for domain in other.domains}
     old = active.document.sites[site]
-    domains = tuple(one for one in old.domains if one in document.domains and one not in served)
+    domains = tuple(
+        domain_name
+        for domain_name in old.domains
+        if domain_name in document.domains and domain_name not in served
+    )
     sites = {**document.sites, site: msgspec.structs.replace(old, domains=domains)}
     document = msgspec.structs.replace(document, sites=sites)
     for placed in topology.instances(active, core_params.IC):
@@ -113,8 +119,8 @@ def without_role(document: model.Document, name: names.RoleName) -> model.Docume
 def free_name(document: model.Document, name: names.RoleName) -> names.RoleName:
     """Return an unused name for a temporary copy of a role. The same document always gives the same name."""
     base = name[: limits.NAME_CHARACTERS - len(SUFFIX) - 2]
-    tries = (f"{base}{SUFFIX}{number or ''}" for number in range(len(document.roles) + 1))
-    return next(names.RoleName(one) for one in tries if one not in document.roles)
+    candidates = (f"{base}{SUFFIX}{number or ''}" for number in range(len(document.roles) + 1))
+    return next(names.RoleName(candidate) for candidate in candidates if candidate not in document.roles)
 
 
 def next_order(document: model.Document) -> int:

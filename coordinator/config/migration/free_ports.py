@@ -1,7 +1,8 @@
-"""Checks that a role's ports are free before a migration step starts the role on another server.
+"""Checks that a role's ports are free before a migration step starts the role on another server. The module is
+pure.
 
-If a role of this system already uses a port on that server, the port is not checked, so a role never waits for
-its own predecessor. The module is pure.
+A port that a Tiercast role already uses on that server is not checked. Otherwise, a role could wait for a port that
+is held by the very role that it replaces.
 """
 
 from collections.abc import Iterator, Mapping
@@ -44,11 +45,11 @@ def needed(active: expansion.Expanded, new: expansion.Expanded, catalogue: role.
 
 
 def _listens(placed: expansion.PlacedRole, catalogue: role.Catalogue) -> Iterator[endpoints.Endpoint]:
-    known = catalogue.get(placed.type)
-    if known is None or not placed.running or placed.type == core_params.MIC or not placed.address:
+    role_type = catalogue.get(placed.type)
+    if role_type is None or not placed.running or placed.type == core_params.MIC or not placed.address:
         return
     try:
-        ports = known.ports(known.read(placed.running_params))
+        ports = role_type.ports(role_type.read(placed.running_params))
     except msgspec.ValidationError:  # found when the document was read
         return
     for port in ports:
@@ -61,8 +62,8 @@ def gates(places: Places, observed: kinds.Observed) -> tuple[kinds.Gate, ...]:
     """
     observations = (
         (server, place, observed.facts.get(fact(server, place), ""))
-        for server, some in sorted(places.items())
-        for place in sorted(some, key=str)
+        for server, server_places in sorted(places.items())
+        for place in sorted(server_places, key=str)
     )
     return tuple(
         kinds.Gate(f"{server} can listen on {place}", closed=reason)

@@ -1,9 +1,13 @@
-"""Defines what each kind of change contributes to a migration step: document edits, preconditions and actions.
+"""Defines the interface between the migration planner and the modules that each handle one kind of change, such as
+an address change.
 
-Each kind is implemented by a function `propose(turn, draft) -> Proposal`. `draft` starts as the goal document.
-Each function reverts the edits that are not possible yet and adds what is needed temporarily. It reads only the
-active document, the goal and the observed state, and keeps no record of earlier steps. When its part of the goal
-has been reached, it returns the draft unchanged.
+Each of these modules has a function `propose(turn, draft) -> Proposal`, which contributes document edits,
+preconditions and actions to the next step. `draft` is the document for that step, and starts as a copy of the
+migration's goal.
+
+- The function reverts the edits in `draft` that are not possible yet, and adds whatever is needed temporarily.
+- The function reads only the active document, the goal and the observed state. It keeps no record of earlier steps.
+- When its part of the goal has been reached, the function returns `draft` unchanged.
 """
 
 import datetime as dt
@@ -35,9 +39,11 @@ class Observed(msgspec.Struct, frozen=True):
     members: Servers | None = None
     """The servers that have a store member, or None if they are unknown."""
     stranded: Servers = frozenset()
-    """The offline servers that the administrator has chosen to skip, accepting that they must join again."""
+    """The offline servers that the administrator has chosen to skip, even though they will then have to join the
+    system again.
+    """
     abandoned: tuple[transition.Live, ...] = ()
-    """The documents that the skipped servers may hold."""
+    """The documents that the skipped offline servers (`stranded`) may still have."""
     facts: Mapping[str, str] = {}
     """Further observations. Each key starts with the kind of change that uses the observation. For example, the
     key `stateful.redis1` may have the value `synced`.
@@ -62,14 +68,14 @@ class Gate(msgspec.Struct, frozen=True):
     servers: tuple[names.ServerName, ...] = ()
     """The servers that the step is waiting for."""
     closed: str = ""
-    """Why the precondition is not met, if no server is the cause. It is met if this field and `servers` are both
-    empty.
+    """Why the precondition is not met, if the cause is not a server. The precondition is met if this field and
+    `servers` are both empty.
     """
     asks: tuple[str, ...] = ()
     """Addresses of the admin API. The precondition is met when an administrator sends a request to one of them."""
     halts: bool = False
-    """Whether waiting cannot satisfy the precondition. If so, the migration stops until an administrator resumes
-    it.
+    """Whether the precondition will never be met just by waiting. If so, the migration stops until an administrator
+    resumes it.
     """
 
     @property
@@ -90,8 +96,8 @@ class Action(msgspec.Struct, frozen=True):
     """A description for users, such as `the store is copied to c2`."""
     arguments: Mapping[str, Any] = {}
     effects: Mapping[str, Any] = {}
-    """The values that fields of `Observed` will have after the action succeeds. They are used to plan later
-    steps.
+    """The values that the fields of `Observed` will have after the action succeeds. The planner uses these values
+    to plan later steps.
     """
 
 
@@ -116,14 +122,14 @@ class Proposal(msgspec.Struct, frozen=True):
     gates: tuple[Gate, ...] = ()
     """The preconditions that must all be met before the next step is issued."""
     actions: tuple[Action, ...] = ()
-    """The actions to run. The first action runs after the document edits of all kinds of change have become
-    active.
+    """The actions to run, such as copying the store. The first action runs only after the document edits of all
+    proposals have become active.
     """
     notes: tuple[str, ...] = ()
     """Short descriptions of what this step does, such as `n1 stops listening on 10.2.0.11`."""
     leaves: Mapping[names.ServerName, str] = {}
-    """A description for each server that this step removes. It is shown only if no later `propose` function keeps
-    the server.
+    """For each server that this step removes, a note to show in the plan. The note is dropped if a later `propose`
+    function keeps the server.
     """
     final: str = ""
     """Why this step cannot be undone, or an empty string if it can be undone."""

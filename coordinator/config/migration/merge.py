@@ -15,7 +15,7 @@ from coordinator.config import model
 
 _MISSING: Final = object()
 SETS: Final = frozenset({"structure"})
-"""Sections whose lists are sets of names."""
+"""The document sections whose lists are merged as sets of names."""
 
 
 class Merged(msgspec.Struct, frozen=True):
@@ -40,36 +40,37 @@ def merge(active: model.Document, goal: model.Document, base: model.Document, ne
     Raises `DisagreementError` if the change conflicts with the migration, and `msgspec.ValidationError` if a merged
     result does not have the shape of a document.
     """
-    result, places = merged(active, goal, base, new)
-    if places:
-        raise DisagreementError(places)
+    result, conflicts = merged(active, goal, base, new)
+    if conflicts:
+        raise DisagreementError(conflicts)
     return result
 
 
 def merged(
     active: model.Document, goal: model.Document, base: model.Document, new: model.Document
 ) -> tuple[Merged, tuple[str, ...]]:
-    """Merge like `merge`, but also return the conflicting paths instead of raising `DisagreementError`.
+    """Apply the change in the document `new` to both the active document and the migration's goal. Return the
+    result and the paths at which the change conflicts with the migration.
 
-    Conflicting paths keep their values. Raises `msgspec.ValidationError` if a result does not have the shape of a
-    document.
+    Unlike `merge`, this function does not raise `DisagreementError`; a conflicting path keeps its value. Raises
+    `msgspec.ValidationError` if a result does not have the shape of a document.
     """
     plain = [_plain(document) for document in (active, goal, base, new)]
-    places: list[str] = []
-    now = _onto(plain[1], plain[3], plain[0], "", places)
-    later = _onto(plain[0], plain[3], plain[1], "", places)
-    before = _onto(plain[0], now, plain[2], "", [])
-    result = Merged(*(msgspec.convert(one, model.Document) for one in (now, later, before)))
-    return result, tuple(dict.fromkeys(places))
+    conflicts: list[str] = []
+    new_active = _onto(plain[1], plain[3], plain[0], "", conflicts)
+    new_goal = _onto(plain[0], plain[3], plain[1], "", conflicts)
+    new_base = _onto(plain[0], new_active, plain[2], "", [])
+    result = Merged(*(msgspec.convert(one, model.Document) for one in (new_active, new_goal, new_base)))
+    return result, tuple(dict.fromkeys(conflicts))
 
 
 def _plain(document: model.Document) -> Any:  # noqa: ANN401 JSON
     return msgspec.json.decode(model.canonical(document))
 
 
-def _onto(old: Any, new: Any, other: Any, path: str, places: list[str]) -> Any:  # noqa: ANN401 JSON
+def _onto(old: Any, new: Any, other: Any, path: str, conflicts: list[str]) -> Any:  # noqa: ANN401 JSON
     """Do a three-way merge: apply the change from `old` to `new` to the value `other`. If all three values differ,
-    keep `other` and record the path as a conflict in `places`.
+    keep `other` and record the path as a conflict in `conflicts`.
     """
     if new in (old, other):
         return other
@@ -85,7 +86,7 @@ def _onto(old: Any, new: Any, other: Any, path: str, places: list[str]) -> Any: 
                 new.get(key, _MISSING),
                 other.get(key, _MISSING),
                 f"{path}.{key}" if path else key,
-                places,
+                conflicts,
             )
             for key in keys
         }
@@ -94,5 +95,5 @@ def _onto(old: Any, new: Any, other: Any, path: str, places: list[str]) -> Any: 
         before = old if isinstance(old, list) else []
         remaining = [item for item in other if item in new or item not in before]
         return remaining + [item for item in new if item not in other and item not in before]
-    places.append(path)
+    conflicts.append(path)
     return other

@@ -1,9 +1,10 @@
 """Plans the migration that moves the coordinator to other servers (rules D1 and D2).
 
-The store is first copied to the new servers by an action, which does not change the document. A later step places
-the `mic` roles on the new servers, and that step switches the store over. Until the new store members are ready,
-the coordinator stays on its old servers, and the old master site keeps the roles and domains that only a master
-site may have.
+The first step copies the coordinator's store to the new servers and does not change the document. A later step
+places the coordinator (`mic`) roles on the new servers, which switches the store over to those servers.
+
+Until the new store members are ready, the coordinator stays on its old servers. The old master site also keeps the
+roles and domains that only a master site may have.
 """
 
 from collections.abc import Mapping
@@ -16,9 +17,9 @@ from coordinator.config.migration import edits, kinds
 
 ACTION = "store.members"
 FACT = "mic.members"
-"""The key in `Observed.facts` that lists the store's members, or the members that the store is ready to move to.
-
-An example value is `c1=10.1.0.11,c2=10.1.0.12`. Addresses are omitted if the store does not use them.
+"""The key in `Observed.facts` that lists the members of the coordinator's store, such as
+`c1=10.1.0.11,c2=10.1.0.12`. If the store is ready to move, the value lists the new members. Addresses are omitted
+if the store does not use them.
 """
 MASTERS = frozenset({"master", "master_communication"})
 
@@ -74,8 +75,9 @@ def told(members: Places) -> str:
 
 
 def _has_members(observed: kinds.Observed, wanted: Places) -> bool:
-    """Return whether the store has the wanted members or is ready to switch to them. The address of a single
-    member is ignored, because a single member does not listen for peers.
+    """Return whether the coordinator's store already runs on the `wanted` servers and addresses, or is ready to
+    switch to them. If the store has only one member, its address is ignored, because that member does not listen
+    for peers.
     """
     fact = observed.facts.get(FACT, "")
     if "=" not in fact or len(wanted) == 1:
@@ -113,9 +115,11 @@ def _keep_coordinator(turn: kinds.Turn, draft: model.Document) -> model.Document
 
 
 def _is_spare(placed: expansion.PlacedRole, active: expansion.Expanded, sites: Places) -> bool:
-    """Return whether the master site can do without this role while the role's server moves to another site. A `dc`
-    role is dispensable if the site has another one. A `ws` role is always dispensable, because the module `ways_in`
-    ensures that an admin endpoint remains.
+    """Return whether the master site can do without the role `placed` while the role's server moves to another
+    site.
+
+    A domain centre (`dc`) can be spared if the site has another one. A web server (`ws`) can always be spared,
+    because the module `ways_in` ensures that an admin endpoint remains.
     """
     if placed.type != core_params.DC:
         return placed.type == core_params.WS
@@ -133,8 +137,8 @@ def _resolve_order_conflicts(draft: model.Document, active: expansion.Expanded) 
         used_orders = {(one.site, one.group, one.order) for one in placed if one.name in active.roles}
         for one in placed:
             if one.name not in active.roles and (one.site, one.group, one.order) in used_orders:
-                later = msgspec.structs.replace(draft.roles[one.name], order=edits.next_order(draft))
-                draft = edits.with_role(draft, one.name, later)
+                reordered = msgspec.structs.replace(draft.roles[one.name], order=edits.next_order(draft))
+                draft = edits.with_role(draft, one.name, reordered)
     return draft
 
 
@@ -145,20 +149,24 @@ def _master(document: model.Document) -> names.SiteName:
 def _sites(
     draft: model.Document, active: model.Document, renamed: Mapping[names.SiteName, names.SiteName]
 ) -> model.Document:
-    """Keep the current master site by copying the sites' types and domains from the active document."""
-    own = active.general.master_domain
+    """Return the draft of the next migration step with the current master site still in place. Each site gets the
+    type and the domains that it has in the active document.
+    """
+    master_domain = active.general.master_domain
     sites = {
         name: msgspec.structs.replace(
-            site, type="communication", domains=tuple(one for one in site.domains if one != own)
+            site,
+            type="communication",
+            domains=tuple(domain for domain in site.domains if domain != master_domain),
         )
         if site.type in MASTERS
         else site
         for name, site in draft.sites.items()
     }
     for name, site in active.sites.items():
-        now = renamed.get(name, name)
-        if now in sites:
-            sites[now] = msgspec.structs.replace(sites[now], type=site.type, domains=site.domains)
+        new_name = renamed.get(name, name)
+        if new_name in sites:
+            sites[new_name] = msgspec.structs.replace(sites[new_name], type=site.type, domains=site.domains)
     return msgspec.structs.replace(draft, sites=sites)
 
 

@@ -1,6 +1,7 @@
-"""Moves an `ic` or `dc` role (rule D4) by running a temporary second instance at the destination first.
+"""Plans the move of a site relay or a domain centre to another server (rule D4). A temporary second instance starts
+on the new server before the role itself moves there.
 
-These roles only hold a copy of the coordinator's state, so nothing is lost when the goal's role replaces the
+These roles only hold a copy of the coordinator's state, so nothing is lost when the moved role replaces the
 temporary instance.
 """
 
@@ -15,7 +16,7 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     """Propose the next step for each site relay or domain centre that moves. The role stays on its old server until
     a temporary instance runs on the new server.
     """
-    notes, ready = [], False
+    notes, has_takeover = [], False
     for name in sorted(turn.active.roles.keys() & turn.goal.roles.keys()):
         old, new = turn.active.roles[name], turn.goal.roles[name]
         if (
@@ -27,7 +28,7 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
         if any(
             placed.type == new.type and placed.running for placed in _roles_at_destination(turn.active, new)
         ):
-            ready = True
+            has_takeover = True
             notes.append(f"{name} takes over on {new.server}")
         else:
             assert old.server is not None
@@ -37,9 +38,9 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
             if new.server not in draft.structure.get(new.site, {}):  # it changes its site first
                 draft = edits.role_at(draft, name, (home, old.server), turn.active.document)
                 continue
-            draft, second = _add_temporary_instance(turn, draft, (old.name, home, old.server), new)
-            notes.append(f"{second} runs on {new.server} in addition to {name} on {old.server}")
-    gates = kinds.settled(turn.observed) if ready else ()
+            draft, temporary_name = _add_temporary_instance(turn, draft, (old.name, home, old.server), new)
+            notes.append(f"{temporary_name} runs on {new.server} in addition to {name} on {old.server}")
+    gates = kinds.settled(turn.observed) if has_takeover else ()
     return kinds.Proposal(draft, gates, notes=tuple(notes))
 
 
@@ -62,7 +63,9 @@ def _add_temporary_instance(
     assert new.site is not None
     name, site, server = old
     with_old_role = edits.role_at(draft, name, (site, server), turn.active.document)
-    second = edits.free_name(draft, name)
+    temporary_name = edits.free_name(draft, name)
     temporary_role = msgspec.structs.replace(draft.roles[name], id=None, order=edits.next_order(draft))
-    whole = edits.with_role(with_old_role, second, temporary_role)
-    return edits.role_at(whole, second, (new.site, new.server), turn.goal.document), second
+    with_both = edits.with_role(with_old_role, temporary_name, temporary_role)
+    return edits.role_at(
+        with_both, temporary_name, (new.site, new.server), turn.goal.document
+    ), temporary_name

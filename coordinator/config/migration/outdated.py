@@ -22,17 +22,17 @@ def contexts(old: model.Document, new: model.Document) -> Iterator[str]:
         if endpoint.url in known or not after:
             continue
         replacement = next((one for one in after if one.role == endpoint.role), after[0])
-        learns = (
+        remark = (
             " (contexts that are used before the last step are updated automatically)"
             if replacement.server == endpoint.server
             else ""
         )
-        yield f"contexts with {endpoint.url}{learns}: tiercast context servers {replacement.url}"
+        yield f"contexts with {endpoint.url}{remark}: tiercast context servers {replacement.url}"
 
 
 def join_address(old: model.Document, new: model.Document) -> str:
-    """Return the coordinator address that users must specify after the change if their join token was created under
-    the document `old`. Return an empty string if one of the token's own addresses still works.
+    """Return the coordinator address that a new server needs if the change from `old` to `new` invalidates every
+    address in its join token. Return an empty string if join tokens that were created under `old` still work.
     """
     before = [_written(parent) for parent in topology.coordinator_parents(_bare(old))]
     after = [_written(parent) for parent in topology.coordinator_parents(_bare(new))]

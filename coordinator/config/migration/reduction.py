@@ -36,11 +36,13 @@ class _References(msgspec.Struct):
             return
         self.by.add(name)
         self.roles.update(references.role_of(reference) for reference in references.of(params))
-        after, beside = params.get("start_after"), params.get("standby_on")
+        start_after, standby_on = params.get("start_after"), params.get("standby_on")
         self.roles.update(
-            one for one in (after if isinstance(after, list | tuple) else ()) if isinstance(one, str)
+            one
+            for one in (start_after if isinstance(start_after, list | tuple) else ())
+            if isinstance(one, str)
         )
-        self.servers.update([beside] if isinstance(beside, str) else ())
+        self.servers.update([standby_on] if isinstance(standby_on, str) else ())
 
 
 class Reduction(msgspec.Struct, frozen=True):
@@ -50,7 +52,7 @@ class Reduction(msgspec.Struct, frozen=True):
 
     roles: Mapping[names.RoleName, model.Role] = {}
     lists: Mapping[names.ServerName, tuple[names.RoleName, ...]] = {}
-    """The full list of roles of each server."""
+    """The complete list of roles of each server, from before any roles were left out."""
     servers: Mapping[names.ServerName, model.Server] = {}
     """The servers that were removed entirely."""
     places: Mapping[names.ServerName, names.SiteName] = {}
@@ -183,8 +185,8 @@ def _omittable_roles(
     needed: frozenset[str],
     referenced: _References,
 ) -> Iterator[tuple[names.RoleName, model.Role]]:
-    """Yield the roles in `placed` that can be left out during planning, because no rule about the whole document
-    depends on them.
+    """Yield the roles in `placed` that the migration planner can leave out to save time, because no document-wide
+    rule depends on them.
     """
     for name in placed:
         role = document.roles.get(name)

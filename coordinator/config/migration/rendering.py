@@ -10,7 +10,9 @@ INDENT = "    "
 
 
 def page(way: steps.Way, *, full: bool, room: int = rendering.UNBOUNDED) -> rendering.Rendered:
-    """Format each step with its preconditions and changes, followed by how the migration can be undone."""
+    """Format a migration as text: each step with its preconditions and changes, and then how the migration can be
+    undone.
+    """
     lines, left_out = [f"in {count(len(way.steps))}:"], 0
     for number, step in enumerate(way.steps, 1):
         rendered = difference(step, full=full, room=room // len(way.steps))
@@ -22,7 +24,7 @@ def page(way: steps.Way, *, full: bool, room: int = rendering.UNBOUNDED) -> rend
 
 
 def text(step: steps.Step) -> str:
-    """Describe what a step does."""
+    """Describe what a migration step does, for display in a plan."""
     return wording.listing(step.notes, 10, separator="; ") or "all changes without preconditions"
 
 

@@ -1,8 +1,8 @@
-"""Handles references to a server, or to its roles, while the server moves to another site.
+"""Keeps references to a server, or to its roles, working while the server moves to another site.
 
-Between two steps of the move, the server belongs to no site. A program that uses `{address:redis1}` keeps the
-current value, so the program does not restart. A program with `standby_on` runs without its standby during the
-move.
+Between two steps of the move, the server belongs to no site, so such references cannot be resolved. A program that
+uses `{address:redis1}` therefore gets the current address as a fixed value, and does not restart. A program with
+`standby_on` runs without its standby during the move.
 """
 
 from collections.abc import Mapping
@@ -25,8 +25,10 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     for name, placed in expansion.expand(draft).roles.items():
         if placed.type not in references.PROGRAMS:
             continue
-        lost = references.of(placed.params) - placed.references.keys()
-        known = {one: value for one in sorted(lost) if (value := _value(turn, placed, one))}
+        unresolved = references.of(placed.params) - placed.references.keys()
+        known = {
+            reference: value for reference in sorted(unresolved) if (value := _value(turn, placed, reference))
+        }
         if known:
             roles[name] = _written(roles[name], placed.params, references.filled(placed.params, known))
         second_server = placed.params.get("standby_on", "")
@@ -37,14 +39,18 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
 
 
 def _value(turn: kinds.Turn, placed: expansion.PlacedRole, reference: str) -> str:
-    """Return the reference's current value, or its value in the goal if the role is new."""
-    values = (expansion.value_of(known.roles, placed.name, reference) for known in (turn.active, turn.goal))
+    """Return the address or port that a reference such as `address:redis1` resolves to in the active document. If
+    the reference does not resolve there, use the migration's goal document.
+    """
+    values = (
+        expansion.value_of(expanded.roles, placed.name, reference) for expanded in (turn.active, turn.goal)
+    )
     return next((value for value in values if value), "")
 
 
 def _written(role: model.Role, before: Mapping[str, Any], after: Mapping[str, Any]) -> model.Role:
-    """Return the role with every parameter that differs between `before` and `after` added to the role's own
-    `params`, where it overrides the template.
+    """Return the role with its parameters changed from `before` to `after`. The changed values are written into the
+    role's own `params`, so that they override the role's template.
     """
     params = dict(role.params)
     for key, value in after.items():

@@ -1,8 +1,8 @@
-"""Moves a server to another site (rule D9): the server leaves its site, stops its roles, and is then placed on
-the new site.
+"""Plans the move of a server to another site (rule D9): the server leaves its site, stops its roles, and is then
+placed on the new site.
 
-If a new site's relay runs on such a server, the site is added in the same step as the server. An existing site
-keeps its current relay until then.
+If the moving server will run the relay of a new site, that site is added in the step that places the server. An
+existing site keeps its current relay until that step.
 """
 
 import msgspec
@@ -18,7 +18,7 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     """
     before, after = topology.places(turn.active.document), topology.places(turn.goal.document)
     older_placements = [(live.servers, topology.places(live.document)) for live in turn.observed.live[1:]]
-    notes, waited, placed = list[str](), set[names.ServerName](), False
+    notes, awaited, places_a_server = list[str](), set[names.ServerName](), False
     leaves: dict[names.ServerName, str] = {}
     for server, site in sorted(after.items()):
         old = before.get(server)
@@ -26,16 +26,16 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
             draft = edits.emptied(draft, server, turn.active)
             leaves[server] = f"{server} leaves {old} and stops its roles"
         elif old is None and server in turn.active.document.servers:
-            placed = True
+            places_a_server = True
             notes.append(f"{server} is placed on {site}")
-            waited |= {
+            awaited |= {
                 server
                 for holders, places in older_placements
                 if server in holders and places.get(server, site) != site
             }
-    gate = kinds.Gate("every server that changes its site has stopped its roles", tuple(sorted(waited)))
+    gate = kinds.Gate("every server that changes its site has stopped its roles", tuple(sorted(awaited)))
     draft = _drop_sites_without_relay(turn, _with_old_ics(turn, draft)) if leaves else draft
-    return kinds.Proposal(draft, (gate,) if placed else (), notes=tuple(notes), leaves=leaves)
+    return kinds.Proposal(draft, (gate,) if places_a_server else (), notes=tuple(notes), leaves=leaves)
 
 
 def _sites_with_relay(draft: model.Document) -> frozenset[names.SiteName]:
@@ -46,12 +46,12 @@ def _with_old_ics(turn: kinds.Turn, draft: model.Document) -> model.Document:
     """If a site would have no site relay in the draft of the next migration step, put its current relays back, and
     return the draft.
     """
-    led = _sites_with_relay(draft)
+    sites_with_relay = _sites_with_relay(draft)
     for placed in topology.instances(turn.active, core_params.IC):
         assert placed.server is not None
         assert placed.site is not None
         site = turn.renamed.get(placed.site, placed.site)
-        if site not in led and placed.server in draft.structure.get(site, {}):
+        if site not in sites_with_relay and placed.server in draft.structure.get(site, {}):
             draft = edits.role_at(draft, placed.name, (site, placed.server), turn.active.document)
     return draft
 

@@ -1,8 +1,8 @@
-"""Plans the move of a program with a `standby` command (rule D4).
+"""Plans how a program with a `standby` command moves to another server (rule D4).
 
-The role first runs on its new server as a standby, takes over when it is synced, and finally leaves the old
-server. A role that is a standby in its group moves in the same steps, without affecting the group's active
-instance.
+The role first runs on the new server as a standby. When that standby is synced, it takes over, and the role is
+removed from the old server. If the role is itself a standby in a group, it moves in the same steps, and the group's
+active instance is not affected.
 """
 
 from typing import Any
@@ -24,8 +24,8 @@ def fact(role: names.RoleName, server: names.ServerName) -> str:
 
 
 def reason(contest: str) -> str:
-    """Return the key in `Observed.facts` whose value explains why another instance of a standby set is not active
-    yet.
+    """Return the key in `Observed.facts` whose value explains why a handover in the standby set `contest` has not
+    completed yet.
     """
     return f"stateful.{contest}"
 
@@ -47,18 +47,18 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
             continue
         assert old.server is not None
         assert new.server is not None
-        stands_by = old.params.get("standby_on")
+        standby_server = old.params.get("standby_on")
         if old.server == new.server:
-            if stands_by and stands_by != new.params.get("standby_on"):
+            if standby_server and standby_server != new.params.get("standby_on"):
                 gates.append(_has_taken_over(turn, old))
-                notes.append(f"{name} leaves {stands_by}")
+                notes.append(f"{name} leaves {standby_server}")
         elif new.server not in topology.places(draft):  # the server changes its site or its address first
             draft = _restore_placement(turn, draft, old)
-        elif stands_by != new.server and old.server in turn.observed.stranded & turn.observed.absent:
+        elif standby_server != new.server and old.server in turn.observed.stranded & turn.observed.absent:
             continue  # no other server has its data: rule D4 rejects the move unless it is overridden
-        elif stands_by != new.server and _waits_for_its_group(turn, draft, old):
+        elif standby_server != new.server and _waits_for_its_group(turn, draft, old):
             draft = _restore_placement(turn, draft, old)
-        elif stands_by != new.server:
+        elif standby_server != new.server:
             draft = _at_old_place(turn, draft, old, new.server)
             followed = "the active instance" if _others(turn, old) else old.server
             notes.append(f"{name} runs on {new.server} as standby of {followed}")
@@ -84,9 +84,11 @@ def _other_active(turn: kinds.Turn, placed: expansion.PlacedRole) -> standby.Ins
 
 
 def _waits_for_its_group(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole) -> bool:
-    """Return whether this role's move must wait, because all other roles of its standby group are already moving.
-    At least one role must stay in place. Otherwise every role would have `standby_on`, and the group would split
-    into independent pairs.
+    """Return whether the move of a role must be postponed, because all other roles of its standby group are already
+    moving.
+
+    A moving role temporarily has `standby_on`. If every role of a group had `standby_on`, the group would split
+    into independent pairs, so at least one role must stay in place.
     """
     others = [one.role for one in _others(turn, old) if one.role in draft.roles]
     return bool(others) and all(
@@ -106,8 +108,8 @@ def _handover_note(turn: kinds.Turn, old: expansion.PlacedRole, server: names.Se
 
 
 def _has_taken_over(turn: kinds.Turn, placed: expansion.PlacedRole) -> kinds.Gate:
-    """Return the precondition for removing a moved role from its old server. The instance on the new server must be
-    active, or must be synced while another role of its group is active.
+    """Return the precondition for removing a moved role from its old server: the instance on the new server must be
+    active. If another role of the standby group is active, it is enough that the new instance is synced.
     """
     assert placed.server is not None
     if not _others(turn, placed):

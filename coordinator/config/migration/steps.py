@@ -31,7 +31,9 @@ from coordinator.config.rules import change_rules
 
 LESS = "split the change into smaller changes"
 STEPS = 64
-"""The maximum number of steps. No migration needs this many, so a longer plan is looping."""
+"""The maximum number of steps in a migration. No real migration needs this many, so reaching the limit means that
+the planner is stuck in a loop.
+"""
 
 KINDS: Mapping[str, kinds.Kind] = {
     "takeovers": takeovers.propose,
@@ -44,16 +46,16 @@ KINDS: Mapping[str, kinds.Kind] = {
     "ways_in": ways_in.propose,
     "role_references": role_references.propose,
 }
-"""The kinds of change, in the order in which they edit the draft.
+"""The `propose` function for each kind of change, in the order in which they edit the draft of the next step.
 
-Kinds that place roles come before kinds that read placements. `mic` comes next, because it reverts any moves that
-earlier kinds made together with the coordinator. `ways_in` and `role_references` come last, because they inspect
-what would remain.
+Functions that place roles come before functions that read placements. `mic` follows them, because it has to revert
+the moves of any roles that must stay with the coordinator. `ways_in` and `role_references` come last, because they
+inspect the draft that results from all other edits.
 """
 
 
 class Step(msgspec.Struct, frozen=True):
-    """The next step: a document to activate or, if `action` is set, an action to run."""
+    """The next step of a migration: either a document to activate or, if `action` is set, an action to run."""
 
     document: model.Document
     notes: tuple[str, ...] = ()
@@ -102,7 +104,9 @@ def next_step(
     observed: kinds.Observed,
     table: Mapping[str, kinds.Kind] = KINDS,
 ) -> Outcome:
-    """Return the next step from the active document towards the goal, or the reason why there is none."""
+    """Return the next migration step from the active document towards the `goal` document, or the reason why there
+    is no next step.
+    """
     if active == goal:
         return Done()
     left_out, observed = _reduced(active, goal, observed)
@@ -117,7 +121,7 @@ def way(
     observed: kinds.Observed,
     table: Mapping[str, kinds.Kind] = KINDS,
 ) -> Way:
-    """Return all steps from the active document to the goal."""
+    """Plan a migration: return all steps from the active document to the `goal` document."""
     left_out, observed = _reduced(active, goal, observed)
     reduced_plan = _plan_steps(left_out.reduced(active), left_out.reduced(goal), observed, table)
     steps = tuple(_restored(step, left_out, goal) for step in reduced_plan.steps)
@@ -141,9 +145,11 @@ def _reduced(
 
 
 def standing(way: Way, refusals: tuple[transition.Refusal, ...]) -> tuple[transition.Refusal, ...]:
-    """Return the reasons why a change is impossible even as a migration. `refusals` are the rule violations of the
-    change as a single step. Those that a migration cannot resolve come first, followed by the problems that were
-    found while planning the migration `way`.
+    """Return the reasons why a change is impossible even as a migration.
+
+    `refusals` are the rules that the change would violate if it were made in a single step, and `way` is the
+    planned migration. The result starts with the violations that a migration cannot resolve, followed by the
+    problems that were found while planning.
     """
     rules, (solved,) = {refusal.rule for refusal in way.refusals}, change_rules.IN_STEPS
     unsolved = [one for one in refusals if one.rule in rules and solved not in one.steps]
@@ -192,13 +198,13 @@ def _settled(observed: kinds.Observed) -> kinds.Observed:
 
 
 def _add_wait_gates(outcome: Outcome, wait: Wait) -> Outcome:
-    """Add the unmet preconditions of `wait` to the step that becomes possible after the wait, so that the plan
-    shows what the step waits for. Any other outcome is returned unchanged.
+    """Copy the unmet preconditions from `wait` to the next step (`outcome`), so that the migration plan shows what
+    that step is waiting for. If `outcome` is not a step, return it unchanged.
     """
     if not isinstance(outcome, Step):
         return outcome
-    closed = {gate.text for gate in wait.gates}
-    gates = (*wait.gates, *(gate for gate in outcome.gates if gate.text not in closed))
+    unmet = {gate.text for gate in wait.gates}
+    gates = (*wait.gates, *(gate for gate in outcome.gates if gate.text not in unmet))
     return msgspec.structs.replace(outcome, gates=gates)
 
 
@@ -234,11 +240,11 @@ def _next(pair: _Pair, observed: kinds.Observed, table: Mapping[str, kinds.Kind]
         proposals.append(propose(turn, draft))
         draft = proposals[-1].document
     gates = tuple(dict.fromkeys(gate for proposal in proposals for gate in proposal.gates))
-    closed = tuple(gate for gate in gates if not gate.is_open)
+    unmet = tuple(gate for gate in gates if not gate.is_open)
     notes = tuple(_notes(proposals, draft))
     final = "; ".join(proposal.final for proposal in proposals if proposal.final)
-    if closed and not ideal:
-        return Wait(closed)
+    if unmet and not ideal:
+        return Wait(unmet)
     if draft == pair.active.document:
         actions = [action for proposal in proposals for action in proposal.actions]
         if not actions:

@@ -13,8 +13,8 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     """Postpone changing or adding a server until the previous owner of its new address has released that address."""
     active = turn.active.document
     waiting = taken_addresses.waits(active, draft)
-    later = waiting.keys() - taken_addresses.exchanged(waiting)
-    stay = {name: active.servers[name] for name in later if name in active.servers}
+    postponed = waiting.keys() - taken_addresses.exchanged(waiting)
+    stay = {name: active.servers[name] for name in postponed if name in active.servers}
     known = {
         name
         for live in turn.observed.live[1:]
@@ -24,7 +24,7 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     gates = kinds.settled(turn.observed) if known - waiting.keys() else ()
     if stay:
         draft = msgspec.structs.replace(draft, servers={**draft.servers, **stay})
-    for name in sorted(later - stay.keys()):
+    for name in sorted(postponed - stay.keys()):
         draft = edits.emptied(draft, name, turn.active)
         servers = {key: server for key, server in draft.servers.items() if key != name}
         draft = msgspec.structs.replace(draft, servers=servers)

@@ -1,9 +1,9 @@
-"""Moves the admin endpoint (rule D12): the old `ws` role stays until an administrator has reached the new one.
+"""Plans the migration that moves the admin API to another address or port (rule D12). The old web server (`ws`
+role) keeps running until an administrator has reached the new one.
 
-The module compares the addresses and ports of the admin API. If the draft would keep none of the current
-endpoints, the old roles stay, and a temporary second `ws` runs at the new endpoint before the old `ws` moves
-there. Before a `ws` stops listening on a former address, the clients that watch the migration through that
-address receive the new address.
+If the next step would remove every current admin endpoint, the old web servers stay, and a temporary web server
+starts at the new endpoint first. Before a web server stops listening on a former address, clients that are watching
+the migration through that address are told the new address.
 """
 
 from collections.abc import Iterable
@@ -19,8 +19,8 @@ FOLLOWED = "ways_in.followed"
 address. Its value is the current address.
 """
 LEARN_S = 10.0
-"""How long to wait for clients that watch the migration through a former address. They poll again within seconds
-after their web role has restarted.
+"""How many seconds a migration waits for watching clients to learn the new address of the admin API. These clients
+poll again within seconds after their web role has restarted.
 """
 _KNOWN = "waiting clients have learned"
 
@@ -54,7 +54,8 @@ def is_waited_for(gates: Iterable[kinds.Gate]) -> bool:
 
 def _leaves_former(turn: kinds.Turn, draft: model.Document) -> bool:
     before, after = (
-        admin_access.places(admin_access.ways(one)) for one in (turn.active, expansion.expand(draft))
+        admin_access.places(admin_access.ways(expanded))
+        for expanded in (turn.active, expansion.expand(draft))
     )
     return not before <= after
 
@@ -101,18 +102,18 @@ def _add_endpoint(turn: kinds.Turn, after: expansion.Expanded, old: Ways, new: W
     draft = after.document
     target = admin_access.linked(new, turn.observed.absent)[0]
     sites, wanted = topology.places(draft), draft.roles[target.role]
-    whole = draft
+    next_draft = draft
     for endpoint in old:
-        whole = _restore_web_role(turn, whole, after, turn.active.roles[endpoint.role])
-    second = target.role
+        next_draft = _restore_web_role(turn, next_draft, after, turn.active.roles[endpoint.role])
+    added_name = target.role
     if any(endpoint.role == target.role for endpoint in old):
-        second = edits.free_name(whole, target.role)
+        added_name = edits.free_name(next_draft, target.role)
         alone = msgspec.structs.replace(wanted, node=None, separate=True)  # it restarts no other role
-        temporary_role = msgspec.structs.replace(alone, id=None, order=edits.next_order(whole))
-        whole = edits.with_role(whole, second, temporary_role)
-        whole = edits.role_at(whole, second, (sites[target.server], target.server), draft)
-    note = f"{second} listens on {target.url} in addition to {_urls(old)}"
-    return kinds.Proposal(whole, notes=(note,))
+        temporary_role = msgspec.structs.replace(alone, id=None, order=edits.next_order(next_draft))
+        next_draft = edits.with_role(next_draft, added_name, temporary_role)
+        next_draft = edits.role_at(next_draft, added_name, (sites[target.server], target.server), draft)
+    note = f"{added_name} listens on {target.url} in addition to {_urls(old)}"
+    return kinds.Proposal(next_draft, notes=(note,))
 
 
 def _restore_web_role(
@@ -144,8 +145,8 @@ def _urls(endpoints: Ways) -> str:
 
 
 def place(expanded: expansion.Expanded, through: document_pair.Through) -> tuple[str, int] | None:
-    """Return the address and port of the web role that handled a request, or None if the document places that
-    role elsewhere.
+    """Return the address and port of the web role that forwarded a request (`through`). Return None if the document
+    does not have that web role on the server from which the request came.
     """
     placed = expanded.roles.get(through.role)
     if placed is None or placed.server != through.server or placed.type != core_params.WS:

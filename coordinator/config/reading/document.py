@@ -41,7 +41,7 @@ class Reading(msgspec.Struct, frozen=True):
     document: model.Document | None
     findings: tuple[_Finding, ...]
     texts: dict[str, str]
-    """The decoded text of each source, including comments, by source name."""
+    """The decoded text of each source file, including comments, by file name."""
 
     @property
     def valid(self) -> bool:
@@ -95,8 +95,8 @@ def traced(sources: Sequence[Source], catalogue: role.Catalogue | None = None) -
         with_content = {name: text for name, text in texts.items() if not document_stream.is_blank(text)}
         parsed = [
             merge.read(text)
-            for name, whole in (with_content or texts).items()
-            for text in document_stream.texts(name, whole, collector, lost)
+            for name, file_text in (with_content or texts).items()
+            for text in document_stream.texts(name, file_text, collector, lost)
         ]
         parts = [part for part in parsed if part is not None]
         if len(texts) < len(sources) or len(parts) < len(parsed):
@@ -220,7 +220,9 @@ def _compiled(
     catalogue: role.Catalogue | None,
     collector: findings.Findings,
 ) -> tuple[flatten.Compiled | None, list[findings.Path]]:
-    """Compile a source document. Also return the paths that have an error."""
+    """Compile a `tiercast/2` source document. Return the compiler's result and the paths at which the compiler
+    found errors.
+    """
     of_compiler = findings.Findings()
     compiled = flatten.compiled(document, of_compiler, catalogue or {})
     reported = of_compiler.result()
@@ -241,12 +243,12 @@ def _within(path: findings.Path, others: Iterable[findings.Path]) -> bool:
 
 
 def _add_position(
-    known: Sequence[merge.Part], finding: findings.Finding, *, key: bool = False
+    parts: Sequence[merge.Part], finding: findings.Finding, *, key: bool = False
 ) -> findings.Finding:
     """Return a validation error or warning with its file, line and column added. Numbers in the message are changed
     to their spelling in the source, such as `0644` instead of `644`.
     """
-    part = _part_with(known, finding.path)
+    part = _part_with(parts, finding.path)
     place = (
         part.word(finding.path, finding.word)
         if isinstance(finding, findings.Pointed)
@@ -257,9 +259,9 @@ def _add_position(
         hint = "typographic quotes count as part of the text; use straight quotes"
     written = part.written(finding.path)
     if written:
-        read = notation.shown(scalars.resolve(written))
-        message = re.sub(rf"\bfound {re.escape(read)}(?![\w.])", lambda _: f"found {written}", message)
-        hint = hint.replace(f'"{read}"', f'"{written}"')
+        parsed = notation.shown(scalars.resolve(written))
+        message = re.sub(rf"\bfound {re.escape(parsed)}(?![\w.])", lambda _: f"found {written}", message)
+        hint = hint.replace(f'"{parsed}"', f'"{written}"')
     return findings.Finding(
         finding.rule, finding.severity, finding.path, message, hint, place.file, place.line, place.column
     )

@@ -25,8 +25,8 @@ class Lost(msgspec.Struct):
 
     @property
     def places(self) -> tuple[findings.Path, ...]:
-        """Return all paths at which the parsed data is incomplete: those of replaced values and those of maps with
-        a rejected entry.
+        """Return all paths at which the parsed data is incomplete, because an invalid value was replaced or a map
+        entry was rejected.
         """
         return (*self.stand_ins, *self.parts)
 
@@ -53,8 +53,8 @@ class Text:
         return Text(self.file, self.text, lines_before=self.lines_before)
 
     def take(self, other: "Text") -> None:
-        """Copy the errors and warnings of `other`, which is a separate attempt to parse the same text, into this
-        text's collector.
+        """Adopt the errors and warnings that were recorded in `other`, which is a separate attempt to parse the
+        same text.
         """
         for finding in other.findings.result():
             self.findings.add(finding)
@@ -70,7 +70,9 @@ class Text:
         self.findings.add(findings.Finding("S00", "error", path, message, hint, *place))
 
     def line(self, line: int) -> str:
-        """Return `line N` for a line of this text, counted from the start of its file."""
+        """Return the text `line N` for use in a message. `line` counts from the start of this YAML document, and N
+        counts from the start of the file.
+        """
         return f"line {line + self.lines_before}"
 
 

@@ -33,7 +33,9 @@ class Explanation(msgspec.Struct, frozen=True):
     variables: tuple[Value, ...]
     """The variables that the role uses."""
     references: tuple[Value, ...]
-    """The referenced addresses and ports of other roles. In `values`, these references are already resolved."""
+    """The addresses and ports of other roles that this role refers to. In `values`, these references are already
+    resolved.
+    """
 
 
 def of_role(traced: reading.Traced, name: str) -> Explanation:

@@ -120,8 +120,8 @@ def _marked(text: document_stream.Text) -> positions.Mark:
 
 
 def _json_or_yaml(text: document_stream.Text, begin: int) -> Part | None:
-    """Parse a text that starts with a brace but is not strict JSON. The text may be JSON with errors, or YAML in
-    braces such as JSON with comments. If both parsers fail on a text with quoted keys, report the JSON error.
+    """Parse a text that starts with `{` but is not strict JSON. The text is either faulty JSON or flow-style YAML,
+    such as JSON with comments. If it is not valid YAML either and its keys are quoted, the JSON error is reported.
     """
     of_json, of_yaml = text.again(), text.again()
     try:
@@ -149,12 +149,12 @@ def joined(parts: Sequence[Part], collector: findings.Findings, lost: document_s
     if len(parts) == 1:
         return parts[0].value
     value: dict[str, Any] = {}
-    whole = [part for part in parts if part.value.keys() >= _WHOLE]
-    for part in whole[1:]:
-        _report_second_document(whole[0], part, collector)
+    complete_documents = [part for part in parts if part.value.keys() >= _WHOLE]
+    for part in complete_documents[1:]:
+        _report_second_document(complete_documents[0], part, collector)
         lost.parts.append(())
     for part in parts:
-        if part in whole[1:]:
+        if part in complete_documents[1:]:
             continue
         for key, item in part.value.items():
             existing = value.get(key)
@@ -190,8 +190,8 @@ def _report_duplicates(
     collector: findings.Findings,
     lost: document_stream.Lost,
 ) -> None:
-    """Report an error for each path in `twice`, which `part` defines although an earlier file already does.
-    Reporting stops at the maximum number of errors.
+    """Report an error for each path in `twice`. These are the paths that both the file `part` and an earlier file
+    define. Reporting stops at the maximum number of errors.
     """
     for path in twice[: max(0, limits.FINDINGS - len(lost.parts))]:
         first = next(item for item in parts if item.depth(path) == len(path)).place(path, key=True)

@@ -19,7 +19,7 @@ class Mark(msgspec.Struct, frozen=True, gc=False):
     key_column: int = 0
     below: "dict[str, Mark] | list[Mark] | None" = None
     written: str = ""
-    """The spelling of a number, boolean or null in the text. For example, `0644` is read as 644."""
+    """The original spelling of a number, boolean or null, such as `0644` for the number 644."""
 
 
 class Place(msgspec.Struct, frozen=True, order=True):
@@ -55,10 +55,10 @@ def locate(file: str, root: Mark, path: findings.Path, *, key: bool = False) -> 
     """Return the position of a scalar value. For a map or list, or if `key` is set, return the position of its
     key.
     """
-    mark, whole = nearest(root, path)
+    mark, is_exact = nearest(root, path)
     if mark is root:
         return Place(file)
-    if whole and not key and mark.below is None:
+    if is_exact and not key and mark.below is None:
         return Place(file, mark.line, mark.column)
     return at_key(file, mark)
 

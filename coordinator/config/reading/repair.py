@@ -27,9 +27,9 @@ _STAND_INS: dict[str, Any] = {
     "expires": "9999-12-31",
     "plan": "",
 }
-"""The dummy values for required keys."""
+"""The dummy values that are inserted for missing required keys, so that validation can continue."""
 _NAMED = frozenset(("domains", "templates", "sites", "servers", "roles", "structure"))
-"""Sections whose names other sections refer to."""
+"""The sections that define names, such as those of roles, to which other sections refer."""
 _ROUNDS = 4  # a replaced value may have faults below it
 
 
@@ -58,19 +58,21 @@ def fitted(value: dict[str, Any], kind: type[model.Document] = model.Document) -
         try:
             return Mended(msgspec.convert(value, kind), faults, lost)
         except msgspec.ValidationError:
-            result = list(itertools.islice(shape.faults(value, kind), limits.FINDINGS))
-        faults += [fault for fault in result if not (fault.missing and _follows(fault, lost))]
+            new_faults = list(itertools.islice(shape.faults(value, kind), limits.FINDINGS))
+        faults += [fault for fault in new_faults if not (fault.missing and _follows(fault, lost))]
         if len(faults) >= limits.FINDINGS:
             break
         repaired = _Copy(value)
-        for fault in sorted(result, key=_from_the_end, reverse=True):
+        for fault in sorted(new_faults, key=_from_the_end, reverse=True):
             _repair(repaired, fault, lost)
         value = repaired.value
     return Mended(None, faults, lost)
 
 
 def _follows(fault: shape.Fault, lost: Sequence[findings.Path]) -> bool:
-    """Return whether a key is missing only because an earlier repair has removed a value."""
+    """Return whether a "missing key" error is only a side effect of an earlier repair, which removed an invalid
+    value from the document.
+    """
     return fault.path in lost or (*fault.path, fault.missing) in lost
 
 
@@ -82,13 +84,13 @@ def _from_the_end(fault: shape.Fault) -> tuple[int, int]:
     return len(fault.path), last if isinstance(last, int) else 0
 
 
-def _repair(rest: "_Copy", fault: shape.Fault, lost: list[findings.Path]) -> None:
+def _repair(repaired: "_Copy", fault: shape.Fault, lost: list[findings.Path]) -> None:
     if fault.missing:
         lost.append((*fault.path, fault.missing))
-        rest.holder(fault.path)[fault.missing] = _STAND_INS.get(fault.missing)
+        repaired.holder(fault.path)[fault.missing] = _STAND_INS.get(fault.missing)
         return
     *above, last = fault.path
-    holder = rest.holder(above)
+    holder = repaired.holder(above)
     if fault.at_key:
         item = holder.pop(last)
         if fault.meant is not msgspec.UNSET:

@@ -8,7 +8,7 @@ import math
 import re
 
 STARTS = frozenset(("", *"~nNtTfF+-.0123456789"))
-"""The possible first characters of a plain scalar that is not text."""
+"""The characters with which an unquoted YAML number, boolean or null can start."""
 _NULL = frozenset(("", "~", "null", "Null", "NULL"))
 _TRUE = frozenset(("true", "True", "TRUE"))
 _FALSE = frozenset(("false", "False", "FALSE"))

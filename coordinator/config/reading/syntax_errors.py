@@ -132,12 +132,12 @@ def _without_colon(lines: Sequence[str], line: int) -> Told | None:
     )
 
 
-def _foreign(begun: re.Match[str]) -> Told:
+def _foreign(match: re.Match[str]) -> Told:
     """Return the error for a text that starts with a Markdown code fence or with another language's comment
     syntax.
     """
-    line = begun.string.count("\n", 0, begun.end()) + 1
-    if begun["fence"]:
+    line = match.string.count("\n", 0, match.end()) + 1
+    if match["fence"]:
         return Told(
             (line, 1),
             "syntax: this line is a Markdown code fence",
@@ -151,9 +151,10 @@ def _place(mark: Any) -> tuple[int, int]:  # noqa: ANN401 PyYAML's, which counts
 
 
 def _opened_before(text: str, line: int) -> Any:  # noqa: ANN401 a mark of PyYAML's
-    """Return the position of a quote that was probably left unclosed, or None if there is no such quote. A quote is
-    suspected if it opens the last quoted string before the error, and that string spans several lines and ends on
-    `line`.
+    """Return the position of an opening quote whose closing quote was probably forgotten, or None if there is none.
+
+    Only the last quoted string before the syntax error is examined. That string is suspicious if it spans several
+    lines and ends on `line`.
     """
     last: Any = None
     try:

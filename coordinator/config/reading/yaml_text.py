@@ -100,9 +100,10 @@ def _refuse(error: yaml.YAMLError, text: str, source: Text) -> None:
 
 
 def _as_written(text: str, style: str) -> str:
-    """Restore the original characters of a scalar. Some tabs and Unicode line breaks are replaced with private-use
-    characters before parsing, because libyaml mishandles them. A replaced tab is dropped instead of restored if
-    libyaml would have dropped it while folding lines.
+    """Restore the characters of a scalar that were hidden from libyaml.
+
+    libyaml mishandles some tabs and Unicode line breaks, so they are replaced with private-use characters before
+    parsing. A hidden tab is not restored if YAML's line folding would have removed it.
     """
     return (text if style in {"|", ">"} else _FOLDED_AWAY.sub("", text)).translate(_SHOWN)
 
@@ -182,17 +183,17 @@ class _Composer:
     def _mapping(self) -> tuple[dict[str, Any], dict[str, positions.Mark]]:
         values: dict[str, Any] = {}
         below: dict[str, positions.Mark] = {}
-        following, path, known = self._next, self._path, self._names
+        next_event, path, known = self._next, self._path, self._names
         path.append("?")
         event: _Event
-        while (kind := type(event := following())) is not yaml.MappingEndEvent:
+        while (kind := type(event := next_event())) is not yaml.MappingEndEvent:
             start, key = event.start_mark, None
             if kind is yaml.ScalarEvent and event.anchor is None and event.tag is None:
                 key = known.get(event.value)
             if key is None:
                 key = self._key(event)
             path[-1] = "?" if key is None else key
-            event = following()
+            event = next_event()
             plain = type(event) is yaml.ScalarEvent and event.anchor is None and event.tag is None
             value, mark = (self._scalar if plain else self._value)(event, start.line + 1, start.column + 1)
             if key is not None and key not in values:
@@ -232,10 +233,10 @@ class _Composer:
     def _sequence(self) -> tuple[list[Any], list[positions.Mark]]:
         values: list[Any] = []
         below: list[positions.Mark] = []
-        following, path = self._next, self._path
+        next_event, path = self._next, self._path
         path.append(0)
         event: _Event
-        while (kind := type(event := following())) is not yaml.SequenceEndEvent:
+        while (kind := type(event := next_event())) is not yaml.SequenceEndEvent:
             path[-1] = len(values)
             plain = kind is yaml.ScalarEvent and event.anchor is None and event.tag is None
             value, mark = (self._scalar if plain else self._value)(event, 0, 0)

@@ -59,15 +59,15 @@ class _Values:
 
     def _map(self, depth: int) -> dict[str, Any]:
         values: dict[str, Any] = {}
-        following, known = self._next, self._names
+        next_event, known = self._next, self._names
         event: _Event
-        while type(event := following()) is not yaml.MappingEndEvent:
+        while type(event := next_event()) is not yaml.MappingEndEvent:
             if type(event) is not yaml.ScalarEvent or event.anchor is not None or event.tag is not None:
                 raise _UnsupportedError
             key = known.get(event.value) or self._name(event)
             if key in values:
                 raise _UnsupportedError
-            event = following()
+            event = next_event()
             if type(event) is yaml.ScalarEvent and event.anchor is None and event.tag is None:
                 values[key] = event.value if event.style else scalars.resolve(event.value)
             else:
@@ -87,9 +87,9 @@ class _Values:
 
     def _list(self, depth: int) -> list[Any]:
         values: list[Any] = []
-        following = self._next
+        next_event = self._next
         event: _Event
-        while type(event := following()) is not yaml.SequenceEndEvent:
+        while type(event := next_event()) is not yaml.SequenceEndEvent:
             if type(event) is yaml.ScalarEvent and event.anchor is None and event.tag is None:
                 values.append(event.value if event.style else scalars.resolve(event.value))
             else:

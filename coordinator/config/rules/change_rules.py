@@ -35,7 +35,7 @@ Steps = tuple[str, ...]
 IN_STEPS: Steps = (
     "`tiercast apply` makes this change in steps (a migration) if no other rule rejects it; --prepare cannot be used for a migration",
 )
-"""The advice for an obstacle that a migration resolves."""
+"""The advice that is shown if a rejected change can be made as a migration instead."""
 
 
 class Obstacle(msgspec.Struct, frozen=True):
@@ -49,11 +49,11 @@ class Obstacle(msgspec.Struct, frozen=True):
     message: str
     steps: Steps
     forbids: bool = True
-    """False if the obstacle is only a warning."""
+    """Whether the obstacle forbids the change. If not, the obstacle is only a warning."""
     held_by: tuple[names.ServerName, ...] = ()
     """If the obstacle concerns an older document than the active one, the servers that still have that document."""
     lifted: bool = True
-    """Whether an override of the rule allows the change."""
+    """Whether the obstacle can be bypassed by overriding its rule."""
 
 
 def obstacles(between: document_pair.Pair) -> Iterator[Obstacle]:
@@ -77,8 +77,8 @@ def _mic_servers(between: document_pair.Pair) -> Iterator[Obstacle]:
 
 
 def _mic_without_store(between: document_pair.Pair) -> Iterator[Obstacle]:
-    """Yield an obstacle if the coordinator's new servers lack a majority of the store's members. Without that
-    majority, no coordinator could become the leader or be moved again.
+    """Reject a change if the coordinator's new servers would not include a majority of the store's members. Without
+    that majority, no coordinator could become the leader, and the coordinator could not be moved again.
     """
     old, new = document_pair.servers_of_mic(between.old), document_pair.servers_of_mic(between.new)
     members = between.members
@@ -135,9 +135,13 @@ def _addresses(between: document_pair.Pair) -> Iterator[Obstacle]:
         control = (expansion.control_address(old), expansion.control_address(new))
         if control[0] != control[1]:
             moved.setdefault(expansion.control_interface(new), control)
-        answers = {address for some in new.former.values() for address in some} if between.stepping else ()
+        still_served = (
+            {address for addresses in new.former.values() for address in addresses}
+            if between.stepping
+            else ()
+        )
         for alias, (before, after) in sorted(moved.items()):
-            if before in answers:
+            if before in still_served:
                 continue
             yield _address(name, alias, before, after)
 
@@ -234,13 +238,13 @@ def _entities(between: document_pair.Pair) -> Iterator[Obstacle]:
 
 def _inhabited_domains(between: document_pair.Pair) -> Iterator[Obstacle]:
     for domain in sorted(between.old.document.domains.keys() - between.new.document.domains.keys()):
-        inside = between.inhabited.get(domain)
-        if not inside or domain == between.old.document.general.master_domain:
+        contents = between.inhabited.get(domain)
+        if not contents or domain == between.old.document.general.master_domain:
             continue
         yield Obstacle(
             "D11",
             domain,
-            f"the domain {domain} would be removed although it contains {inside}; its users could no longer log in",
+            f"the domain {domain} would be removed although it contains {contents}; its users could no longer log in",
             (
                 f"export a copy: tiercast domains export {domain} -o FILE",
                 f"remove its users and entities: tiercast admin remove NAME --domain {domain}, tiercast domains detach NAME --domain {domain}",
@@ -334,7 +338,7 @@ def unreadable(
     to read all keys of the document, and the parameters of its own roles.
     """
     for protocol in sorted(set(older.values())):
-        holders = [name for name, speaks in older.items() if speaks == protocol]
+        holders = [name for name, server_protocol in older.items() if server_protocol == protocol]
         for key in document_keys.newer(target.document, protocol):
             yield _too_new(key, f"the key {key}", holders)
     relays = _relays_too_old_for_secrets(target, older)
@@ -343,9 +347,9 @@ def unreadable(
     )
     for server, protocol in older.items():
         for placed in target.by_server.get(server, ()):
-            known = catalogue.get(placed.type)
-            if known is not None and placed.enabled:
-                for name in known.newer(placed.params, protocol):
+            role_type = catalogue.get(placed.type)
+            if role_type is not None and placed.enabled:
+                for name in role_type.newer(placed.params, protocol):
                     part = f"{placed.type}.{name}", f"the parameter {name} of roles of type {placed.type}"
                     holders_of.setdefault(part, []).append(server)
             if placed.enabled and protocol < references.PROTOCOL:
@@ -403,5 +407,5 @@ _CHECKS: tuple[Callable[[document_pair.Pair], Iterator[Obstacle]], ...] = (
 )
 
 
-def _listed(some: Collection[str]) -> str:
-    return wording.listing(sorted(some))
+def _listed(items: Collection[str]) -> str:
+    return wording.listing(sorted(items))

@@ -28,7 +28,7 @@ def schema(judged: rule_input.Scope, collector: findings.Findings) -> None:
             )
     elif written != model.SOURCE_SCHEMA:
         message = f"unknown schema {written[:80]!r}: it must be {model.SCHEMA} or {model.SOURCE_SCHEMA}"
-        collector.error("S01", ("schema",), message, f"write schema: {model.SOURCE_SCHEMA}")
+        collector.error("S01", ("schema",), message, f"write `schema: {model.SOURCE_SCHEMA}`")
 
 
 def master_domain(judged: rule_input.Scope, collector: findings.Findings) -> None:
@@ -104,16 +104,16 @@ def structure(judged: rule_input.Scope, collector: findings.Findings) -> None:
 
 
 def _placed(
-    judged: rule_input.Scope,
+    scope: rule_input.Scope,
     path: tuple[str, str, str],
     placed: Iterable[str],
     server_of: dict[str, str],
     collector: findings.Findings,
 ) -> None:
-    roles = judged.document.roles
+    roles = scope.document.roles
     for index, name in enumerate(placed):
         if name not in roles:
-            if not judged.doubt.names_of("roles"):
+            if not scope.doubt.names_of("roles"):
                 hint = collector.near(name, roles, "define the role under `roles`")
                 collector.error("S05", (*path, index), f"there is no role named {name!r}", hint)
         elif name in server_of:
@@ -148,8 +148,10 @@ def unused(judged: rule_input.Scope, collector: findings.Findings) -> None:
         collector.warn(
             "S06", ("sites", site), f"the site {site} has no server", "list the site's servers in `structure`"
         )
-    liked = {role.like for role in document.roles.values() if role.like is not None}
-    for template in () if liked - document.templates.keys() else document.templates.keys() - liked:
+    used_templates = {role.like for role in document.roles.values() if role.like is not None}
+    for template in (
+        () if used_templates - document.templates.keys() else document.templates.keys() - used_templates
+    ):
         collector.warn("S06", ("templates", template), f"no role uses the template {template}")
 
 
@@ -202,8 +204,8 @@ def bounds(judged: rule_input.Scope, collector: findings.Findings) -> None:
 
 
 def _measure(thing: object, path: findings.Path, collector: findings.Findings) -> None:
-    """Check the string lengths and the nesting depth of one item, such as a role or a server (rule S19). The item
-    is searched only if its encoding is large or complex enough to exceed a limit.
+    """Check the string lengths and the nesting depth of one item, such as a role or a server (rule S19). To save
+    time, an item is skipped if its encoding is too small and too simple to exceed a limit.
     """
     body = msgspec.json.encode(thing)
     if len(body) > limits.STRING_BYTES or body.count(b"[") + body.count(b"{") > _FLAT:

@@ -106,8 +106,8 @@ def _unresolved_aliases(value: object, path: findings.Path) -> Iterator[tuple[fi
 
 
 def nothing(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """Warn about a parameter that has no value (`null`), unless its purpose is to remove a value that the role
-    inherits from its template (rule S18).
+    """Warn about a parameter whose value is `null` (rule S18). There is no warning if the `null` removes a value
+    that the role inherits from its template.
     """
     if b"null" not in judged.body:
         return
@@ -145,14 +145,14 @@ def params(judged: rule_input.Scope, collector: findings.Findings) -> None:
     }
     checks: dict[tuple[str, int], _Check] = {}  # the roles of a template share their parameters
     for placed in rule_input.enabled(judged):
-        known = judged.catalogue.get(placed.type)
-        if known is None:
+        role_type = judged.catalogue.get(placed.type)
+        if role_type is None:
             if placed.type:
                 _unknown(judged, placed, collector)
             continue
         check = checks.get((placed.type, id(placed.params)))
         if check is None:
-            check = checks[placed.type, id(placed.params)] = _checked(placed.params, known)
+            check = checks[placed.type, id(placed.params)] = _checked(placed.params, role_type)
         for fault in check.faults:
             path = rule_input.written_at(judged, placed, "params", fault.path)
             collector.error(
@@ -176,22 +176,22 @@ class _Check(msgspec.Struct, frozen=True, gc=False):
     ports: tuple[int, ...] = ()
 
 
-def _unknown(judged: rule_input.Scope, placed: expansion.PlacedRole, collector: findings.Findings) -> None:
+def _unknown(scope: rule_input.Scope, placed: expansion.PlacedRole, collector: findings.Findings) -> None:
     otherwise = (
         f"install the role type on the server that runs {placed.name}; otherwise that server rejects the role"
     )
-    hint = collector.near(placed.type, judged.catalogue, otherwise)
+    hint = collector.near(placed.type, scope.catalogue, otherwise)
     collector.warn(
         "S18",
-        rule_input.written_at(judged, placed, "type"),
+        rule_input.written_at(scope, placed, "type"),
         f"the role type {placed.type!r} is not installed here, so its parameters cannot be checked",
         hint,
     )
 
 
-def _checked(values: expansion.Params, known: role.RoleType) -> _Check:
+def _checked(values: expansion.Params, role_type: role.RoleType) -> _Check:
     try:
-        fitting = known.read(values)
+        parsed = role_type.read(values)
     except msgspec.ValidationError as error:
         if isinstance(error, pydantic_params.ParamsError):
             return _Check([shape.Fault(item.path, item.message) for item in error.faults[: limits.FINDINGS]])
@@ -199,15 +199,15 @@ def _checked(values: expansion.Params, known: role.RoleType) -> _Check:
             [
                 fault
                 if fault.path or fault.missing
-                else msgspec.structs.replace(fault, path=_cause(values, known, str(error)))
-                for fault in itertools.islice(shape.faults(values, known.params), limits.FINDINGS)
+                else msgspec.structs.replace(fault, path=_cause(values, role_type, str(error)))
+                for fault in itertools.islice(shape.faults(values, role_type.params), limits.FINDINGS)
             ]
         )
-    return _Check((), known.doubts(fitting), known.ports(fitting))
+    return _Check((), role_type.doubts(parsed), role_type.ports(parsed))
 
 
-def _cause(values: expansion.Params, known: role.RoleType, message: str) -> findings.Path:
-    """Work out which parameter is responsible for an error that the role type reports without naming a parameter.
+def _cause(values: expansion.Params, role_type: role.RoleType, message: str) -> findings.Path:
+    """Guess which parameter caused a validation error, if the role type's error does not name one.
 
     Look for a parameter whose removal makes the error disappear, and prefer one that the message mentions. If there
     is none, choose a required parameter that the message mentions.
@@ -215,7 +215,7 @@ def _cause(values: expansion.Params, known: role.RoleType, message: str) -> find
     candidates = sorted(values, key=lambda key: (key not in message, message.find(key)))
     for key in candidates:
         try:
-            known.read({name: value for name, value in values.items() if name != key})
+            role_type.read({name: value for name, value in values.items() if name != key})
         except msgspec.ValidationError as error:
             if str(error) == message or "missing required field" in str(error):
                 continue

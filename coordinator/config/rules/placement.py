@@ -72,17 +72,17 @@ def interfaces(judged: rule_input.Scope, collector: findings.Findings) -> None:
                 hint,
             )
     for placed in rule_input.enabled(judged):
-        known = judged.document.servers.get(placed.server) if placed.server else None
+        server_definition = judged.document.servers.get(placed.server) if placed.server else None
         if (
-            known
-            and known.interfaces
-            and placed.interface not in known.interfaces
-            and placed.interface != known.control
+            server_definition
+            and server_definition.interfaces
+            and placed.interface not in server_definition.interfaces
+            and placed.interface != server_definition.control
         ):
             hint = collector.near(
                 placed.interface,
-                known.interfaces,
-                f"the server's interfaces are {', '.join(sorted(known.interfaces))}",
+                server_definition.interfaces,
+                f"the server's interfaces are {', '.join(sorted(server_definition.interfaces))}",
             )
             path = rule_input.written_at(judged, placed, "interface")
             collector.error(
@@ -151,17 +151,17 @@ def dcs(judged: rule_input.Scope, collector: findings.Findings) -> None:
 
 
 def _or_misspelt(
-    judged: rule_input.Scope,
+    scope: rule_input.Scope,
     kind: names.RoleTypeName,
     missing: findings.Finding,
     site: names.SiteName | None = None,
 ) -> findings.Finding:
-    """Return the error about a missing role type. If another role's type is probably a misspelling of the missing
-    type, the error points to that role.
+    """Return the error for a required role type that is missing. If some role has a type that looks like a
+    misspelling of the required type, the error points to that role.
     """
-    for placed in judged.doubt.misspelt.get(kind, ()):
+    for placed in scope.doubt.misspelt.get(kind, ()):
         if site in {None, placed.site}:
-            path = rule_input.written_at(judged, placed, "type")
+            path = rule_input.written_at(scope, placed, "type")
             message = f"the role type {placed.type!r} is unknown, and {missing.message}"
             return msgspec.structs.replace(
                 missing, path=path, message=message, hint=f"did you mean {kind!r}?"
@@ -240,28 +240,28 @@ def domains(judged: rule_input.Scope, collector: findings.Findings) -> None:
     master = known.get(document.general.master_domain)
     above_master = set(_upwards(master.fqdn)) if master and master_sites else set()
     served = set()
-    whole = not judged.doubt.fields("sites", "domains")
-    for site, described in document.sites.items():
-        for index, domain in enumerate(described.domains):
+    all_known = not judged.doubt.fields("sites", "domains")
+    for site, definition in document.sites.items():
+        for index, domain in enumerate(definition.domains):
             path = ("sites", site, "domains", index)
             if domain not in known:
                 hint = collector.near(domain, known, "define the domain under `domains`")
                 collector.error("S16", path, f"there is no domain named {domain!r}", hint)
-                whole = False
+                all_known = False
                 continue
             served.add(known[domain].fqdn.lower())
             if site not in master_sites and known[domain].fqdn.lower() in above_master:
                 collector.error(
                     "S16",
                     path,
-                    f"only the master site may serve the domain {domain}, because that domain is or contains the master domain",
+                    f"only the master site may serve the domain {domain}, because it is the master domain or a parent of the master domain",
                 )
-    _served(known, served if whole else {""}, collector)
+    _served(known, served if all_known else {""}, collector)
 
 
 def _served(known: Mapping[str, model.Domain], served: Collection[str], collector: findings.Findings) -> None:
-    """Check that every domain is served by a site and has a unique `fqdn` (rule S16). If `served` contains the
-    root domain, all domains count as served.
+    """Check that every domain is served by a site and has a unique `fqdn` (rule S16). A site that serves the root
+    domain serves all domains.
     """
     owner: dict[str, str] = {}
     for name, domain in known.items():
@@ -299,9 +299,9 @@ def requirements(judged: rule_input.Scope, collector: findings.Findings) -> None
                 )
 
 
-def _spot(judged: rule_input.Scope, name: names.RoleName) -> findings.Path:
-    placed = judged.expanded.roles[name]
+def _spot(scope: rule_input.Scope, name: names.RoleName) -> findings.Path:
+    placed = scope.expanded.roles[name]
     assert placed.site is not None
     assert placed.server is not None
-    listed = judged.document.structure[placed.site][placed.server]
+    listed = scope.document.structure[placed.site][placed.server]
     return ("structure", placed.site, placed.server, listed.index(name))

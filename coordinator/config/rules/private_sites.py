@@ -23,11 +23,13 @@ def reachable(scope: rule_input.Scope, collector: findings.Findings) -> None:
                 _unreachable(scope, placed, target, collector)
     for contest in standby.contests(scope.expanded).values():
         sites = sorted({scope.places.get(instance.server, "") for instance in contest.instances})
-        hidden = [private[instance.server] for instance in contest.instances if instance.server in private]
-        if len(sites) > 1 and hidden:
+        private_sites = [
+            private[instance.server] for instance in contest.instances if instance.server in private
+        ]
+        if len(sites) > 1 and private_sites:
             placed = scope.expanded.roles[contest.instances[0].role]
             field, below = ("group", ()) if contest.grouped else ("params", ("standby_on",))
-            message = f"the instances of {placed.name} are on several sites, but the site {hidden[0]} has a private network"
+            message = f"the instances of {placed.name} are on several sites, but the site {private_sites[0]} has a private network"
             collector.error(
                 "S08",
                 rule_input.written_at(scope, placed, field, below),

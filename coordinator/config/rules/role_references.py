@@ -24,23 +24,23 @@ def resolve(judged: rule_input.Scope, collector: findings.Findings) -> None:
 
 
 def _unresolved(
-    judged: rule_input.Scope,
+    scope: rule_input.Scope,
     placed: expansion.PlacedRole,
     below: findings.Path,
     reference: str,
     collector: findings.Findings,
 ) -> None:
     name = references.role_of(reference)
-    target = judged.expanded.roles.get(name)
+    target = scope.expanded.roles.get(name)
     if target is None:
         if references.is_text(reference):
             return
         cause = f"there is no role {name!r}"
-        hint = collector.near(name, judged.expanded.roles, _OWN_BRACES if below[0] == "files" else "")
+        hint = collector.near(name, scope.expanded.roles, _OWN_BRACES if below[0] == "files" else "")
     elif name == placed.name:
         cause = "it refers to the role itself"
         hint = "write {address}" if reference.startswith("address:") else "write the port number"
-    elif target.server is None and not judged.doubt.misnamed:
+    elif target.server is None and not scope.doubt.misnamed:
         cause, hint = (
             f"the role {name} is not placed on a server",
             "place the role on a server in `structure`",
@@ -51,5 +51,5 @@ def _unresolved(
             hint = f"give {name} a probe with its port: `ready: {{tcp: 6379}}`"
     else:
         return  # S07 or S05 reports the cause
-    path = rule_input.written_at(judged, placed, "params", below)
+    path = rule_input.written_at(scope, placed, "params", below)
     collector.warn("S08", path, f"{{{reference}}} stays as text, because {cause}", hint)

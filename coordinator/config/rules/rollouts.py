@@ -31,5 +31,8 @@ def time_zones(scope: rule_input.Scope, collector: findings.Findings) -> None:
             known = known or sorted(zoneinfo.available_timezones())
             hint = findings.near(site.timezone[:64], known, "use an IANA name such as Europe/Berlin")
             collector.error(
-                "S19", ("sites", name, "timezone"), f"there is no time zone {site.timezone[:64]!r}", hint
+                "S19",
+                ("sites", name, "timezone"),
+                f"there is no time zone named {site.timezone[:64]!r}",
+                hint,
             )

@@ -74,9 +74,11 @@ def written_at(
 def located(
     scope: Scope, origin: Callable[[findings.Path], findings.Path] | None, path: findings.Path
 ) -> tuple[findings.Path, findings.Subject | None]:
-    """Return the path at which a value is written in the source, and the site, server or role that the value
-    belongs to. This function is the `findings.Locator` for the static rules. For a compiled document, `origin` maps
-    a path back to the source.
+    """Find where to report a validation error at `path`. Return the path at which the user wrote the value, and the
+    site, server or role that the value belongs to.
+
+    This function is the `findings.Locator` for the static rules. For a compiled document, `origin` maps a path back
+    to the source.
     """
     own = ("roles", path.role, *path[2:]) if isinstance(path, findings.SharedPath) else path
     return (tuple(path) if origin is None else origin(own)), _subject(scope, own)

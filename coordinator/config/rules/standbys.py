@@ -35,13 +35,13 @@ def second_servers(judged: rule_input.Scope, collector: findings.Findings) -> No
         _ports(judged, placed, collector)
 
 
-def _ports(judged: rule_input.Scope, placed: expansion.PlacedRole, collector: findings.Findings) -> None:
+def _ports(scope: rule_input.Scope, placed: expansion.PlacedRole, collector: findings.Findings) -> None:
     """Check that no other role uses a standby's port on the server that `standby_on` names (rule S15)."""
     port = references.port(placed.type, placed.params)
     assert placed.server is not None
-    for other in judged.expanded.by_server.get(placed.server, ()):
+    for other in scope.expanded.by_server.get(placed.server, ()):
         other_port = references.port(other.type, other.params)
         if other.name != placed.name and other.running and port is not None and other_port == port:
-            path = rule_input.written_at(judged, placed, "params", ("standby_on",))
+            path = rule_input.written_at(scope, placed, "params", ("standby_on",))
             message = f"port {port} on {placed.server} is already used by {other.name}"
             collector.error("S15", path, message, "give each role on a server its own ports")

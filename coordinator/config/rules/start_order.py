@@ -26,9 +26,9 @@ def possible(judged: rule_input.Scope, collector: findings.Findings) -> None:
         for index, other in enumerate(before):
             if other is not None:
                 _check_dependency(judged, placed, index, other, collector)
-    if circle := _find_cycle(waiting):
-        path = rule_input.written_at(judged, judged.expanded.roles[circle[0]], "params", ("start_after",))
-        order = " after ".join((*circle, circle[0]))
+    if cycle := _find_cycle(waiting):
+        path = rule_input.written_at(judged, judged.expanded.roles[cycle[0]], "params", ("start_after",))
+        order = " after ".join((*cycle, cycle[0]))
         collector.error("S08", path, f"these roles wait for each other, so none of them would start: {order}")
 
 
@@ -40,23 +40,23 @@ def _names(value: object) -> tuple[str | None, ...]:
 
 
 def _check_dependency(
-    judged: rule_input.Scope,
+    scope: rule_input.Scope,
     placed: expansion.PlacedRole,
     index: int,
     other: str,
     collector: findings.Findings,
 ) -> None:
-    path = rule_input.written_at(judged, placed, "params", ("start_after", index))
-    dependency = judged.expanded.roles.get(names.RoleName(other))
+    path = rule_input.written_at(scope, placed, "params", ("start_after", index))
+    dependency = scope.expanded.roles.get(names.RoleName(other))
     if dependency is None:
-        if not judged.doubt.names_of("roles"):
-            hint = collector.near(other, judged.expanded.roles)
+        if not scope.doubt.names_of("roles"):
+            hint = collector.near(other, scope.expanded.roles)
             collector.error("S08", path, f"start_after lists the role {other!r}, which does not exist", hint)
     elif other == placed.name:
         collector.error("S08", path, "start_after lists the role itself, so the role would never start")
     elif not dependency.enabled:
         collector.warn("S08", path, f"{placed.name} does not start while {other} is disabled")
-    elif dependency.server != placed.server and not judged.doubt.misnamed:
+    elif dependency.server != placed.server and not scope.doubt.misnamed:
         where = f"on {dependency.server}" if dependency.server else "not placed on a server"
         message = f"{placed.name} does not start on {placed.server} while {other} is {where}"
         collector.warn("S08", path, message, "list only roles on the same server in `start_after`")
@@ -67,7 +67,9 @@ def _check_dependency(
 
 
 def _is_ready_while_running(params: Mapping[str, object]) -> bool:
-    """Return whether a program is expected to exit, yet has no readiness probe other than a timer."""
+    """Return whether a program that is meant to run to completion would count as ready before it has finished. This
+    is the case if the program has no readiness probe, or only a timer.
+    """
     ready = params.get("ready")
     timed = ready is None or (isinstance(ready, Mapping) and ready.get("after") is not None)
     return timed and params.get("restart") in ("on-failure", "never")

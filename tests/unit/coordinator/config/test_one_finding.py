@@ -163,7 +163,7 @@ MISTAKES = [  # what stands there, what is written instead, where the finding is
     ('{MODE: "0644"}', "[MODE=0644]", "environment", "but found a list", 'write it as {MODE: "0644"}'),
     ("    interfaces: {lan: 10.2", "    interfaces: 10.2.0.11 #", "10.2", "must be a map", "{lan: "),
     ("{type: communication}", "{}", "north", "the key 'type' is missing", "type must be one of master, comm"),
-    ("schema: tiercast/1\n", "", "general", "the key 'schema' is missing", "write schema: tiercast/2"),
+    ("schema: tiercast/1\n", "", "general", "the key 'schema' is missing", "write `schema: tiercast/2`"),
     (
         "    type: process\n    params: {",
         "    type:process\n    params: {",
