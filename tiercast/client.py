@@ -106,8 +106,10 @@ class Client:
                     yield changes
 
     def poll(self, key: str, *, prefix: bool = False, revision: int = 0) -> Changes | None:
-        """Wait for one batch of changes with a single long poll. `watch` calls this method in a loop. If no
-        coordinator responds, pause briefly and return None.
+        """Wait for one batch of changes with a single long poll. `watch` calls this method in a loop.
+
+        Without `revision`, return the current keys immediately. If no coordinator responds, pause briefly and
+        return None.
         """
         transactions.check_key(key)
         try:

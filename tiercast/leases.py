@@ -145,9 +145,7 @@ class Lock:
         try:
             while not self._advance(deadline):
                 if _now() >= deadline or (cancelled is not None and cancelled.is_set()):
-                    raise errors.TimedOutError(  # noqa: TRY301 leaves the queue
-                        f"gave up waiting for the lock {self._name}, because another client holds it"
-                    )
+                    raise errors.TimedOutError(f"gave up waiting for the lock {self._name}")  # noqa: TRY301 leaves the queue
         except BaseException:
             self.release()
             raise

@@ -53,7 +53,7 @@ def wait(
     on_move: Callable[[str], None],
 ) -> outcome.Outcome:
     """Wait for the migration steps or rollout stages of an applied change, and then for the servers to become
-    ready. Return the outcome. Raises `TiercastError` for errors that are not temporary.
+    ready. Return the outcome. Raises `TiercastError` on failure.
     """
     console, timeout_s = _Silent(system, connect, on_move), max(timeout_s, _LEAST_S)
     client, deadline, rollout = console.client(), time.monotonic() + timeout_s, applied.rollout

@@ -130,7 +130,7 @@ def _port(address: str, port: int, owner: str) -> Row:
         f"port {port}",
         FAIL,
         f"cannot be opened: {(error.strerror or str(error)).lower()}",
-        f"allow this user to listen on the port, which {owner} needs",
+        f"fix the cause of the error, because {owner} needs this port",
     )
 
 

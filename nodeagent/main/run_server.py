@@ -78,7 +78,8 @@ def place(layout: settings.Layout, local_address: str | None) -> shell.Place:
 
 def look_at(layout: settings.Layout, places: tuple[str, ...]) -> None:
     """Store additional addresses at which this server tries to connect to a parent (`server run --at`). The new
-    addresses are tried before the addresses that were stored earlier.
+    addresses are tried after the parents in the document and in the membership record, but before the addresses
+    that were stored earlier.
 
     Raises `UsageError` for an invalid address, and `NotFoundError` if the directory has no server.
     """

@@ -338,7 +338,7 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
                         f"{name} contains the unknown placeholder {{{placeholder}}}; the placeholders are {', '.join(f'{{{n}}}' for n in known)}"
                     )
         if self.health is not None and not self.health.repeats:
-            raise ValueError("the health probe cannot be repeated: it must be a tcp, exec or http probe")
+            raise ValueError("the health probe must be a tcp, exec or http probe, because it runs repeatedly")
         if durations.seconds(self.start_timeout) > START_TIMEOUT_MAX_S:
             raise ValueError(f"start_timeout is too long: {self.start_timeout} (limit 24h)")
         if self.ready.done and (self.health is not None or self.standby is not None):

@@ -75,8 +75,8 @@ class Shell:
         """Create the state machine of the server agent.
 
         - `shelf` caches the configuration documents by digest.
-        - `joined` holds the parent addresses that are stored with the server's identity. An assigned server tries
-          these addresses last.
+        - `joined` holds the parent addresses that are stored with the server's identity. The server tries these
+          addresses last, after those in the document and in its membership record.
         - `floor` is the version that the server had accepted before the agent started. The server accepts no older
           version, even if it has lost the document of that version.
         """
@@ -525,10 +525,11 @@ class Shell:
         return self._route_outputs(self.asks.answer(request.link, request.id, code, data), now)
 
     def _handle_raise_boot(self, data: bytes) -> list[Output]:
-        """Handle the parent's request to raise this server's boot counter above the value in `data`.
+        """Handle the coordinator's request to raise this server's boot counter above the value in `data`.
 
-        The boot counter counts the starts of the server agent. If the parent has seen a higher counter from this
-        server before, it ignores the server's acknowledgements as outdated until the counter is raised.
+        The boot counter counts the starts of the server agent. The counter can go backwards, for example after a
+        disk restore. Other servers then ignore this server's acknowledgements as outdated until the counter is
+        raised.
         """
         if not data.isdigit() or len(data) > _BOOT_DIGITS or int(data) < self._epoch.boot:
             return []

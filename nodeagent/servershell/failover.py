@@ -51,8 +51,8 @@ class Failover:
         self.votes = votes.Votes(layout, machine.me.server_id, run, self._homes)
         self._layout, self._machine, self._env = layout, machine, env
         self._shared: dict[records.Contact, list[str]] = {}
-        """Maps each server that this server connects to onto the failover sets about which the two exchange
-        reports.
+        """The servers that this server connects to. The value for each server lists the failover sets about which
+        the two servers exchange reports.
         """
         self._followed: dict[records.Contact, list[str]] = {}
         self._followed_for: expansion.Expanded | None = None

@@ -1,7 +1,7 @@
 """Answers the coordinator's requests about the jobs of this server.
 
-A job is started only if the accepted document places the job on this server, and only if the coordinator has signed
-the request.
+A request to run a job is accepted only if the coordinator has signed the request, and only if the accepted document
+places the job on this server.
 """
 
 import pathlib

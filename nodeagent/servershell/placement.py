@@ -53,8 +53,8 @@ def parents(
 def referrals(
     own: objects.Admission | None, expanded: expansion.Expanded | None
 ) -> tuple[objects.ParentAddress, ...]:
-    """Return the addresses of the coordinators and of this site's relays. If a server that connects to this server
-    needs a newer membership record, it is redirected to these addresses.
+    """Return the addresses of the coordinators and of this site's relays. This server sends the addresses to each
+    server that connects to it, so that the other server knows where to get its next membership record.
     """
     if own is None or expanded is None:
         return ()

@@ -228,8 +228,8 @@ class Releases:
         )
         retained |= wanted.keys()
         await self._depot.tidy(
-            lambda artifact: (
-                [] if self._wake.is_set() else [one.digest for one in artifact if one.digest not in retained]
+            lambda stored: (
+                [] if self._wake.is_set() else [one.digest for one in stored if one.digest not in retained]
             )
         )
 

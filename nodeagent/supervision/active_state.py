@@ -155,7 +155,7 @@ def write_followed(server: pathlib.Path, active: Mapping[str, standby.Instance |
 
 def note_followed(server: pathlib.Path, active: Mapping[str, Followed], *, complete: bool) -> None:
     """Merge `active` into `active.json`, the server's list of active instances. If `complete` is set, remove all
-    other entries. Raises `OSError` on failure.
+    other entries. The write is durable. Raises `OSError` on failure.
 
     A new entry is ignored as outdated if its fencing number is lower than the stored one. The fencing number 0,
     which older coordinators send, is always accepted.

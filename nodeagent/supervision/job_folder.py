@@ -88,7 +88,7 @@ class Folder:
         """
         files = self._disk
         files.write(_RECORD, msgspec.json.encode(record))
-        outputs = {_OUTPUT + request_id.id for request_id in record.status.runs}
+        outputs = {_OUTPUT + run.id for run in record.status.runs}
         handled = {f"{_REQUESTS}{request_id}.json" for request_id in record.handled}
         for name in (set(files.names(_OUTPUT)) - outputs) | (set(files.names(_REQUESTS)) & handled):
             files.remove(name)

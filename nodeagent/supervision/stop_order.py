@@ -15,8 +15,8 @@ def start_after(role_type: str, params: Mapping[str, object]) -> tuple[str, ...]
 
 
 def first(stopping: Mapping[_Name, Collection[str]]) -> frozenset[_Name]:
-    """Return the roles or worker processes that may stop first. Each must wait until everything that depends on it
-    has stopped.
+    """Return the roles or worker processes that may stop first. A role or process may stop only after
+    everything that depends on it has stopped.
 
     `stopping` maps the name of each role or process that must stop to the names that it depends on. If a dependency
     cycle would make all of them wait, all of them may stop.

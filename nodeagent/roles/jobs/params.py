@@ -37,7 +37,7 @@ class JobParams(process_params.ProcessParams, frozen=True, forbid_unknown_fields
     spread: Annotated[
         process_params.Duration,
         msgspec.Meta(
-            description="Spreads scheduled runs over this duration, so that servers do not all run the job at once. Each server always uses the same delay."
+            description="Spreads scheduled runs over this duration, so that servers do not all run the job at once. Each server has its own delay, which is the same for every run."
         ),
     ] = "0s"
     timeout: Annotated[
