@@ -16,7 +16,7 @@ _ABOUT_QUERY = {
     "dry_run": "Validate the request without changing anything.",
     "if_revision": "Make the change only if this is the active revision.",
     "index": "Wait until the response's index is greater than this value.",
-    "by_site": "Include the rollout's server counts for each site.",
+    "by_site": "Include the server counts of each site. These counts are available only for the rollout of the active revision.",
     "full": "List every item in the text of the plan, instead of shortening long lists.",
     "after": "Continue after this position: the `next` value of the previous page, or the id of an event.",
     "server": "Return only results for this server. In the list of revisions, the value `*` adds a summary of the changes to every revision.",

@@ -17,8 +17,8 @@ TOKEN_BYTES = 8
 
 
 class Seat(msgspec.Struct, frozen=True):
-    """The parts of a store member's id: a random token, the member's server and its address. Such ids are used in
-    Raft groups with several members.
+    """The parts of a store member's id: a random token, the member's server and its address. The members of a
+    store that has been handed over or moved have such ids.
     """
 
     token: str
@@ -32,8 +32,9 @@ class Seat(msgspec.Struct, frozen=True):
 
 
 def seat(member: str) -> Seat | None:
-    """Split a store member's id into its token, server and address. Return None if the id lacks those parts. A
-    store that has always had a single member uses such a short id.
+    """Split a store member's id into its token, server and address. Return None if the id is only a token. The
+    single member of a newly created, restored or recovered store has such an id, until the store is handed over or
+    moved.
     """
     parts = member.split("/")
     return Seat(parts[0], names.ServerId(parts[1]), parts[2]) if len(parts) == 3 else None

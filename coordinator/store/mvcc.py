@@ -306,7 +306,7 @@ def _refusal(state: State, operations: Iterable[commands.Operation]) -> Rejected
 
 
 OVERRULED: Final = Rejected(
-    "overruled", "the lease was not changed, because a precondition of the request is no longer true"
+    "overruled", "the lease request was rejected, because one of its preconditions is no longer true"
 )
 
 

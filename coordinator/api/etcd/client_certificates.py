@@ -100,7 +100,7 @@ def check_issuer(issuer: str, roots: tuple[bytes, ...], owner: str) -> None:
     """
     if issuer not in _issuers(roots):
         raise errors.NotAllowedError(
-            f"the client certificate of {owner} was issued by a retired CA, which is no longer trusted"
+            f"the certificate of {owner} was issued by a retired CA, which is no longer trusted"
         )
 
 

@@ -27,6 +27,7 @@ AUTHENTICATE = "Authenticate"
 LEAST = base.Verb.KV_USAGE
 """The permission that is checked for methods that have no permission of their own. The check applies only if the
 port does not require client certificates, because a valid certificate is otherwise enough for those methods.
+`Authenticate` is exempt from the check.
 """
 _LOG = logs.Log("etcd_api")
 

@@ -2,7 +2,7 @@
 
 - The coordinator authorises every request with the token from the cookie, so a session has the user's permissions
   and ends when the token expires or is revoked.
-- The cookie is accepted only if the browser reports that the request comes from this server's own web UI.
+- The cookie is ignored if the browser reports that the request comes from a page of another origin.
 - A request that makes a change must also carry an anti-forgery header, whose value other websites cannot read.
 - A login link can be used once, and expires after `LINK_S`.
 """
@@ -171,7 +171,8 @@ async def _login(request: web.Request) -> sessions.Login:
         return msgspec.json.decode(body, type=sessions.Login)
     except (msgspec.DecodeError, UnicodeDecodeError):  # its text may hold the password
         raise errors.UsageError(
-            "the body of the login request is invalid: it must contain the fields `name`, `domain` and `password`, the field `code`, or the field `sso`"
+            "the body of the login request is invalid: a password login takes the fields `name`, `domain` and "
+            "`password`, a login link takes `code`, and single sign-on takes `sso`"
         ) from None
 
 

@@ -145,7 +145,8 @@ def word(given: Given, key: str, known: tuple[str, ...]) -> str:
     text = given.query[key]
     if text not in known:
         raise errors.UsageError(
-            f"the query parameter {key} must be {' or '.join(filter(None, known))}, not {text[:40]!r}"
+            f"the query parameter {key} must be {' or '.join(filter(None, known))} if it is given, "
+            f"not {text[:40]!r}"
         )
     return text
 

@@ -208,7 +208,7 @@ class StoreMove:
         return progress is not None and progress.whole
 
     def over(self) -> None:
-        """Record that the store move has finished: the new Raft group has a leader, which distributes the
+        """Record that the Raft group to which the store has moved has an active coordinator, which distributes the
         configuration from now on.
         """
         self._over, self.waits = True, False

@@ -144,7 +144,7 @@ class Certificate:
             certificate_pem = issued.certificate_pem.encode()
             if _public(certificate_pem) != certificates.public_pem(key):
                 raise errors.ProtocolError(
-                    "the HTTPS certificate that the coordinator issued does not match this server's key"
+                    "the coordinator issued an HTTPS certificate that does not match the key in the request"
                 )
         except (msgspec.DecodeError, ValueError) as error:
             raise errors.ProtocolError(

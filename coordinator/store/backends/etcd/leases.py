@@ -28,7 +28,7 @@ async def check(store: Store, guard: commands.Guard) -> None:
     """Evaluate the conditions in `guard`, and raise `ConflictError` if one of them is false."""
     if guard and not (await store.commit(commands.Txn(guard, (commands.read(guard[0].key),)))).succeeded:
         raise errors.ConflictError(
-            "the lease was not changed, because a precondition of the request is no longer true"
+            "the lease request was rejected, because one of its preconditions is no longer true"
         )
 
 

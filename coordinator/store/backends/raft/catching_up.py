@@ -31,8 +31,8 @@ def marked(directory: files.Files) -> bool:
 
 
 def owed(directory: files.Files) -> log.Position | None:
-    """Return the position that the member's log had reached before the member lost entries. The position is read
-    from the catch-up marker file. Return None if the position is unknown.
+    """Return the position that the member's log is known to have reached before the member lost entries. The
+    position is read from the catch-up marker file. Return None if the position is unknown.
     """
     try:
         return _POSITION.decode(directory.read(MARK)) if marked(directory) else None

@@ -120,8 +120,8 @@ class Leading:
         """Choose the follower to hand leadership to, or return None if no follower is suitable.
 
         If `wanted` names a follower, that follower is chosen only if its log is complete and its disk is not full.
-        Otherwise the choice is among the followers that are replicating normally. The longest log wins, and free
-        disk space breaks a tie.
+        If `wanted` is None, the choice is among the followers that are replicating normally. The longest log wins,
+        and free disk space breaks a tie.
         """
         streaming = {m: p for m, p in self.others.items() if p.mode is Mode.STREAM}
         if wanted is not None:

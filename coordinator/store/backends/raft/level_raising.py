@@ -43,8 +43,9 @@ class Raising:
         self._proposed = 0
 
     def consider(self, *, leads: bool) -> None:
-        """Do any pending work for a feature-level upgrade. If the level has just been raised, save a snapshot of
-        the earlier state. If this member is the leader and an upgrade is due, propose the upgrade.
+        """Do any pending work for a feature-level upgrade. If the level has just been raised beyond
+        `commands.RELEASED`, save a snapshot of the earlier state. If this member is the leader and an upgrade is due,
+        propose the upgrade.
 
         Call this method periodically and after applying entries.
         """

@@ -7,7 +7,7 @@ never loses data, because every write is conditional on the coordinator's term.
 
 Invariants:
 
-- A member that is still connected may stay silent for longer than its longest recent pause.
+- A member that is still connected counts as failed only after a silence that exceeds its longest recent pause.
 - Silence is not counted against a member while the observing member was itself paused or disconnected.
 """
 
