@@ -259,7 +259,7 @@ class Link(asyncio.Protocol):
 
         Set `documents` for a peer that forwards the requests of many users, such as a web role. Such a peer may
         send whole documents. Its connection has no rate limit, because the requests are rate-limited per account
-        instead.
+        instead. Every other connection has its own rate limit.
         """
         self._limit_bytes = limits.FRAME_BYTES
         if documents:

@@ -28,9 +28,10 @@ class Router:
 def admitted(
     content: mirror.Content, peer: peers.PeerIdentity, admission: bytes, *, may_be_unassigned: bool = False
 ) -> objects.Admission:
-    """Authorize a client of the artifact service or the published-keys service, and return its membership record.
-    The client must meet the same conditions as a connecting server agent. Raises `NotAllowedError` if the client is
-    not authorized.
+    """Authorize a server that connects to the artifact service, the published-keys service or a site relay's etcd
+    port, and return its membership record. The client must meet the same conditions as a connecting server agent.
+    In addition, its certificate must not have expired, and it must be assigned to a site unless `may_be_unassigned`
+    is set. Raises `NotAllowedError` if the client is not authorized.
     """
     situation = authorization.Situation(content, signing.Keyring(peer.cluster, content.trust.content), None)
     as_agent = messages.Hello(

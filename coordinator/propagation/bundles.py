@@ -8,6 +8,7 @@ therefore do nothing that a parent could not do.
 import msgspec
 
 from coordinator import errors, names
+from coordinator.propagation import mirror
 from coordinator.propagation.child import intake
 from coordinator.propagation.protocol import events, messages
 from coordinator.trust import signing
@@ -52,8 +53,9 @@ class Bundle(msgspec.Struct, frozen=True):
 
 
 class Signed(msgspec.Struct, frozen=True, array_like=True):
-    """A signed bundle in its stored form. It includes the current list of signing keys (`trust`), so that a server
-    can verify `bundle` even if the signing key has been rotated since the server's last update.
+    """A signed bundle in its stored form. `trust` is the signed list of signing keys, in which each key is endorsed
+    by its predecessor. With that list, a server can verify `bundle` even if the signing key has been rotated since
+    the server's last update.
     """
 
     trust: bytes
@@ -93,9 +95,24 @@ def check(bundle: Bundle, receiver: intake.Intake, server_id: names.ServerId) ->
         )
     if bundle.serial < receiver.content.numbers.target:
         raise errors.RefusedError(
-            f"the bundle is older than this server's configuration: the bundle has revision "
-            f"{bundle.version.revision}, and the server has revision {receiver.content.version.revision}"
+            f"the bundle is older than this server's configuration: {_difference(bundle, receiver.content)}"
         )
+
+
+def _difference(bundle: Bundle, content: mirror.Content) -> str:
+    """Explain, for an error message, in what way a bundle is older than the signed objects that a server has.
+
+    The revision numbers alone are not enough, because the coordinator can sign several targets for one revision.
+    """
+    offered, current = bundle.version, content.version
+    if offered.generation != current.generation:
+        return f"the bundle has generation {offered.generation}, and the server has generation {current.generation}"
+    if offered.revision != current.revision:
+        return f"the bundle has revision {offered.revision}, and the server has revision {current.revision}"
+    return (
+        f"both have revision {current.revision}, but the coordinator signed the server's configuration later "
+        f"(the bundle has serial number {bundle.serial.seq}, and the server has {content.numbers.target.seq})"
+    )
 
 
 def feed(bundle: Bundle, receiver: intake.Intake) -> list[intake.Output]:

@@ -150,7 +150,7 @@ class Master:
         self._keyring = signing.Keyring(cluster, served.content.trust.content)
         self._cached_membership = _Membership.of({}, frozenset())
         self._replaced: dict[tuple[names.ServerName, str], names.SiteName] = {}
-        """The site relays that the active revision has removed or moved, each with its site.
+        """The site relays of earlier revisions that have since been removed or moved, each with its site.
 
         Such a relay may stay connected until its own server has applied the active revision, because the site
         receives that revision through the relay.

@@ -411,9 +411,10 @@ class Relay:
     # --- requests --------------------------------------------------------------------------------------------------
 
     def _route_request(self, request: requests.Asked, now: float) -> list[Output]:
-        """Route a request. A server's request is forwarded to the coordinator if that operation is allowed. The
-        coordinator's request is forwarded to the server that it names, or is handled by this relay if it names no
-        server.
+        """Route a request. The relay itself answers a server's request for a restart permit. Any other request from
+        a server is forwarded to the coordinator if that operation is allowed. If the coordinator is unreachable, an
+        imported bundle may supply the response. The coordinator's request is forwarded to the server that it names,
+        or is handled by this relay if it names no server.
         """
         owner = requests.Owner(request.link, request.id)
         if self.publisher.owns(request.link):

@@ -3,7 +3,8 @@ seen in coordinator heartbeats.
 
 A store whose disks were restored from old copies has no trace of the data that it lost, but the servers do. Each
 server keeps the newest signed coordinator heartbeat from each of the store's last few terms, and reports those
-heartbeats to every parent. A site relay forwards the heartbeats that it has not seen before.
+heartbeats to every parent. A site relay forwards a reported heartbeat only if it shows a later store position than
+the relay knows for that term.
 
 Invariants:
 
@@ -39,8 +40,8 @@ class Signs:
         return tuple(point for point, _raw in self._kept.values())
 
     def take(self, fresh: objects.Fresh, raw: bytes) -> bool:
-        """Keep a verified coordinator heartbeat if it contains a store position that was not known yet. Return
-        whether the heartbeat was kept.
+        """Keep a verified coordinator heartbeat if its store position is later than the position that is known for
+        the same term. Return whether the heartbeat was kept.
         """
         point = fresh.store
         if point is None or not self._is_news(point):
@@ -53,7 +54,7 @@ class Signs:
 
     def shown(self, raw: bytes, keyring: signing.Keyring) -> bool:
         """Verify and keep a coordinator heartbeat that a child has reported. Return False if the heartbeat is
-        invalid or its store position is already known.
+        invalid or does not show a later store position than is already known.
         """
         try:
             claimed = objects.decode_fresh(signing.opened(raw).payload)

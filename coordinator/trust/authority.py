@@ -304,7 +304,10 @@ def unbundle(data: bytes) -> Bundle:
     """Decode the identity file that `server enroll` wrote. Raises `DamagedError` if the file is invalid, or if its
     key, certificate and CA do not belong together.
     """
-    hint = "run `tiercast server enroll` again to create a new identity file"
+    hint = (
+        "copy the identity file to this server again; if the original is damaged too, run "
+        "`tiercast server enroll` with a new server name"
+    )
     format_number.check("the identity file", format_number.of(data, msgspec.json, "tiercast"), BUNDLE_VERSION)
     try:
         file = msgspec.json.decode(decoding.document(data), type=_BundleFile)

@@ -71,8 +71,9 @@ def request(
 
 
 def read(cluster: names.ClusterId, data: bytes) -> Wanted:
-    """Decode and verify a certificate renewal request. Raises `UnauthenticatedError` if a signature is invalid. The
-    caller must check that the key that signed the request belongs to the requesting server.
+    """Decode and verify a certificate renewal request. Raises `UnauthenticatedError` if the request cannot be
+    decoded, contains an unsupported key, or has an invalid signature. The caller must check that the key that
+    signed the request belongs to the requesting server.
     """
     try:
         request = msgspec.msgpack.decode(data, type=Request)
@@ -85,13 +86,14 @@ def read(cluster: names.ClusterId, data: bytes) -> Wanted:
         statement = _statement(cluster, request.server_id, request.csr, uses=request.uses)
         signer.verify(request.signature, statement, ec.ECDSA(hashes.SHA256()))
         is_csr_valid = csr.is_signature_valid
-    except (
-        msgspec.DecodeError,
-        exceptions.InvalidSignature,
-        errors.IdentityError,
-        *certificates.UNREADABLE,
-    ) as error:
+    except exceptions.InvalidSignature as error:
         raise errors.UnauthenticatedError("the certificate request has an invalid signature") from error
+    except (errors.IdentityError, exceptions.UnsupportedAlgorithm) as error:
+        raise errors.UnauthenticatedError(
+            "the certificate request contains a public key that is not a valid ECDSA P-256 key"
+        ) from error
+    except (msgspec.DecodeError, *certificates.UNREADABLE) as error:
+        raise errors.UnauthenticatedError("the certificate request cannot be decoded") from error
     if not is_csr_valid:
         raise errors.UnauthenticatedError(
             "the certificate request is not signed by the key that it asks to certify"

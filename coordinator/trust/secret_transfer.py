@@ -52,18 +52,20 @@ class Piece(msgspec.Struct, frozen=True):
 
 def read(cluster: names.ClusterId, data: bytes) -> tuple[Wanted, str]:
     """Decode and verify a server's request for a secret. Return the request and the digest of the key that signed
-    it. Raises `UnauthenticatedError` if the signature is invalid.
+    it. Raises `UnauthenticatedError` if the request cannot be decoded, contains an unsupported key, or has an
+    invalid signature.
     """
     try:
         request = msgspec.msgpack.decode(data, type=Request)
         signer = certificates.public_key(request.wanted.public_pem)
         signer.verify(request.signature, _statement(cluster, request.wanted), ec.ECDSA(hashes.SHA256()))
-    except (
-        msgspec.DecodeError,
-        UnicodeDecodeError,
-        exceptions.InvalidSignature,
-        errors.IdentityError,
-    ) as error:
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise errors.UnauthenticatedError("the request for a secret cannot be decoded") from error
+    except errors.IdentityError as error:
+        raise errors.UnauthenticatedError(
+            "the request for a secret contains a public key that is not a valid ECDSA P-256 key"
+        ) from error
+    except exceptions.InvalidSignature as error:
         raise errors.UnauthenticatedError("the request for a secret has an invalid signature") from error
     return request.wanted, certificates.key_digest(signer)
 

@@ -39,7 +39,8 @@ async def push(
 
 async def _request_copy(uplink: download.Uplink, address: download.Address, keep: messages.Keep) -> str:
     """Ask another coordinator server to fetch an artifact, and wait for the result. Return an empty string once
-    that server has the artifact, or the reason for the failure if its download stalls.
+    that server has the artifact. If the server makes no progress for `STALLED_S`, for example because it is
+    unreachable, return the reason.
     """
     problem = "the server does not respond"
     with anyio.move_on_after(STALLED_S) as patience:

@@ -45,7 +45,7 @@ class Policy(msgspec.Struct, frozen=True):
 
     content: Callable[[], Awaitable[mirror.Content]]
     """Returns the newest trust bundle and membership records."""
-    terms: Callable[[objects.Admission], Terms] = lambda _authorize_client: Terms()
+    terms: Callable[[objects.Admission], Terms] = lambda _client: Terms()
     fetches_on_demand: bool = False
     serves_unassigned: Callable[[names.ServerId], bool] = lambda _server: False
 

@@ -15,8 +15,8 @@ def warning(phrase: str, link: names.LinkId, detail: str) -> events.Note:
 
 
 class Complaints:
-    """Remembers which rejections of signed objects have been logged for each connection, so that none is logged
-    twice.
+    """Remembers which rejections of signed objects have been logged for each connection, so that a repeated
+    rejection is not logged again. Only the last `KEPT` rejections of a connection are remembered.
     """
 
     def __init__(self) -> None:

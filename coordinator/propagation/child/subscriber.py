@@ -179,9 +179,9 @@ class Subscriber:
         return () if link is None else (events.Send((link,), frame),)
 
     def shown(self, raw: bytes) -> None:
-        """Handle a signed coordinator heartbeat that a child has reported. If the heartbeat contains a commit
-        position of the store that this process has not seen, queue the heartbeat for the parent. The coordinator
-        uses these positions to detect that its store has lost data.
+        """Handle a signed coordinator heartbeat that a child has reported. If the heartbeat shows a later commit
+        position of the store than this process knows for that term, queue the heartbeat for the parent. The
+        coordinator uses these positions to detect that its store has lost data.
         """
         if self.freshness.seen.shown(raw, self.intake.keyring):
             self._unreported_freshness.append(raw)

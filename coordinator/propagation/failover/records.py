@@ -62,8 +62,8 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
     name: str
     era: Era = (0, "")
-    """A counter that increases when a record is forced without a majority of the voters, as by an administrator. A
-    record with a higher era replaces all records with a lower era.
+    """A counter that increases when a record is forced without a majority of the voters, for example in a forced
+    switchover. A record with a higher era replaces all records with a lower era.
     """
     serial: int = 0
     settings: Settings = Settings()

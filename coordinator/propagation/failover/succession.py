@@ -67,8 +67,8 @@ class View(msgspec.Struct, frozen=True):
     lapsed: bool = False
     """Whether a majority of the voters report that the holder's lease has expired."""
     behind: frozenset[standby.Instance] = frozenset()
-    """The standbys that have been out of sync for `BEHIND_S` seconds. Only time during which the lease holder was
-    active is counted.
+    """The standbys that have been out of sync for more than `BEHIND_S` seconds, during all of which the lease
+    holder was active.
     """
     handover_s: float = 0.0
     """How long ago the current handover began."""

@@ -407,8 +407,8 @@ class Participant:
     ) -> frozenset[standby.Instance]:
         """Return the standbys that have been out of sync for longer than `succession.BEHIND_S`.
 
-        Only the time during which the lease holder is known to be active is counted, because a standby cannot sync
-        with a holder that is down.
+        The time starts again from zero whenever the lease holder is not known to be active, because a standby
+        cannot sync with a holder that is down.
         """
         holder = self.record.holder
         if holder is None or holder not in seen or seen[holder].told.mode != activity.ACTIVE:

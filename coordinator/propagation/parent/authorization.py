@@ -73,8 +73,8 @@ class Situation(msgspec.Struct, frozen=True):
     site: names.SiteName | None = None
     """If the parent is a site relay, the site that it serves."""
     replaced: Container[tuple[names.ServerName, str]] = ()
-    """On the coordinator, the (server, role name) of each site relay that the active document has removed or moved.
-    A relay is listed until its server has applied the active document.
+    """On the coordinator, the (server, role name) of each site relay of an earlier document that has since been
+    removed or moved. A relay is listed until its server has applied the active document.
     """
 
 

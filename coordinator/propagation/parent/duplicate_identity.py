@@ -50,7 +50,7 @@ class Twins:
 
     def _forget(self, now: float) -> None:
         self._reported = {
-            key: replaced_at for key, replaced_at in self._reported.items() if now - replaced_at < WINDOW_S
+            key: reported_at for key, reported_at in self._reported.items() if now - reported_at < WINDOW_S
         }
         recent = {
             key: tuple(replaced_at for replaced_at in times if now - replaced_at < WINDOW_S)

@@ -77,7 +77,7 @@ that server's key.
 
 UPWARD_VERBS = frozenset({"servers.enroll", join_messages.JOIN, join_messages.LEAVE, RENEW, SECRET})
 """The operations that a relay forwards from a child to the coordinator. The coordinator authorizes these requests
-by their content. The relay denies all other operations.
+by their content. The relay answers `PERMIT` itself, and denies all other operations.
 """
 UNREACHABLE = "unreachable"
 LOST = "lost"

@@ -157,8 +157,8 @@ class Authenticated(msgspec.Struct, frozen=True):
     domain centre.
     """
     protocol: int = messages.PROTOCOL
-    """The negotiated protocol version. Until the version is known from the peer's hello or welcome, no other kind
-    of frame is sent.
+    """The negotiated protocol version. The version is unknown until the peer's `Hello` or `Welcome` has arrived, so
+    only the frames of that handshake are sent before then.
     """
 
 

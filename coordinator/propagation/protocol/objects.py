@@ -60,8 +60,8 @@ class Unconfirmed(msgspec.Struct, frozen=True, array_like=True):
     it.
     """
     seconds: float
-    """The confirmation timeout. On each server, the timeout starts when the server accepts the revision, and counts
-    only the time during which the server is running.
+    """The confirmation timeout. On each server, the timeout starts when the server accepts the revision. If the
+    server reboots, the timeout counts as expired, because the elapsed time is unknown.
     """
 
 

@@ -7,6 +7,7 @@ import msgspec
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509 import verification
 from hypothesis import given
 from hypothesis import strategies as st
@@ -19,6 +20,11 @@ CLUSTER = names.ClusterId("c1")
 NOW = 1_800_000_000.0
 YEAR_S = 366 * 86_400.0
 P, C = names.ServerId("p"), names.ServerId("c")
+P384_PEM = (
+    ec.generate_private_key(ec.SECP384R1())
+    .public_key()
+    .public_bytes(serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo)
+)
 
 
 def shake(server: ssl.SSLContext, client: ssl.SSLContext) -> list[ssl.SSLObject]:
@@ -228,6 +234,25 @@ def test_an_altered_request_or_one_for_another_cluster_proves_nothing() -> None:
             certificate_renewal.read(CLUSTER, msgspec.msgpack.encode(changed))
     with pytest.raises(errors.UnauthenticatedError):
         certificate_renewal.read(names.ClusterId("c2"), msgspec.msgpack.encode(made))
+
+
+@pytest.mark.parametrize(
+    ("changes", "message"),
+    [
+        ({"signature": b"forged"}, "has an invalid signature"),
+        ({"csr": b"not PEM"}, "cannot be decoded"),
+        ({"uses": "not a boolean"}, "cannot be decoded"),
+        ({"public": P384_PEM}, "not a valid ECDSA P-256 key"),
+    ],
+    ids=["signature", "csr", "field type", "key type"],
+)
+def test_a_rejected_renewal_request_names_its_fault(changes: dict[str, object], message: str) -> None:
+    key = certificates.new_key()
+    request = msgspec.msgpack.decode(
+        certificate_renewal.request(CLUSTER, C, key, key, uses=False), type=certificate_renewal.Request
+    )
+    with pytest.raises(errors.UnauthenticatedError, match=message):
+        certificate_renewal.read(CLUSTER, msgspec.msgpack.encode(msgspec.structs.replace(request, **changes)))
 
 
 @given(st.binary(max_size=300))
