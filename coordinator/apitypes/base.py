@@ -403,7 +403,9 @@ class StatusView(msgspec.Struct, frozen=True):
     next_revision: NextRevision | None = None
     """The progress of the revision that is being rolled out in stages."""
     compatibility: str = ""
-    """The release that the system emulates in compatibility mode. The value is `0.1` while that mode is on."""
+    """The earlier release whose behaviour the system has kept since an upgrade. The value is `0.1` while the
+    compatibility mode is on.
+    """
     dependent_groups: Mapping[str, str] = {}
     """The standby groups whose active instance stops if it loses its connection to the coordinator, each with the
     reason.

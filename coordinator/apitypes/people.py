@@ -333,8 +333,9 @@ class Imported(msgspec.Struct, frozen=True):
 
 
 class ListAudit(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Lists entries of the audit log. With `before`, the list has the entries with lower numbers, newest first.
-    With `after`, it has the entries with higher numbers, oldest first. The other fields are filters.
+    """Lists entries of the audit log. By default, the list has the entries with a lower number than `before`,
+    newest first. With `oldest_first`, the list has the entries with a higher number than `after`, oldest first.
+    Fields such as `who` and `outcome` filter the list.
     """
 
     oldest_first: bool = False

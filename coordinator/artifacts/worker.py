@@ -81,7 +81,7 @@ def translated(error: OSError) -> errors.TiercastError:
     becomes `NoSpaceError`.
     """
     if errors.lacking(error) == "disk_full":
-        return errors.NoSpaceError("the disk is full")
+        return errors.NoSpaceError("cannot store the artifact: the disk of the artifact store is full")
     return errors.TiercastError(f"cannot store the artifact: {redaction.reason(error)}")
 
 

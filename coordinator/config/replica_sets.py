@@ -59,7 +59,8 @@ def turns(
     expanded: expansion.Expanded, keep: int, keep_per: str, promoted: Collection[names.ServerName] = ()
 ) -> dict[names.ServerName, int]:
     """Compute the order in which servers restart during a maintenance window. Return a turn number for each server,
-    starting at 0. Servers with the same number can restart together and still leave `keep` replicas running.
+    starting at 0. Servers with the same number can restart together. They share a number only if enough replicas
+    stay up (see `to_keep`). A server still gets a turn if its restart alone leaves too few replicas running.
 
     Standbys restart before their active instance, unless a standby's server also runs an active instance. The
     instance that comes first by `order` is assumed to be active, unless another instance runs on one of the

@@ -19,8 +19,8 @@ _Result = TypeVar("_Result")
 
 
 class CrowdedError(errors.TiercastError):
-    """A login was rejected because there are too many concurrent or recent login attempts. A later attempt may
-    succeed.
+    """A login, or a request that sets a password, was rejected because there are too many concurrent or recent
+    attempts. A later attempt may succeed.
     """
 
     code = "busy"

@@ -57,8 +57,9 @@ def without_secrets(text: str) -> str:
 
 
 def reason(wrong: BaseException) -> str:
-    """Return a short description of an exception for the end of a message such as `cannot read FILE: ...`. The
-    description quotes no input, and a system error text is converted to lower case.
+    """Return a short description of an exception for the end of a message such as `cannot read FILE: ...`. If
+    the exception's message could reveal a secret, the name of its class is returned instead. A system error text is
+    converted to lower case.
     """
     if isinstance(wrong, UnicodeDecodeError):
         return f"not {wrong.encoding.upper()} (byte {wrong.start})"

@@ -98,12 +98,12 @@ class Difference(msgspec.Struct, frozen=True):
     nodes: tuple[NodeChange, ...] = ()
     roles: tuple[RoleChange, ...] = ()
     settings: tuple[Change, ...] = ()
-    """The changes in the document's other sections, which are not covered by the lists of sites, servers and roles."""
+    """The changes in all sections of the document except `templates`, `sites`, `servers`, `roles` and `structure`."""
     unchanged: int = 0
     """The number of running roles that the change does not affect."""
     templates: tuple[ItemChange, ...] = ()
     idle: tuple[ItemChange, ...] = ()
-    """The changes to roles that are not running, neither in the old nor in the new document."""
+    """The changes to roles that run under neither the old nor the new document."""
 
     @property
     def unused_templates(self) -> tuple[ItemChange, ...]:
@@ -175,8 +175,8 @@ def between(old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Ca
 
 
 def _with_template(change: RoleChange, old: model.Document, new: model.Document) -> RoleChange:
-    placed = new.roles.get(change.role) or old.roles[change.role]
-    return msgspec.structs.replace(change, template=placed.like) if placed.like else change
+    definition = new.roles.get(change.role) or old.roles[change.role]
+    return msgspec.structs.replace(change, template=definition.like) if definition.like else change
 
 
 def changed(old: object, new: object, path: str = "") -> Iterator[Change]:

@@ -372,7 +372,7 @@ def _stranded(offline_servers: tuple[AbsentServer, ...]) -> tuple[change_rules.O
             f"{listed} would be stranded: offline now, and unable to reconnect because every known address would be gone",
             (
                 f"bring {listed} back online, and wait for the active revision to arrive there",
-                "or keep a server, a site relay or the coordinator at one of the known addresses until the offline servers have reconnected",
+                "or keep a server, a site relay or the coordinator at one of the known addresses until the offline servers have received the active revision",
                 f"or accept that the server will not reconnect automatically: tiercast apply --strand {lost[0]}",
             ),
         ),

@@ -161,7 +161,8 @@ def _running(context: values.Context, roles: Iterable[layout.Role]) -> list[_Rol
 
 def _roles(context: values.Context, like: str | None = None, **criteria: Any) -> list[_Role]:  # noqa: ANN401 values of a template
     """Implement the template function `roles(like=..., type=..., site=...)`, which returns the enabled, placed
-    roles that match all given criteria.
+    roles that match all given criteria. `site` defaults to the site of the role whose file is being rendered, and
+    `*` selects all sites.
     """
     shared, own_site = context.shared, context.role.site
     if unknown := criteria.keys() - {"type", "site"}:

@@ -30,8 +30,8 @@ class FileTemplate(str):
 
 
 class Leaf(msgspec.Struct, frozen=True, gc=False):
-    """A string or list in a role's parameters that contains placeholders, and must therefore be evaluated
-    separately for each generated role.
+    """A string or list in a role's parameters that must be evaluated separately for each generated role. The value
+    contains placeholders, is a file template, or may name other roles or a server by short name.
     """
 
     keys: Keys
@@ -146,8 +146,9 @@ class Scanner:
         return parsed
 
     def leaves(self, kind: str, template: Params, own: Params) -> tuple[Leaf, ...]:
-        """Merge a role's own parameters with those of its template, and return the values that contain
-        placeholders. Only these values have to be evaluated separately for each generated role.
+        """Merge a role's own parameters with those of its template, and return the values that must be
+        evaluated separately for each generated role. These are the values with placeholders, the file templates,
+        and a program's `start_after` and `standby_on`.
         """
         return tuple(
             Leaf(keys, value, filler, inherited=contains(own, keys) < len(keys))

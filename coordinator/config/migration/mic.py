@@ -1,6 +1,6 @@
 """Plans the migration that moves the coordinator to other servers (rules D1 and D2).
 
-The first step copies the coordinator's store to the new servers and does not change the document. A later step
+One step copies the coordinator's store to the new servers and does not change the document. A later step
 places the coordinator (`mic`) roles on the new servers, which switches the store over to those servers.
 
 Until the new store members are ready, the coordinator stays on its old servers. The old master site also keeps the

@@ -108,8 +108,9 @@ def _handover_note(turn: kinds.Turn, old: expansion.PlacedRole, server: names.Se
 
 
 def _has_taken_over(turn: kinds.Turn, placed: expansion.PlacedRole) -> kinds.Gate:
-    """Return the precondition for removing a moved role from its old server: the instance on the new server must be
-    active. If another role of the standby group is active, it is enough that the new instance is synced.
+    """Return the precondition for removing a role's instance from the server that `standby_on` names, for example
+    in the last step of a move. The instance on the role's own server must be active. If another role of the standby
+    group is active, it is enough that the instance on the role's own server is synced.
     """
     assert placed.server is not None
     if not _others(turn, placed):

@@ -24,8 +24,9 @@ def files(
     """Read the files at `paths`, and return the name and content of each file once. The files of a folder are
     sorted by path. Reading stops as soon as the total size exceeds the limit for a document by one byte.
 
-    `left_out` is called for every file of a folder that is skipped. Raises `errors.UsageError` if a folder contains
-    no document or a file cannot be read.
+    `left_out` is called for each file in a folder that is skipped because it is not a YAML or JSON file. Names that
+    start with a dot are skipped without that call. Raises `errors.UsageError` if a folder contains no document or a
+    file cannot be read.
     """
     reader = _Reader(left_out)
     for path in paths:
