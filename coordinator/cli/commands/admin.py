@@ -235,8 +235,8 @@ def passwd(name: str | None, domain: str, form: str, *, from_stdin: bool) -> int
 def token() -> None:
     """Create, list, renew and revoke API tokens.
 
-    An API token cannot add a server to the system. To add a server, create a join token with `tiercast token
-    create`.
+    A new server cannot use an API token to join the system. It needs a join token, which you create with
+    `tiercast token create`.
     """
 
 

@@ -92,7 +92,7 @@ def put(path: pathlib.Path, name: str, form: str, *, unpack: bool) -> int:
 @options.system
 @printing.output("table", "json", "yaml", "name")
 def list_(form: str) -> int:
-    """List the artifacts, each with the number of roles that use it."""
+    """List the artifacts, each with the number of roles that run it."""
     console = session.current()
     answer = console.client().call(api_client.Ask(path=PATH))
     stored = answer.as_(artifacts.Artifacts).artifacts
@@ -114,7 +114,7 @@ def list_(form: str) -> int:
 @options.system
 @printing.output("table", "json", "yaml")
 def status(name: str, form: str) -> int:
-    """Show which sites run an artifact, and how far their downloads have progressed."""
+    """Show which sites run an artifact or are waiting for it, and how far their downloads have progressed."""
     console = session.current()
     answer = console.client().call(
         api_client.Ask(path=f"{PATH}/status?{urllib.parse.urlencode({'name': name})}")
@@ -125,7 +125,9 @@ def status(name: str, form: str) -> int:
     else:
         console.say(artifact_text.headline(view.artifact))
         console.say_coloured(
-            artifact_text.sites(view.sites) if view.sites else ["no role uses this artifact"]
+            artifact_text.sites(view.sites)
+            if view.sites
+            else ["no role runs this artifact or is waiting for it"]
         )
     _warn_if_unavailable(console, (view.artifact,))
     return exits.Exit.OK

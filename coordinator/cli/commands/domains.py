@@ -205,7 +205,9 @@ def _write(output: pathlib.Path, text: bytes) -> None:
     "--domain", default="", metavar="NAME", help="Import into this domain [default: the domain in the file]."
 )
 @click.option(
-    "--replace", is_flag=True, help="Overwrite each existing account that differs from its entry in the file."
+    "--replace",
+    is_flag=True,
+    help="Overwrite each existing account or entity that differs from its entry in the file.",
 )
 @click.option("--dry-run", is_flag=True, help="Show what the import would change, without changing anything.")
 @options.system

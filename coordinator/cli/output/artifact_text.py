@@ -28,7 +28,7 @@ def listing(stored: Sequence[artifacts.Artifact]) -> list[str]:
 
 
 def sites(uses: Sequence[artifacts.SiteUse]) -> list[str]:
-    """Return a table of the sites that use an artifact. Sites that are still waiting for the artifact come first."""
+    """Return a table of the sites that run an artifact or are waiting for it. The waiting sites come first."""
     ordered = sorted(uses, key=lambda use: (not use.waiting, use.site))
     rows = [
         (use.site, _counted(use.counts, name_states=True), _counted(use.waiting), use.detail)

@@ -152,7 +152,7 @@ async def remove(
         if reason := await _reason_in_use(ctx, Reference(record.name, record.digest)):
             raise errors.RefusedError(
                 f"the artifact {record.name} is in use: {reason}",
-                hint=f"run `tiercast artifact status {record.name}` to see where the artifact is used",
+                hint=f"run `tiercast artifact status {record.name}` to see which sites run the artifact or are waiting for it",
             )
         await catalogue.commit(ctx, caller, msgspec.structs.replace(record, removed=True))
     return catalogue.of(ctx).view(record)

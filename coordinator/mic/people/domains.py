@@ -1,8 +1,8 @@
 """Lists the document's domains, and attaches entities to roles.
 
 An *entity* is data of a domain that a role stores, such as the users in a directory or the printers in a spooler.
-Attaching an entity prevents the role from moving to another server (rule D7) until the entity is attached
-elsewhere. The attachment has no other effect.
+Attaching an entity prevents the role from stopping or moving to another server (rule D7) until the entity is
+detached or attached elsewhere. The attachment has no other effect.
 """
 
 from collections import Counter

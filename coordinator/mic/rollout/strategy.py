@@ -143,7 +143,7 @@ def _obstacle_to_stages(
             return f"{change.role} is a new {role_type}, which cannot connect before the revision is active"
     before, after = topology.places(ctx.state.document), topology.places(document)
     if record.migration is not None and any(after.get(server) != site for server, site in before.items()):
-        return "a server is removed from its site"
+        return "a server is removed from its site or moves to another site"
     return ""
 
 

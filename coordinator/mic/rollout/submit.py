@@ -264,8 +264,9 @@ def _may_merge(
 ) -> bool:
     """Return whether a change may be merged into the migration in progress.
 
-    A change that resubmits the migration's goal document can be merged at any time. Any other change must arrive
-    between two steps, and must not ask for stages, a maintenance window or a confirmation.
+    A change with `--prepare` or `--replace` is never merged. A change that resubmits the migration's final document
+    can be merged during any step. Any other change must arrive between two steps, and must not ask for stages, a
+    maintenance window or a confirmation.
     """
     if record.migration is None or change.prepare_only or change.options.replace:
         return False

@@ -59,7 +59,9 @@ class Policy(msgspec.Struct, frozen=True, array_like=True):
     healthy_s: float = 0.0
     keep: int = 0
     keep_per: str = ""
-    """Whether `keep` applies to each site or to the whole system. If the field is empty, both apply."""
+    """Whether `keep` applies to each site or to the whole system. If the field is empty, `keep` replicas must stay
+    up in the whole system, and (unless `keep` is 0) one at each site.
+    """
     window: str = ""
     confirm_s: float = 0.0
     auto_revert: bool = False

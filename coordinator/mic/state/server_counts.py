@@ -21,7 +21,9 @@ RETRY_S = 10.0  # of a server that did not answer
 
 class _Known(msgspec.Struct, frozen=True):
     epoch: names.Epoch | None
-    """The sequence number of the server's ack when the server last reported its metrics, or None if it never has."""
+    """The epoch (boot counter and sequence number) of the server's ack when the server last reported its metrics,
+    or None if it never has.
+    """
     tried: float
     counts: measurements.Counts | None
 
@@ -53,7 +55,7 @@ class Totals:
         self, server: names.ServerId, epoch: names.Epoch, counts: measurements.Counts, now: float
     ) -> None:
         """Add the restarts that a server has counted since its previous report to the totals. `epoch` is the
-        sequence number of the server's latest ack at the time of the poll.
+        boot counter and sequence number of the server's latest ack at the time of the poll.
         """
         known = self._known.get(server)
         self._known[server] = _Known(epoch, now, counts)
