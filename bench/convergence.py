@@ -101,8 +101,8 @@ def _change_greetings(text: str, mark: str) -> str:
 
 
 def _disturb(world: cluster.World, number: int) -> None:
-    """Inject a fault into one server and restart it. Even rounds kill the server agent, and odd rounds kill all of
-    the server's processes. The first server is spared, because it runs the store and the API.
+    """Crash one server and restart it. In even rounds only the server agent is killed, and in odd rounds all of the
+    server's processes are killed. The first server is never chosen, because it runs the store and the API.
     """
     others = [name for name in addresses.PLACES if name != addresses.FIRST.name]
     name = others[number % len(others)]

@@ -135,9 +135,12 @@ def _operations(before: model.Document, path: pathlib.Path) -> Mapping[str, _Act
 
 
 def _of_source(servers: int, folder: pathlib.Path) -> Mapping[str, _Act]:
-    """Return the measurements for a document that uses site templates, as functions keyed by name. They time the
-    validation of the source, the validation of the compiled document, and the plan that gives all branches new
-    addresses.
+    """Return the benchmark functions for a document that uses site templates, keyed by name. The functions time
+    these operations:
+
+    - validating the source document,
+    - validating the compiled document,
+    - planning a change that gives all branches new addresses.
     """
     known, text = role_types.load(), chain_document.text(servers).encode()
     result = reading.check([reading.Source("chain.yaml", text)], known)

@@ -189,8 +189,8 @@ class Return(msgspec.Struct, frozen=True):
     """The relay's own report of the delays of its event loop and of its memory."""
 
     def after(self, share: float) -> float:
-        """Return how many milliseconds it took until the fraction `share` of the servers had reconnected, counted
-        from when the relay began to listen.
+        """Return the milliseconds that the fraction `share` of the servers needed to reconnect. The time starts
+        when the restarted relay begins to listen.
         """
         ranked = sorted(self.ups)
         return (ranked[min(len(ranked) - 1, int(len(ranked) * share))] - self.listening) * 1000

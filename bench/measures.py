@@ -35,7 +35,9 @@ class Measure(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def timed(self) -> bool:
-        """Return whether the load of other programs distorts this figure. CPU time and bytes are not affected."""
+        """Return whether this figure is an elapsed time, which the load of other programs can distort. Such load
+        does not affect CPU time or byte counts.
+        """
         return self.figure.endswith("_ms") or self.figure.endswith("_s")
 
     @property
@@ -61,8 +63,8 @@ def line(measure: Measure) -> str:
 
 
 def comparable(figures: Iterable[Measure], revisions: Iterable[results.Result]) -> Sequence[Measure]:
-    """Return the medians that `bench compare` compares. General figures come first, in the order of their first
-    appearance, followed by the figures of the propagation benchmark.
+    """Return the medians for `bench compare`. The medians of `figures` come first, in order of first appearance.
+    The medians of the propagation results in `revisions` follow.
     """
     return [*medians(figures), *_of_rows(results.rows(revisions))]
 

@@ -65,7 +65,9 @@ class Showing:
             sys.stdout.flush()
 
     def end(self, why: str = "") -> None:
-        """Print the tables and write the pages. `why` is the reason for an early end."""
+        """Print the result tables, and write the requested report files. If the run ended early, `why` gives the
+        reason.
+        """
         self.ended = True
         partial = results.Partial(
             partial=why, have=len(self._results) + len(self._figures), wanted=self._wanted

@@ -27,8 +27,10 @@ _LOST_CHECK_S = 0.05
 
 
 async def _in_thread(call: Callable[[], _T], undo: Callable[[_T], None] | None = None) -> _T:
-    """Run a blocking function in a thread, and return its result. If the awaiting task is cancelled but the
-    function still succeeds, pass the result to `undo`, which can release what the function acquired.
+    """Run a blocking function in a thread, and return its result.
+
+    Cancelling the awaiting task does not stop the function. If the function then succeeds, its result is passed to
+    `undo`, which can release whatever the function acquired.
     """
     future: concurrent.futures.Future[_T] = concurrent.futures.Future()
     future.set_running_or_notify_cancel()

@@ -56,8 +56,8 @@ class Lease:
         return not self.alive
 
     def guard(self, key: str, revision: int) -> None:
-        """Make each renewal check that `key`, which was created at `revision`, still exists. If the key has been
-        deleted, the lease counts as lost.
+        """Tie the lease to a key, so that the lease counts as lost once the key is deleted. Each renewal checks
+        that the key still exists. `revision` is the revision at which the key was created.
         """
         self._guarded = key, revision
 
@@ -94,7 +94,9 @@ class Lease:
 
 
 def exists(api: transport.Transport, key: str, revision: int) -> bool:
-    """Return whether the key that was created at `revision` still exists."""
+    """Return whether `key` still exists with the creation revision `revision`. A key that was deleted and created
+    again does not count.
+    """
     page = api.call(key_requests.get("keys", {"key": key, "keys_only": True})).as_(kv.Ranged)
     return any(item.create_revision == revision for item in page.items)
 

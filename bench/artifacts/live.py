@@ -93,8 +93,8 @@ class Run:
         yield _measure(case, "downtime_of_restart_ms", 1000 * statistics.median(restarts))
 
     def memory(self, size_bytes: int) -> measures.Measure:
-        """Ship an artifact of `size_bytes`, and return the largest increase in peak memory among the processes that
-        ran throughout the transfer.
+        """Ship an artifact of `size_bytes`, and measure how much the peak memory of each process grows. Return the
+        largest increase. Only processes that ran throughout the transfer count.
         """
         before = self._peaks()
         self._system.apply(self._upload(self._build(size_bytes)), "--wait", "none")

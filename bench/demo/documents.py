@@ -20,7 +20,9 @@ class Edit(msgspec.Struct, frozen=True):
 
 
 class Greeter(msgspec.Struct, frozen=True):
-    """A program that responds to each connection with one line, which names the accepted revision."""
+    """A program of the demo that responds to each connection with a greeting and the number of the accepted
+    revision.
+    """
 
     server: str
     port: int

@@ -61,10 +61,11 @@ class Story:
     # --- processes -------------------------------------------------------------------------------------------------
 
     def see(self, edition: documents.Edition, *, central: bool = False) -> dict[str, observe.Process]:
-        """Check that every program serves the output that the revision `edition` specifies. Raises `UnseenError` if
-        an output is wrong. If `central` is set, the programs of the site north are skipped.
+        """Check that every program serves the expected output for the revision `edition`. Raises `UnseenError` if
+        an output is wrong. If `central` is set, the programs at the site `north` are skipped.
 
-        The method records the process of each role, and returns the processes that the previous call recorded.
+        The method also records the current process of each role. It returns the previously recorded processes, so
+        that the caller can detect restarts.
         """
         before = self.processes
         programs = {r: p for r, p in edition.programs.items() if not (central and is_north(p))}

@@ -207,13 +207,13 @@ async def _outage(members: Cluster, fault: str) -> tuple[float, float]:
 
 
 def longest_gap_s(times: Sequence[float]) -> float:
-    """Return the longest interval between two consecutive times."""
+    """Return the longest gap between consecutive timestamps, in seconds."""
     return max(later - earlier for earlier, later in itertools.pairwise(times))
 
 
 def is_steady(acknowledged: Sequence[float], since: float) -> bool:
-    """Return whether writes have succeeded without interruption for the last `STEADY_S` seconds, counting only from
-    `since`. `acknowledged` holds the times of the successful writes.
+    """Return whether writes have succeeded without interruption for the last `STEADY_S` seconds. That whole period
+    must lie after the time `since`. `acknowledged` holds the times of the successful writes.
     """
     start = acknowledged[-1] - STEADY_S
     recent = [moment for moment in acknowledged if moment >= start]
@@ -241,7 +241,7 @@ async def _keep_writing(clients: Sequence[etcd_client.Client], acknowledged: lis
 
 
 async def _freeze(pids: Sequence[int]) -> None:
-    """Stop these processes, and wait until the signal has taken effect."""
+    """Suspend these processes with SIGSTOP, and wait until the signal has taken effect."""
     _signal(pids, signal.SIGSTOP)
     while any(stat is not None and stat.state in {"R", "S"} for stat in map(procfs.stat, pids)):  # noqa: ASYNC110 the kernel sends no event
         await asyncio.sleep(EVERY_S)

@@ -70,8 +70,8 @@ async def measure(
     """Change a key repeatedly. Return the median time until the last watcher has the new value, and the CPU time
     per change for each group of processes in `pids`.
 
-    Idle CPU use is subtracted, because a slow run would otherwise look more expensive. The result includes an
-    additional group, `watchers`, for this process, which runs the simulated servers and the writer.
+    Idle CPU use is subtracted, because a slow run would otherwise look more expensive. The CPU time of this process
+    is reported as the group `watchers`. This process runs the simulated servers and the writer.
     """
     for _ in range(WARM_UP):
         await arrivals.time(put)

@@ -194,8 +194,8 @@ class _Tree:
             return await self._measure(f"one key to {count} local watchers", KEY, count, changes)
 
     async def among(self, count: int, changes: int) -> list[measures.Measure]:
-        """Measure how quickly a change to one key reaches a watcher if `count` keys are published to the watcher's
-        site.
+        """Publish `count` keys to a site, and then measure how quickly a change to one of the keys reaches a
+        watcher at that site.
         """
         known = contexts.read(self._world.context_file)
         context, ca = known.contexts[known.current], self._world.directory("c1") / "identity" / "ca.pem"

@@ -174,10 +174,10 @@ async def _measure(
 
 async def _idle(settings: Settings) -> list[measures.Measure]:
     """Measure the idle traffic of two sites at the same time. One site has the default heartbeat interval, and the
-    other has the longest interval that is allowed.
+    other has the maximum interval.
 
-    The measurement lasts for one such long interval. It starts between two heartbeats, so that it includes exactly
-    one heartbeat of the second site.
+    The measurement lasts as long as the maximum interval. It starts between two heartbeats, so that it includes
+    exactly one heartbeat of the second site.
     """
     longest_s = site_heartbeat.LONGEST_S
     small = msgspec.structs.replace(settings, sites=2, servers=2)

@@ -30,7 +30,9 @@ def _text(word: bytes) -> bytes:
 
 
 def headers(path: bytes) -> bytes:
-    """Encode the headers of a gRPC request, from the static table if possible and otherwise as literals."""
+    """Encode the headers of a gRPC request with HPACK. Entries of HPACK's static table are used if possible, and
+    everything else is sent as a literal.
+    """
     return (
         b"\x83\x86\x04" + _text(path) + b"\x01" + _text(b"bench")
         + b"\x0f\x10" + _text(b"application/grpc") + b"\x00" + _text(b"te") + _text(b"trailers")

@@ -24,7 +24,9 @@ def command(*words: bytes) -> bytes:
 
 
 class Reader(asyncio.Protocol):
-    """Parses pushes and integers of RESP3, and ignores everything else."""
+    """A minimal parser for Redis's protocol RESP3. It handles push messages and integer responses, and ignores
+    everything else.
+    """
 
     transport: asyncio.Transport
 
@@ -147,8 +149,10 @@ async def publisher(line: program.Line) -> None:
 
 
 async def agents(line: program.Line) -> None:
-    """Run a range of agents. The arguments are the port, the first agent, the end of the range (exclusive) and
-    the total number of agents.
+    """Run many Redis clients in this process, each in the role of one agent.
+
+    The command-line arguments are Redis's port, the number of the first agent, the number of the last agent plus
+    one, and the total number of agents in all processes.
     """
     port, first, last, wanted = (int(item) for item in sys.argv[2:6])
     receipts = crowd.Receipts()

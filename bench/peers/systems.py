@@ -156,8 +156,8 @@ class _Launcher:
     async def __call__(
         self, role: str, part: str, *arguments: str, behind: Sequence[int] = ()
     ) -> programs.Program:
-        """Start one process of the system under test. `behind` holds the numbers of the agents or of the relay that
-        the process runs. If the run emulates network links, these numbers determine which links the process uses.
+        """Start one process of the system under test. `behind` identifies the agents or the relay in that process
+        by number. If the run emulates network links, these numbers determine which links the process uses.
         """
         name = f"{part}{len(self._made.programs.get(role, []))}"
         argv = (*self._command, part, *arguments)

@@ -56,7 +56,9 @@ class Child(End):
 
 
 class Parent(End):
-    """The parent's end of a connection, which receives the number of acks."""
+    """The parent's end of a connection in the relay tree. The child reports to this end how many agents have
+    acknowledged a revision.
+    """
 
     def __init__(self, count: Callable[[int, int], None], linked: list["Parent"]) -> None:
         super().__init__()
@@ -96,7 +98,9 @@ async def listening(count: Callable[[int, int], None], linked: list[Parent]) -> 
 
 
 async def root(line: program.Line) -> None:
-    """Run the root. The arguments are the number of agents and the file to write."""
+    """Run the root of the minimal relay tree, which publishes the documents. The command-line arguments are the
+    number of agents, and the file in which to store each document.
+    """
     acks, linked, file = crowd.Acks(int(sys.argv[2])), list[Parent](), sys.argv[3]
     port = await listening(acks.add, linked)
     line.say(port=port)
@@ -111,7 +115,9 @@ async def root(line: program.Line) -> None:
 
 
 async def relay(line: program.Line) -> None:
-    """Run a relay. The arguments are the root's port, the number of agents and the file to write."""
+    """Run one relay of the minimal relay tree. The command-line arguments are the root's port, the number of this
+    relay's agents, and the file in which to store each document.
+    """
     wanted, file, linked = int(sys.argv[3]), sys.argv[4], list[Parent]()
     answers = 0
 
@@ -135,8 +141,10 @@ async def relay(line: program.Line) -> None:
 
 
 async def agents(line: program.Line) -> None:
-    """Run a range of agents. The arguments are the first agent, the end of the range (exclusive) and the ports of
-    the relays.
+    """Run many agents of the minimal relay tree in this process.
+
+    The command-line arguments are the number of the first agent, the number of the last agent plus one, and the
+    ports of the relays.
     """
     first, last, ports = int(sys.argv[2]), int(sys.argv[3]), [int(port) for port in sys.argv[4].split(",")]
     receipts = crowd.Receipts()

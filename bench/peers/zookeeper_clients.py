@@ -234,7 +234,11 @@ async def publisher(line: program.Line) -> None:
 
 
 async def agents(line: program.Line) -> None:
-    """Run a range of agents. The arguments are the port, the first agent and the end of the range (exclusive)."""
+    """Run many ZooKeeper clients in this process, each in the role of one agent.
+
+    The command-line arguments are ZooKeeper's port, the number of the first agent, and the number of the last agent
+    plus one.
+    """
     port, first, last = (int(item) for item in sys.argv[2:5])
     receipts = crowd.Receipts()
     clients = [Agent(number, receipts) for number in range(first, last)]

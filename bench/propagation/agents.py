@@ -82,10 +82,11 @@ class Agent:
 
 
 async def work(line: program.Line) -> None:
-    """Run a range of agents. The command-line arguments are the directory, the first agent, the end of the range
-    (exclusive), the ports of the site relays, and the mode.
+    """Run many simulated server agents in this process.
 
-    The process responds to the requests `settle`, `linked`, `returned` and `report` (with a digest).
+    The command-line arguments are the run's directory, the number of the first agent, the number of the last agent
+    plus one, the ports of the site relays, and the mode. The process responds to the benchmark's requests `settle`,
+    `linked`, `returned` and `report` (with a digest).
     """
     directory, first, last = pathlib.Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3])
     ports, mode = [int(port) for port in sys.argv[4].split(",")], sys.argv[5]

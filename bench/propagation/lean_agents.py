@@ -57,8 +57,8 @@ class Bodies:
                 del self._held[next(iter(self._held))]
 
     def base(self, digest: str) -> tuple[bytes | None, prefix_digest.Trail]:
-        """Look up the document on which a delta is based. Return the document, or None if it is not cached, and the
-        intermediate hash states that speed up hashing the new document.
+        """Look up the base document of a delta, and return `(document, hash states)`. The document is None if it is
+        not cached. The intermediate hash states speed up hashing the new document.
         """
         return self._held.get(digest, (None, ()))
 
@@ -247,8 +247,8 @@ class _Joining:
         self._at_once = asyncio.Semaphore(CONNECTING)
 
     async def join(self, number: int) -> None:
-        """Keep connecting until the site relay accepts the agent, which the relay does only once it has a
-        configuration. Raises `TimeoutError` if that takes too long.
+        """Connect one agent to its site relay, and retry until the relay accepts the agent. The relay accepts
+        agents only once it has a configuration. Raises `TimeoutError` if that takes too long.
         """
         agent = Agent(self._participants.cluster, self.received, self.traffic, self._bodies)
         await self._accepted(agent, number)
@@ -291,8 +291,8 @@ def _context(participants: roster.Roster, number: int) -> ssl.SSLContext:
 
 
 async def _beat(agents: list[Agent]) -> None:
-    """Send heartbeats for the agents in groups, on a fixed schedule. If the event loop falls behind, for example
-    during thousands of handshakes, the overdue groups are sent together.
+    """Send the agents' heartbeats on a fixed schedule, one group of agents at a time. The event loop may fall
+    behind, for example during thousands of handshakes. All overdue heartbeats are then sent together.
     """
     loop = asyncio.get_running_loop()
     due = loop.time()
@@ -305,10 +305,11 @@ async def _beat(agents: list[Agent]) -> None:
 
 
 async def work(line: program.Line) -> None:
-    """Run a range of agents. The arguments are the directory, the first agent, the end of the range (exclusive)
-    and the ports of the site relays.
+    """Run many minimal agents in this process.
 
-    The process responds to the requests `settle`, `linked` and `report` (with a digest).
+    The command-line arguments are the run's directory, the number of the first agent, the number of the last agent
+    plus one, and the ports of the site relays. The process responds to the benchmark's requests `settle`, `linked`
+    and `report` (with a digest).
     """
     directory, first, last = pathlib.Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3])
     participants, ports = roster.load(directory / roster.FILE), [int(port) for port in sys.argv[4].split(",")]

@@ -38,8 +38,8 @@ class Lag:
 
 
 def waits(late_s: float) -> Sequence[float]:
-    """Return the delays of all timer ticks that were missed while the event loop was blocked for `late_s` seconds.
-    The values are upper bounds.
+    """Estimate the delay of each timer tick that was missed during one stall of the event loop. `late_s` is the
+    length of the stall. The estimates are upper bounds.
     """
     count = 1 + int(max(0.0, late_s) / EVERY_S)
     return [max(0.0, late_s - number * EVERY_S) for number in range(count)]

@@ -36,8 +36,8 @@ _CHANGES = change_summary.Summary("roles changed")  # an apply has this from its
 
 
 class RequestContext(context.RequestContext):
-    """A request context that makes the coordinator wait for acks from the benchmark's agents instead of from the
-    servers in the published document.
+    """A request context that makes the coordinator wait for acks from the benchmark's agents. Normally the
+    coordinator would wait for the servers in the published document.
     """
 
     def __init__(self, ctx: context.RequestContext, participants: roster.Roster) -> None:
@@ -127,8 +127,8 @@ async def opened(participants: roster.Roster, directory: pathlib.Path) -> Reques
 
 
 def activation(ctx: context.RequestContext, body: bytes, document: expansion.Expanded) -> context.Change:
-    """Build the store transaction that an apply would commit. It writes the new revision with its target, history
-    entries and audit entry, provided that the current target has not changed.
+    """Build the store transaction that `tiercast apply` would commit. The transaction writes the new revision, the
+    signed target, the history entries and the audit entry. It succeeds only if the current target has not changed.
     """
     current, digest = ctx.state, model.digest(body)
     before = current.content.target
@@ -217,8 +217,8 @@ async def publish(ctx: RequestContext, watched: Watched, ready: Prepared) -> dic
 
 
 def acks(judged: convergence.Convergence) -> int:
-    """Count the servers whose newest ack says that they run the revision, whether or not they are connected. On a
-    busy machine, a site relay may disconnect a server as silent just after its ack.
+    """Count the servers that have acknowledged the revision as ready. Disconnected servers count too, because on a
+    busy machine a server's connection may time out just after its ack.
     """
     latest_acks = [judged.facts[server].ack for server in judged.asked]
     wanted = (judged.version, judged.digest, messages.Level.READY, messages.Outcome.OK)

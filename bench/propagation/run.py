@@ -215,5 +215,7 @@ def systems_of(peers: str, known: Mapping[str, running_system.System]) -> Sequen
     wanted = list(known) if peers == "all" else [name.strip() for name in peers.split(",")]
     unknown = [name for name in wanted if name not in known]
     if unknown:
-        raise errors.UsageError(f"unknown peer {unknown[0]!r}; choose from none, all, {', '.join(known)}")
+        raise errors.UsageError(
+            f"unknown peer {unknown[0]!r} in --peers; use `none`, `all` or any of {', '.join(known)}"
+        )
     return (tiercast_system.Tiercast(), *(known[name] for name in wanted))

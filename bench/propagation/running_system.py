@@ -39,13 +39,16 @@ class Order(msgspec.Struct, frozen=True):
     """The heartbeat interval of each site, in site order. A missing or empty entry selects the default."""
 
     def behind_lines(self, numbers: Iterable[int]) -> Mapping[str, str]:
-        """Return the environment variables that route the given relays or agents over their sites' emulated network
-        links. The result is empty if the run emulates no links.
+        """Return the environment variables that make a process connect over the emulated network links. `numbers`
+        identifies the relays or agents in that process, and each of them uses the link of its own site. The result
+        is empty if the run emulates no links.
         """
         return model.environment([number % self.sites for number in numbers]) if self.has_lines else {}
 
     def shares(self) -> Sequence[tuple[int, int]]:
-        """Return the range of agents of each process, as its first agent and its end (exclusive)."""
+        """Divide the agents evenly among the processes. Return the agent numbers of each process as a half-open
+        interval `(first, end)`.
+        """
         cuts = [self.agents * n // self.processes for n in range(self.processes + 1)]
         return [(first, last) for first, last in itertools.pairwise(cuts) if last > first]
 
@@ -58,7 +61,7 @@ class System(Protocol):
 
     @property
     def flat(self) -> bool:
-        """Return whether one process holds the connections of all agents."""
+        """Return whether the system has no relays, so that all agents connect to a single process."""
         ...
 
     @property
@@ -78,7 +81,7 @@ class System(Protocol):
 
 
 class Process(msgspec.Struct, frozen=True):
-    """The CPU time and memory of one process for one revision."""
+    """The CPU time and memory that one process used while one revision was delivered."""
 
     role: str
     name: str
@@ -174,8 +177,8 @@ class Stand:
         )
 
     async def _rested(self) -> int | None:
-        """Wait until the publisher has stored the result of the last rollout, and return its total number of
-        commits. Return None for a system that does not report commits.
+        """Wait until the publisher has stored the result of the last rollout. Return how many commits the publisher
+        has made in total, or None if the system does not report commits.
         """
         if not self.prepares:
             return None
@@ -210,7 +213,7 @@ class Stand:
         return sum(answer["linked"] for answer in answers)
 
     async def returned(self) -> Sequence[float]:
-        """Return the time of each connection that an agent has made since the previous call."""
+        """Return the times at which agents have connected since the previous call."""
         answers = [await program.ask({"returned": True}) for program in self.programs[AGENTS]]
         return [up for answer in answers for up in answer["ups"]]
 

@@ -213,8 +213,8 @@ class _Writers:
                 await asyncio.sleep(0.005)
 
     async def recovered(self, killed: float) -> float:
-        """Wait until a write that started after the leader was killed is acknowledged. Return the seconds from the
-        time `killed` to the first such acknowledgement.
+        """Wait until writes succeed again, and return the recovery time in seconds. `killed` is the time at which
+        the leader was killed. Only writes that started after that time count.
         """
         async with asyncio.timeout(LIMIT_S):
             while True:

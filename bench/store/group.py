@@ -173,7 +173,9 @@ class Group:
                     await asyncio.sleep(LOOK_S)
 
     async def leader(self) -> str | None:
-        """Return the member that claims leadership in the highest term, among those that answer."""
+        """Ask the running members, and return the member that claims to be the leader. If several do, return the
+        one with the highest term. If none does, return None.
+        """
         reports = [(name, await self.look(name)) for name, member in self.members.items() if member.running]
         leading = [
             (item[0].term, name) for name, item in reports if item is not None and item[0].leader == name

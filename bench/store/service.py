@@ -20,7 +20,7 @@ _HEAD = struct.Struct("<I")
 
 
 class Commit(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Requests the commit of a transaction, under the transaction's own request id if it has one."""
+    """A request to commit a transaction. If the transaction already has a request id, the store uses that id."""
 
     number: int
     txn: commands.Txn

@@ -91,7 +91,7 @@ async def pause(base: pathlib.Path) -> Pause:
 
 
 async def _stall(during: "asyncio.Future[None]") -> float:
-    """Return the longest time, in milliseconds, for which the event loop is blocked until `during` completes."""
+    """Monitor the event loop until the future `during` completes, and return the longest stall in milliseconds."""
     worst = 0.0
     while not during.done():
         before = time.monotonic()

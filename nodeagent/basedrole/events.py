@@ -44,8 +44,8 @@ class WantedRole(msgspec.Struct, frozen=True):
 
 
 class GivenUp(msgspec.Struct, frozen=True):
-    """The reason why a worker process falls back to its roles' last good parameters: the process crashed repeatedly
-    with the current configuration.
+    """Reports that the worker process crashed repeatedly with the current configuration. Its roles therefore fall
+    back to their last good parameters.
     """
 
     code: str
@@ -65,8 +65,8 @@ class Configured(msgspec.Struct, frozen=True):
 
 
 class Awaiting(msgspec.Struct, frozen=True):
-    """An input that is sent when artifacts or secrets have arrived. `roles` lists the roles that are still waiting
-    for theirs.
+    """An input that reports the arrival of artifacts or secrets. `roles` lists the roles that still lack an
+    artifact or a secret.
     """
 
     roles: dict[names.RoleName, str]
@@ -183,8 +183,8 @@ class Start(msgspec.Struct, frozen=True):
 
 
 class Apply(msgspec.Struct, frozen=True):
-    """An output that tells the role host to apply new parameters to a running role whose type, server, site and
-    address are unchanged.
+    """An output that tells the role host to apply new parameters to a running role. The role's type, server, site
+    and address stay the same.
     """
 
     name: names.RoleName
@@ -201,8 +201,8 @@ class Stop(msgspec.Struct, frozen=True):
 
 
 class Cancel(msgspec.Struct, frozen=True):
-    """An output that tells the role host that a role's `Start` or `Apply` in progress is obsolete. The host may
-    abandon that operation and respond with `RoleCancelled`.
+    """An output that marks a role's current `Start` or `Apply` operation as obsolete. The role host may abandon the
+    operation and respond with `RoleCancelled`.
     """
 
     name: names.RoleName

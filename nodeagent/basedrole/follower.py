@@ -111,7 +111,7 @@ class Follower:
         return self._translate(self.subscriber.handle(event, now), now)
 
     def follow(self, active: active_references.Active) -> tuple[Output, ...]:
-        """Record which instance of each program with standbys is active, and reconfigure the roles whose parameters
+        """Record the active instance of each program with standbys. Then reconfigure the roles whose parameters
         refer to those programs.
         """
         self.active = active

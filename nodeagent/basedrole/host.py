@@ -83,11 +83,11 @@ class Host:
         self._put(events.Restart(name, on_acknowledged))
 
     def dependents(self) -> tuple[dict[str, tuple[str, ...]], tuple[str, ...]]:
-        """Return the information that other worker processes need in order to restart roles in the order of
-        `start_after`.
+        """Describe the running roles that have a `start_after` list. Other worker processes use this information to
+        restart their own roles in the right order.
 
-        The result is a pair. The first item holds the `start_after` list of each running role that has one. The
-        second item names the roles in the first item that are currently being changed.
+        Return a pair: the `start_after` list of each such role, and the names of those roles that are currently
+        being changed.
         """
         slots = self._machine.slots.values()
         start_after: dict[str, tuple[str, ...]] = {

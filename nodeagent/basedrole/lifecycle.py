@@ -73,10 +73,10 @@ class Machine:
                 return () if slot is None else slot.handle(event, now)
 
     def _order_stops(self, outputs: Iterable[events.Output]) -> tuple[events.Output, ...]:
-        """Hold back the `Stop` outputs of roles that other stopping roles still depend on, and return the remaining
-        outputs.
+        """Filter the outputs so that roles stop in the reverse of their `start_after` order.
 
-        A role depends on the roles in its `start_after`. A `Stop` that was held back is returned by a later call.
+        A role's `Stop` output is held back while another stopping role lists that role in `start_after`. A later
+        call returns the delayed `Stop`.
         """
         candidates = (*self._delayed_stops, *outputs)
         if not any(isinstance(output, events.Stop) for output in candidates):

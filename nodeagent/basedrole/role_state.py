@@ -157,8 +157,8 @@ class Slot:
         return (events.Cancel(self.name),) if obsolete else self._steer(now)
 
     def supplied(self, awaits: str, now: float) -> tuple[events.RoleOutput, ...]:
-        """Update what the role is waiting for: `awaits` says whether the server still lacks the role's artifacts or
-        secrets. When `awaits` becomes empty, the role switches to its new parameters.
+        """Record whether the role is still waiting for artifacts or secrets. `awaits` is a code for what is
+        missing, and is empty once everything has arrived. The role then switches to its new parameters.
         """
         awaited, self._awaits = self._awaits, awaits
         return self._steer(now) if awaited and not awaits else ()
@@ -182,8 +182,11 @@ class Slot:
         return self._steer(now)
 
     def tick(self, now: float) -> tuple[events.RoleOutput, ...]:
-        """Handle the role's expired timers. The timers limit the wait for readiness, delay a retry, and mark the
-        running parameters as safe to fall back to.
+        """Handle the role's expired timers. There are three timers:
+
+        - The readiness timer marks the role as overdue.
+        - The retry timer tries rejected or failed parameters again.
+        - The stability timer records the running parameters as good, so that the role can later fall back to them.
         """
         if _due(self._ready_by, now):
             self._ready_by, self._overdue = None, True
@@ -284,7 +287,9 @@ class Slot:
         return f"the {which} parameters are {'being stopped' if self.phase is Phase.STOPPING else 'running'}"
 
     def _steer(self, now: float) -> tuple[events.RoleOutput, ...]:
-        """If no operation is in progress, start the next operation that is needed to run the wanted parameters."""
+        """Start the next operation that brings the role closer to its wanted parameters. No operation starts while
+        another is in progress.
+        """
         outputs: tuple[events.RoleOutput, ...] = ()
         if self.phase is Phase.UP:
             outputs = self._from_up()
@@ -389,7 +394,10 @@ class Slot:
         return good is not None and running is not None and good != running and good.place == running.place
 
     def _keep_good(self) -> tuple[events.RoleOutput, ...]:
-        """Remember the parameters that are about to be replaced, so that the role can fall back to them."""
+        """Before a change, save the running parameters if the role is healthy, so that the role can fall back to
+        them. If the role is neither healthy nor failed, its parameters become the fallback only if there is none
+        yet.
+        """
         if self._report.health is role.Health.HEALTHY:
             return self._remember()
         if self._report.health is not role.Health.FAILED:

@@ -115,8 +115,8 @@ def clean(layout: settings.Layout, role: str, present: frozenset[str], *, sure: 
 def _other_uses(
     layout: settings.Layout, folder: pathlib.Path, present: frozenset[str], shared: set[pathlib.Path]
 ) -> Iterator[str]:
-    """Yield a description of each way in which a running role still uses `folder`: a parameter that mentions the
-    folder, or a symbolic link into it. The links in `shared` are ignored.
+    """Yield a message for each reference that a running role still has to `folder`. A reference is a parameter that
+    mentions the folder, or a symbolic link into the folder. The links in `shared` are ignored.
     """
     mention = re.compile(rf"(?:{re.escape(str(folder))}|\.\./{re.escape(folder.name)})(?![\w.-])")
     for role in sorted(present):

@@ -49,8 +49,11 @@ def serve(directory: str) -> list[str]:
 
 
 def _become_worker(command: effects.Command, channel: int, log: int) -> list[str]:
-    """Turn a newly forked process into a worker process that looks as if it had been started with `command`. Wait
-    until the server agent permits the process to run, and return its command-line arguments.
+    """Turn a newly forked process into a worker process. Afterwards, the process looks as if it had been started
+    with `command`.
+
+    The function waits for the server agent's permission to proceed, and then returns the command-line arguments of
+    the worker process.
     """
     os.setsid()
     os.chdir(command.directory)

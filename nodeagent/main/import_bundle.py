@@ -50,7 +50,7 @@ def run(layout: settings.Layout, path: pathlib.Path, receipt: pathlib.Path, time
         receipt.write_bytes(bundle_file.RECEIPT_MAGIC + signed)
     except OSError as error:
         raise errors.UsageError(
-            f"the bundle was imported, but {receipt} cannot be written: {redaction.reason(error)}",
+            f"the bundle was imported, but the receipt {receipt} cannot be written: {redaction.reason(error)}",
             hint="run the command again with --receipt FILE to write the receipt elsewhere",
         ) from error
     click.echo(f"wrote {receipt}; at the head office, run: tiercast bundle receipt {receipt.name}", err=True)

@@ -124,8 +124,8 @@ def join(layout: settings.Layout, wanted: Wanted, means: Means) -> Joined:
 
 
 def _before(layout: settings.Layout, line: join_lines.Line) -> Joined | None:
-    """Return the result of an earlier join if the server in this directory has already joined with the token
-    `line`. Return None if the directory is unused.
+    """Check whether an earlier join with the token `line` has already succeeded in this directory. Return the
+    result of that join, or None if the directory is unused.
 
     Raises `InUseError` if the directory contains another server or unrelated files.
     """
@@ -196,8 +196,8 @@ def _granted(
 def _request_on_machine(
     place: join_client.Place, wanted: Wanted, key_pem: bytes, clock: effects.Clock
 ) -> tuple[names.ClusterId, join_messages.Grant]:
-    """Send the join request to one address. If a standby coordinator responds, repeat the request to the server
-    agent on the standby's machine, which can forward it to the active coordinator.
+    """Send the join request to one address. If a standby coordinator responds, send the request again to the server
+    agent on the same machine. That agent can forward the request to the active coordinator.
     """
     try:
         return _request_grant(place, wanted, key_pem, clock)

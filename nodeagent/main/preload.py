@@ -44,8 +44,8 @@ class LoadedCode:
     """A snapshot of the files from which this process has loaded its code, used to detect an upgrade."""
 
     def __init__(self, files: Iterable[str], directories: Iterable[str], since: float) -> None:
-        """Record the current state of `files`, from which this process has loaded its code. `since` is the time at
-        which the loading began.
+        """Record the current state of the loaded code files, so that a later upgrade can be detected. `since` is
+        the time at which this process began to load `files`.
 
         The state of `directories` is recorded too, because installing a package changes one of those directories.
         """
@@ -74,8 +74,8 @@ def _state_of(path: str) -> tuple[float, int, int]:
 
 
 def load() -> LoadedCode:
-    """Import and initialize in the fork server the code that each worker process would otherwise load itself.
-    Return a snapshot of the loaded files.
+    """Import and initialize the code that worker processes have in common. The fork server calls this function
+    once, so that the worker processes need not load the code themselves. Return a snapshot of the loaded files.
     """
     for name in MODULES:
         importlib.import_module(name)

@@ -77,9 +77,12 @@ def place(layout: settings.Layout, local_address: str | None) -> shell.Place:
 
 
 def look_at(layout: settings.Layout, places: tuple[str, ...]) -> None:
-    """Store additional addresses at which this server tries to connect to a parent (`server run --at`). The new
-    addresses are tried after the parents in the document and in the membership record, but before the addresses
-    that were stored earlier.
+    """Store additional parent addresses for this server (`server run --at`). The server tries parents in this
+    order:
+
+    - the parents in the document and in the membership record,
+    - the new addresses,
+    - the addresses that were stored earlier.
 
     Raises `UsageError` for an invalid address, and `NotFoundError` if the directory has no server.
     """
@@ -98,8 +101,9 @@ def look_at(layout: settings.Layout, places: tuple[str, ...]) -> None:
 
 
 def clock_behind_s(identity: authority.Identity, wall_s: float) -> float:
-    """Detect a clock that is behind: return how many seconds `wall_s` lies before the creation of the server's
-    identity, or 0 if `wall_s` is later. A wrong clock causes only a warning.
+    """Check whether this machine's clock is behind. If the current time `wall_s` is earlier than the creation of
+    the server's identity, return the difference in seconds. Otherwise return 0. A wrong clock causes only a
+    warning.
     """
     return max(0.0, certificates.issued_after(identity.cert_pem) - wall_s)
 
@@ -115,9 +119,11 @@ def run(
 ) -> int:
     """Run the server agent until it is stopped, and return the exit code.
 
-    After SIGTERM the worker processes keep running, unless `stop_nodes` is set. After `server stop` they are
-    stopped first. Raises `NotFoundError` if the directory has no server, or `InUseError` if its server has left
-    the system; nothing is created in either case.
+    SIGTERM leaves the worker processes running, unless `stop_nodes` is set. `tiercast server stop` stops the worker
+    processes before the agent.
+
+    Raises `NotFoundError` if the directory has no server, or `InUseError` if its server has left the system.
+    Nothing is created in either case.
     """
     if not layout.identity.is_dir():
         hint = "create a server with `tiercast server init` or `tiercast server join`, or pass the identity file of an enrolled server with --identity"

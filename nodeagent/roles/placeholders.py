@@ -67,16 +67,16 @@ def _unknown(text: str) -> frozenset[str]:
 
 @functools.lru_cache(1024)
 def near(word: str) -> str:
-    """Return the name of the placeholder that the user probably meant by the unknown name `word`, or an empty
-    string if none is similar.
+    """Suggest the placeholder that is most similar to the unknown name `word`. Return an empty string if none is
+    similar.
     """
     return _OTHERWISE.get(word) or next(iter(difflib.get_close_matches(word, NAMES, 1, 0.8)), "")
 
 
 @functools.lru_cache(1024)
 def mistyped(word: str) -> str:
-    """Return the placeholder that the user probably meant by `word`, a word in braces in one of a program's files.
-    Return an empty string if there is none.
+    """Suggest a placeholder for `word`, an unknown word in braces in one of a program's files. Return an empty
+    string if there is no suggestion.
 
     Unlike `near`, this function ignores words such as `{host}` that programs often use in their own templates.
     """

@@ -290,7 +290,7 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
     def __post_init__(self) -> None:
         """Raise `ValueError` if the parameters are invalid."""
         if not self.command[0]:
-            raise ValueError("the first item of command, which names the program, must not be empty")
+            raise ValueError("the program name (the first item of command) must not be empty")
         texts = (
             self.directory,
             *self.environment.values(),
@@ -469,8 +469,8 @@ def _misspelled_placeholders(params: ProcessParams) -> tuple[role.Doubt, ...]:
 
 
 def _words(params: ProcessParams) -> Iterator[tuple[tuple[str | int, ...], str]]:
-    """Yield each word of the program's main command and probe commands, and each environment value, together with
-    its path in the parameters.
+    """Yield `(parameter path, text)` for each argument of the main command and the probe commands, and for each
+    environment value.
 
     `check` and the other hooks are omitted, because `ProcessParams` already validates their placeholders.
     """
@@ -482,9 +482,7 @@ def _words(params: ProcessParams) -> Iterator[tuple[tuple[str | int, ...], str]]
 
 
 def _templates(params: ProcessParams) -> Iterator[tuple[tuple[str | int, ...], str]]:
-    """Yield the path in the parameters and the text of each of the program's files in which placeholders are
-    replaced.
-    """
+    """Yield `(parameter path, text)` for each of the program's files, except for files with `placeholders: false`."""
     for name, file in params.files.items():
         if isinstance(file, str):
             yield ("files", name), file
@@ -493,8 +491,8 @@ def _templates(params: ProcessParams) -> Iterator[tuple[tuple[str | int, ...], s
 
 
 def newer(params: Mapping[str, Any], protocol: int) -> tuple[str, ...]:
-    """Return the names of the parameters in `params` that a server of protocol version `protocol` is too old to
-    accept.
+    """Return the names of the parameters that an older server would not accept. `protocol` is that server's
+    protocol version.
     """
     paths = set()
     for name, value in params.items():

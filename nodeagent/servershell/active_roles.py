@@ -69,8 +69,8 @@ def carry_out(
 
 
 def follow(layout: settings.Layout, active: Iterable[activity.Active], *, complete: bool) -> bool:
-    """Record in `active.json` which instances are active, for the programs on this server that refer to them. If
-    `complete` is set, all other entries are removed. Return False if the file cannot be written.
+    """Record the active instances in `active.json`, so that this server's roles can refer to them. If `complete` is
+    set, all other entries are removed. Return False if the file cannot be written.
     """
     entries = {one.set: active_state.Followed(one.server, one.role, one.fence) for one in active}
     try:

@@ -215,8 +215,8 @@ class Shell:
         return (*self._route_outputs(outputs, now), *self._report_ack())
 
     def takes(self, objects_: tuple[bytes, ...], now: float) -> tuple[Output, ...]:
-        """Verify and store signed objects, such as a membership record, that the coordinator has included in a
-        response. The objects are handled as if a parent had sent them.
+        """Verify and store the signed objects in a response from the coordinator, such as a membership record. The
+        objects are handled as if a parent had sent them.
         """
         return tuple(self._route_outputs(self.intake.offered(_NO_LINK, messages.Offer(objects_, None)), now))
 
@@ -285,8 +285,8 @@ class Shell:
         return self._side(event.link) is not self.subscriber
 
     def _is_established(self, link: names.LinkId) -> bool:
-        """Return whether the connection has completed its initial exchange of greetings. Requests are accepted only
-        on such connections.
+        """Return whether the protocol handshake on this connection is complete. Requests are accepted only after
+        the handshake.
         """
         return link in self.below.children or link in self.peers.children or link == self.subscriber.link
 
@@ -352,7 +352,9 @@ class Shell:
 
     def _node_of(self, child: publisher.Child | None) -> node.Node | None:
         """Return the worker process at the other end of a connection, or None if the peer is not a known worker
-        process. The acknowledgement of a worker process is valid only while its newest connection is open.
+        process.
+
+        A worker process's acknowledgement is valid only while the process's newest connection is open.
         """
         if child is None or child.hello.kind is not messages.ChildKind.NODE:
             return None
@@ -491,7 +493,8 @@ class Shell:
                 return self._respond(request, "not_allowed", b"", now)
 
     def _handle_order(self, request: requests.Asked, fate: permissions.Fate, now: float) -> list[Output]:
-        """Handle a request to restart a role, or the coordinator's message about which instances are active.
+        """Handle one of two messages: a request to restart a role, or the coordinator's decision on which instances
+        are active.
 
         Unless the request comes from a local user, the coordinator's signature is verified first. A restart is
         forwarded to the role's worker process, which sends the response.
@@ -536,8 +539,8 @@ class Shell:
         return self._raise_boot(int(data))
 
     def _raise_boot(self, known: int) -> list[Output]:
-        """Request that the server's boot counter be raised above `known`. Each increase is limited, so that a
-        malicious parent cannot use up the counter's range.
+        """Return the output that raises the server's boot counter above the value `known`. The size of each
+        increase is limited, so that a malicious parent cannot exhaust the counter.
         """
         known = min(known, self._epoch.boot + limits.BOOTS_AT_ONCE)
         return [events.RaiseBoot(known)] if known < limits.BOOTS else []

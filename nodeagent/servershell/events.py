@@ -111,14 +111,14 @@ NodeInput = (
 
 
 class ContentChanged(msgspec.Struct, frozen=True):
-    """An output that reports that the server's addresses or state may have changed, because the server has switched
-    to another revision or stored a newer signed object.
+    """An output that is sent when the server switches to another revision or stores a newer signed object. The
+    server's addresses or state may have changed as a result.
     """
 
 
 class SpawnNode(msgspec.Struct, frozen=True):
-    """Start a worker process. If `given_up` is set, it is the reason why the process must use its last good
-    parameters.
+    """An output that tells the caller to start a worker process. If `given_up` is not empty, the process must use
+    its last good parameters, and `given_up` says why.
     """
 
     name: names.NodeName
@@ -151,8 +151,8 @@ class RaiseBoot(msgspec.Struct, frozen=True):
 
 
 class TrialBegan(msgspec.Struct, frozen=True):
-    """An output that tells the caller to store the time at which the server began to run an unconfirmed revision,
-    so that the auto-revert timer survives a restart of the server agent.
+    """An output that reports that the server has begun to run an unconfirmed revision. The caller must store the
+    current time, so that the auto-revert timer survives a restart of the server agent.
     """
 
     version: names.Version
@@ -163,8 +163,8 @@ class ReadClock(msgspec.Struct, frozen=True):
 
 
 class Keep(msgspec.Struct, frozen=True):
-    """An output that tells the caller to record on disk which revision the server runs, before it carries out any
-    later output.
+    """An output that tells the caller to record on disk which revision the server runs. The caller must finish this
+    write before it carries out any later output.
     """
 
     kept: effective.Kept
@@ -179,9 +179,8 @@ class Renew(msgspec.Struct, frozen=True):
 
 
 class Decided(msgspec.Struct, frozen=True):
-    """An output that passes on the coordinator's message about which program instances are active, after its
-    signature has been verified. The caller must handle the message, and respond to request `id` on the connection
-    `link`.
+    """An output with the coordinator's decision on which program instances are active. The signature has already
+    been verified. The caller must apply the decision, and respond to request `id` on the connection `link`.
     """
 
     link: names.LinkId

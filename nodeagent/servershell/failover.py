@@ -45,7 +45,9 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Failover:
-    """Exchanges the failover reports of `votes.Votes` with other servers and with the coordinator."""
+    """Exchanges failover reports with other servers and with the coordinator. The reports carry the votes on which
+    instance of a program is active.
+    """
 
     def __init__(self, layout: settings.Layout, machine: core.Shell, env: driver.DriverEnv, run: int) -> None:
         self.votes = votes.Votes(layout, machine.me.server_id, run, self._homes)
@@ -153,7 +155,8 @@ class Failover:
             tasks.start_soon(self._keep_connected, contact)
 
     def _find_followed(self) -> None:
-        """Find the servers that this server must poll to notice a failover of the programs that its roles refer to.
+        """Find the servers to poll for failovers. A role on this server may refer to a program with standbys, and
+        this server then polls the servers that run the program's instances.
 
         The document contains the addresses of those servers but not their ids, so a response is accepted from any
         server of this system.

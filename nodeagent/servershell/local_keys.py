@@ -65,7 +65,7 @@ class Reader:
         if current is None:
             raise errors.UnreachableError(
                 "this server has not received the requested published keys yet",
-                hint="run `tiercast status` to check that the server can reach its site relay or the coordinator, which supply the keys",
+                hint="the keys come from the site relay or the coordinator; run `tiercast status` to check this server's connection",
             )
         keys, allowed = self._copy.keys(self._copy.span(*selection.bounds)), selection.allowed()
         items = await _build(len(keys), lambda: tuple(map(_item, _entries(current, keys, allowed))))
@@ -106,7 +106,7 @@ class Reader:
         while True:
             if not selection.overlaps(selection.allowed()):
                 raise errors.NotAllowedError(
-                    f"the user that this program runs as may not read the key {_name(selection.key)}",
+                    f"this program's user may not read the key {_name(selection.key)}",
                     hint="add the prefix to the `keys` parameter of the program's role",
                 )
             current = self._copy.current

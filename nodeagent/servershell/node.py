@@ -51,8 +51,8 @@ class Node:
 
     @property
     def deadline(self) -> float | None:
-        """The next time at which `look` must be called, either to check that the worker process is responsive or
-        because a supervision timer expires. None if no timer is running.
+        """The next time at which `look` must be called, or None if no timer is running. The call is due when the
+        worker process has not responded in time, or when a supervision timer expires.
         """
         if self._unheard_since is None:
             return self.process.deadline
@@ -110,8 +110,8 @@ class Node:
             self.outdated = True
 
     def _cannot_resolve_references(self, ack: messages.AckState | None) -> bool:
-        """Return whether the worker process's roles refer to other roles, although `ack` shows that the process
-        runs a release that cannot resolve such references.
+        """Return whether the worker process is too old for its roles. That is the case if a role refers to another
+        role, and `ack` shows that the process's release cannot resolve references.
         """
         if ack is None or ack.speaks >= references.PROTOCOL or self.planned is None:
             return False
@@ -129,8 +129,8 @@ class Node:
         return () if self.planned is None else tuple(role.name for role in self.planned.roles)
 
     def heard(self, outputs: tuple[machine.Output, ...]) -> tuple[machine.Output, ...]:
-        """Handle the outputs of the state machine that supervises the process. Record the status reports among
-        them, and return the other outputs for the caller to carry out.
+        """Handle the outputs of the state machine that supervises the worker process. Status reports are recorded
+        here. The `Spawn` and `Signal` outputs are returned for the caller to carry out.
         """
         for output in outputs:
             match output:

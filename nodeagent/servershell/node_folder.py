@@ -48,7 +48,9 @@ data of another worker process.
 
 
 class _Good(msgspec.Struct):
-    """The fields of a role's stored last good parameters that name the role's files."""
+    """A role's last good parameters, as stored on disk. This module reads them only to find the names of the role's
+    files.
+    """
 
     params: dict[str, msgspec.Raw]
 
@@ -174,8 +176,8 @@ def _move_data(path: pathlib.Path, places: list[pathlib.Path]) -> None:
 
 
 def _share_links(directory: pathlib.Path, state: pathlib.Path, roles: list[str]) -> None:
-    """Give each of `roles` access to the data that was moved out of their worker process's folder earlier. The
-    folder has symbolic links to that data, and this function copies the links into each role's state directory.
+    """Copy the symbolic links to program data from a worker process's folder into the state directory of each of
+    `roles`. The roles can then reach data that was moved out of the folder earlier.
     """
     for path in filter(_is_state_link, directory.iterdir()):
         for link in (state / role / path.name for role in roles):

@@ -57,7 +57,9 @@ class Refresh:
         self._waiting += [name for name in node_names if name not in self._waiting]
 
     def held(self, nodes: Mapping[names.NodeName, node.Node]) -> names.NodeName | None:
-        """Advance the rolling restart, and return the name of the worker process that must be stopped now, or None."""
+        """Take the next step of the rolling restart. Return the name of the worker process that must stop now, or
+        None if no process must stop.
+        """
         if self._now is None and self._waiting:
             self._now, self._stopping = self._waiting.pop(0), True
         item = None if self._now is None else nodes.get(self._now)

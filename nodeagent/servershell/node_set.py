@@ -97,8 +97,8 @@ class Crew:
         self._resting = on
 
     def look(self, now: float) -> list[Output]:
-        """Check whether every worker process is responsive. Time during which the agent itself was not running is
-        not held against a worker process.
+        """Check whether every worker process is responsive. If the server agent itself was suspended, that time
+        does not count towards a worker process's timeout.
         """
         elapsed_s, self._looked = now - self._looked, now
         outputs: list[Output] = []

@@ -53,8 +53,8 @@ def parents(
 def referrals(
     own: objects.Admission | None, expanded: expansion.Expanded | None
 ) -> tuple[objects.ParentAddress, ...]:
-    """Return the addresses of the coordinators and of this site's relays. This server sends the addresses to each
-    server that connects to it, so that the other server knows where to get its next membership record.
+    """Return the addresses of the coordinators and of this site's relays. When another server connects, this server
+    sends it these addresses. The other server then knows where to get its next membership record.
     """
     if own is None or expanded is None:
         return ()

@@ -37,10 +37,10 @@ class Stage(msgspec.Struct, frozen=True):
 async def troubles(
     stage: Stage, body: bytes, now: expansion.Expanded | None, known: frozenset[str]
 ) -> tuple[prepared_body.Trouble, ...]:
-    """Run the `check` commands of the roles that the prepared document `body` changes, and return the failures.
+    """Run the `check` command of each new or changed role in a prepared revision, and return the failures.
 
-    `now` is the currently accepted document. The roles in `known` are skipped, because a problem with them has
-    already been found.
+    `body` is the prepared document, and `now` is the currently accepted document. The roles in `known` are skipped,
+    because they are already known to have a problem.
     """
     new = authorization.Reader().read(encoding.digest_of(body), body)
     assert new is not None

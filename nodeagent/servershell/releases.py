@@ -77,8 +77,8 @@ class Releases:
                     await self._wake.wait()
 
     async def of_prepared(self, status: prepared_body.Told) -> prepared_body.Told | None:
-        """Return `status` with the download progress added if the server still lacks artifacts for the prepared
-        revision. Return None if all artifacts are present.
+        """Check whether the server has all artifacts of the prepared revision. If it does, return None. Otherwise,
+        return a copy of `status` that includes the download progress.
         """
         pending = self._pending(await self._references(names.Digest(status.digest)))
         if not pending:
@@ -175,8 +175,8 @@ class Releases:
         )
 
     def _pending(self, roles: ByRole) -> dict[names.RoleName, events.Download]:
-        """Return the download progress of each role that lacks an artifact. If a role lacks several artifacts and
-        one download has failed, the failed download is the one reported.
+        """Return the download progress of each role that lacks an artifact. Only one download is reported per role,
+        and a failed download takes priority.
         """
         result = {}
         for role, references in sorted(roles.items()):

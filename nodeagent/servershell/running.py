@@ -89,10 +89,13 @@ class Running:
 
     def to_keep(self) -> effective.Kept | None:
         """Return a record of the running revision for the caller to store, or None if nothing needs to be stored.
-        The record lets a restarted server agent keep running that revision until the maintenance window opens.
+        After a restart, the server agent uses the record to keep running that revision until the maintenance window
+        opens.
 
-        Call this method before a new signed target is stored, and before the server switches to the revision that
-        `choose` has selected.
+        Call this method at two points:
+
+        - before a new signed target from the coordinator is stored,
+        - before the server switches to the revision that `choose` has selected.
         """
         accepted, content = self._intake.content.target, self.content
         newest = self._intake.storing_target or (None if accepted is None else accepted.content)
@@ -105,9 +108,10 @@ class Running:
         return None if self._kept == before else self._kept
 
     def choose(self, own: objects.Admission | None, now: float) -> bool:
-        """Decide which revision this server runs, after the configuration has changed or time has passed.
+        """Decide which revision this server runs. Call this method when the configuration has changed or time has
+        passed.
 
-        Return whether the confirmation timer of an unconfirmed revision starts now.
+        Return True if this call has started the auto-revert timer of an unconfirmed revision.
         """
         accepted, self.refused = self._intake.content, None
         timer_starts = accepted.target is not None and self.trial.follow(accepted.target.content, now)

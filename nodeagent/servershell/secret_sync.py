@@ -133,8 +133,8 @@ class SecretSync:
         )
 
     def _inspect(self, wanted: References, role_names: frozenset[str]) -> tuple[frozenset[str], set[str]]:
-        """Return the secret versions that the server has usable copies of, and the secret versions that its roles
-        need in order to fall back to their last good parameters.
+        """Return two sets of secret versions. The first set holds the usable versions that are stored on this
+        server. The second set holds the versions that the roles' last good parameters refer to.
         """
         stored = self._cache.pins() - {
             wanted_secret.pin for wanted_secret in wanted if self._cache.read(wanted_secret.pin) is None

@@ -245,8 +245,8 @@ class ServerShell:
         return local_view.of(self.machine.admission, content, self.machine.expanded), body or b""
 
     async def _check(self, request: requests.Asked) -> None:
-        """Report this server's progress with the prepared revision, and the parts of the revision that cannot
-        work here.
+        """Report this server's progress with the prepared revision. The report also lists any roles of the revision
+        that cannot work on this server.
         """
         own, body = self.machine.admission, self.machine.prepared
         content = (
@@ -267,8 +267,10 @@ class ServerShell:
         self.driver.act(self.machine.answer(request.link, request.id, "", answer, now_s))
 
     async def _report_programs(self, request: requests.Asked) -> None:
-        """Respond to a request for the logs or exits of programs, or to the coordinator's instruction to copy or
-        delete its store on this server.
+        """Respond to either of these requests:
+
+        - a request for the logs or exits of this server's programs,
+        - the coordinator's instruction to copy its store to this server, or to delete the copy.
         """
         answers = self._store_orders.answer if request.verb == requests.STORE else self._programs.answer
         code, answer = await answers(request)
@@ -286,7 +288,7 @@ class ServerShell:
         self.driver.act(self.machine.answer(request.link, request.id, code, answer, now_s))
 
     async def _trace(self, request: requests.Asked) -> None:
-        """Respond to a request for the time that this server took to store a revision and make its roles ready."""
+        """Report how long this server took to store a revision and to make its roles ready."""
         code, answer = self._timed.watch.answer(request.data)
         now = self._place.ground.clock.monotonic()
         self.driver.act(self.machine.answer(request.link, request.id, code, answer, now))
@@ -298,8 +300,8 @@ class ServerShell:
         self.driver.act(self.machine.answer(request.link, request.id, code, answer, now_s))
 
     async def _measure(self, request: requests.Asked) -> None:
-        """Respond to a request for this server's metrics, or for the restart counts and certificate expiry that the
-        coordinator aggregates over all servers.
+        """Respond to a request for this server's metrics. The request `COUNTS` gets only the restart counts and the
+        certificate expiry, which the coordinator aggregates over all servers.
         """
         clock = self._place.ground.clock
         histories = await self._programs.histories()
@@ -321,7 +323,9 @@ class ServerShell:
             await self._looks.get(request.verb, self._report_programs)(request)
 
     async def _decide(self, decided: events.Decided) -> None:
-        """Respond to the coordinator's message about which instance of each program with standbys is active."""
+        """Handle the coordinator's failover message, which names the active instance of each program with standbys,
+        and send the response.
+        """
         answer = await self._failover.respond_to_coordinator(decided.decisions)
         data, now_s = msgspec.msgpack.encode(answer), self._place.ground.clock.monotonic()
         self.driver.act(self.machine.answer(decided.link, decided.id, "", data, now_s))
@@ -424,8 +428,8 @@ class ServerShell:
                 self._perform_deferral_output(output)
 
     def _perform_deferral_output(self, output: object) -> None:
-        """Perform an output of the state machine that concerns maintenance windows: read the wall clock, or store
-        which revision the server is running.
+        """Carry out one of the state machine's two outputs for maintenance windows. `ReadClock` reads the wall
+        clock, and `Keep` stores which revision the server is running.
         """
         if isinstance(output, events.ReadClock):
             self.driver.feed(events.WallClock(self._place.ground.clock.wall()))
@@ -437,7 +441,8 @@ class ServerShell:
             _LOG.error("could not store which revision is running", reason=redaction.reason(problem))
 
     def _store(self, output: events.RaiseBoot | events.TrialBegan) -> None:
-        """Write the server's increased boot counter, or the start time of an unconfirmed revision, to disk.
+        """Write one value to disk: either the server's increased boot counter, or the start time of an unconfirmed
+        revision.
 
         If the start time cannot be written, the unconfirmed revision is reverted when the server agent restarts.
         """

@@ -121,11 +121,11 @@ class StoreOrders:
         return last_message
 
     async def keep(self) -> None:
-        """Keep the process that copies the coordinator's store running: restart it whenever it has exited, for
-        example after a reboot.
+        """Supervise the process that copies the coordinator's store to this server. Restart the process whenever it
+        has exited, for example after a reboot.
 
-        The server must do this without a new instruction from the coordinator. Once the old store members have
-        stopped, no coordinator can start until it has this copy.
+        The restart cannot wait for a new instruction from the coordinator. Once the old store members have stopped,
+        no coordinator can start until this copy is complete.
         """
         while True:
             async with self._turn:

@@ -36,9 +36,11 @@ class Trial:
         return self._until
 
     def resume(self, target: objects.Target | None, began: effective.Began, machine: str) -> None:
-        """Resume the auto-revert timer after a restart of the server agent, from the stored start time `began`.
-        `machine` is the id of the current boot. If the machine has rebooted since the timer started, the timer
-        stays expired.
+        """Resume the auto-revert timer after a restart of the server agent. `began` holds the timer's stored start
+        time, and `machine` is the id of the current boot.
+
+        If the machine has rebooted since the timer started, the elapsed time is unknown, so the timer counts as
+        expired.
         """
         known = target is not None and target.unconfirmed is not None and began.version == target.version
         if known and began.machine == machine:

@@ -57,7 +57,7 @@ class Asked(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Refused(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The answer to an invalid request; the connection closes after it."""
+    """The error response to a local program's invalid request. The server agent then closes the connection."""
 
     error: str
     code: str = ""
@@ -136,7 +136,7 @@ class Window:
         is_owner = uid in {0, os.geteuid()}
         if not is_owner and (self._keys is None or not self._keys.granted(uid)):
             raise errors.NotAllowedError(
-                f"access is denied for uid {uid}: no role that runs as this user has a `keys` parameter",
+                f"access is denied for uid {uid}: none of this user's roles has a `keys` parameter",
                 hint="run as root, or list prefixes in the `keys` parameter of the program's role",
             )
         if self._open > limits.LOCAL_WATCHERS:

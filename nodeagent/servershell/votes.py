@@ -94,8 +94,11 @@ class Votes:
                 participant.receive(records.COORDINATOR, report, now)
 
     def from_server(self, sender: names.ServerId, reports: Iterable[records.Report]) -> bool:
-        """Process the failover reports of the server `sender`, and return whether one of this server's votes has
-        changed. A report is ignored unless its failover set lists the sender as a contact.
+        """Process the failover reports from the server `sender`. Return whether this server has changed a vote as a
+        result.
+
+        Each report is about one program with standbys. The report is ignored unless the sender is among that
+        program's contacts.
         """
         changed = False
         for report in reports:
@@ -111,8 +114,8 @@ class Votes:
         """Apply the failover decisions of a coordinator that runs release 0.2.0. Such a coordinator chooses the
         active instances itself instead of holding a vote.
 
-        If the servers of a site have voted for a program's active instance, the coordinator's decision for that
-        program is ignored until it names the same instance.
+        The servers of a site may already have elected a program's active instance. In that case, this server
+        ignores the coordinator's decisions for the program until the coordinator chooses the same instance.
         """
         async with self._lock:
             obeyed = tuple(self._filter_decision(decision) for decision in decisions.roles)
@@ -137,8 +140,8 @@ class Votes:
         return decision
 
     async def advance(self) -> None:
-        """Advance the vote on the active instance of every program with standbys. Then tell the local instances
-        which mode to run in, and read the states that they report.
+        """For each program with standbys, take the next step in electing the active instance. Then tell the local
+        instances which mode to run in, and read the states that they report.
         """
         async with self._lock:
             now, work = active_state.now_s(), {}

@@ -85,8 +85,8 @@ class State(msgspec.Struct, frozen=True):
 
 
 class Followed(msgspec.Struct, frozen=True):
-    """An entry of `active.json`, which names the active instance of one program with standbys. Role hosts use only
-    the server and the role, and ignore the fencing number.
+    """An entry of `active.json`. Each entry names the active instance of one program with standbys. Role hosts use
+    only the server and the role, and ignore the fencing number.
     """
 
     server: names.ServerName
@@ -107,16 +107,20 @@ def own_process() -> effects.ProcessId:
 
 
 def write_grant(node: pathlib.Path, role: str, grant: Grant, *, durable: bool = True) -> None:
-    """Write the file (grant) that tells a role's instance whether to be active, a standby or stopped. The instance
-    also reads the file after the machine restarts. Raises `OSError` on failure.
+    """Write a role's grant file, which tells the instance to be active, a standby or stopped. Raises `OSError` on
+    failure.
+
+    The instance also reads this file after a reboot. If `durable` is false, the file is not synced to disk.
     """
     _write(node, f"{role}.grant", msgspec.json.encode(grant), durable=durable)
 
 
 def read_grant(node: pathlib.Path, role: str) -> Grant | None:
-    """Return the server agent's instruction (grant) for a role in the worker process's directory `node`, or None if
-    the agent has written none. A damaged file counts as an instruction to stop. Raises `OSError` if the file cannot
-    be read.
+    """Read a role's grant file, in which the server agent tells the instance to be active, a standby or stopped.
+    `node` is the directory of the role's worker process.
+
+    Return None if the file does not exist. A damaged file counts as an instruction to stop. Raises `OSError` if the
+    file cannot be read.
     """
     try:
         return msgspec.json.decode((node / FOLDER / f"{role}.grant").read_bytes(), type=Grant)

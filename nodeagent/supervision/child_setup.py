@@ -31,10 +31,11 @@ def heed_signals() -> None:
 
 
 def prepare(bounds: effects.Bounds, starter: int | None) -> Callable[[], None] | None:
-    """Return the function that sets a new process's user, cgroup and limits between fork and exec, or None if there
-    is nothing to set.
+    """Build the function that a new process runs between fork and exec to set its user, cgroup and limits. Return
+    None if there is nothing to set.
 
-    If `starter` is given, the new process receives SIGTERM when the process with that pid exits.
+    `starter` is the pid of the parent process. If `starter` is given, the new process receives SIGTERM when its
+    parent exits.
     """
     if starter is None and bounds == effects.Bounds():
         return None

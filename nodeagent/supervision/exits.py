@@ -76,8 +76,8 @@ def read(log: str) -> History:
 
 
 def begun(known: History, now: float) -> History:
-    """Return a program's history updated for a start at the time `now`. If no exit was recorded for the previous
-    run, that exit is recorded as lost.
+    """Add a start at the time `now` to a program's history, and return the new history. If the previous run has no
+    recorded exit, first add an exit with the reason `LOST`.
     """
     if known.began:
         known = ended(known, Exit(now, LOST))
@@ -88,7 +88,9 @@ def begun(known: History, now: float) -> History:
 
 
 def ended(known: History, last: Exit) -> History:
-    """Return a program's history updated with the exit `last`, including how long the program had been running."""
+    """Add the exit `last` to a program's history, and return the new history. The entry also records how long the
+    program had been running.
+    """
     ran_s = max(0.0, last.at - known.began) if known.began and last.why != LOST else 0.0
     last = msgspec.structs.replace(last, ran_s=ran_s)
     return History(0.0, known.restarts, (*known.exits, last)[-KEPT:])

@@ -112,7 +112,7 @@ class _Log:
             yield from (part.position + start for start in part.index.beginnings())
 
     def last_lines(self, count: int, end: int) -> int:
-        """Return the log position at which the last `count` lines before the position `end` begin."""
+        """Go back `count` lines from the log position `end`, and return the position reached."""
         position, left = end, count + (self.read(end - 1, 1) == b"\n")
         while position > self.begin and left > 0:
             start = max(self.begin, position - BLOCK_BYTES)
@@ -127,8 +127,8 @@ class _Log:
 
 
 def _parts(path: pathlib.Path, open_files: contextlib.ExitStack) -> tuple[_Part, ...]:
-    """Open a program's log files, and return the rotated file followed by the current file. The rotated file is
-    omitted if the current file does not continue it directly.
+    """Open a program's rotated and current log files, and return them in that order. If there is a gap between the
+    two files, return only the current file.
     """
     newer = None
     for _ in range(_TRIES):
@@ -208,8 +208,8 @@ def _page(log: _Log, wanted: Wanted, span: tuple[int, int | None, bool]) -> Page
 def _cut(data: bytes, *, full: bool) -> int:
     """Return how many bytes of `data` to put into a page of the log, so that the page ends with a complete line.
 
-    If a single line fills the whole page (`full`), the line is cut at a space if possible. A cut inside a secret
-    would prevent its redaction.
+    `full` means that `data` fills the whole page. If a full page contains no line break, the line is cut at a space
+    if possible, because a secret that is cut in two would not be redacted.
     """
     line_end = data.rfind(b"\n") + 1
     if line_end or not full:

@@ -122,8 +122,8 @@ class Writer:
             os.ftruncate(self._times, self._entries - torn)
 
     def _reset_index(self, position: int, birth: int) -> None:
-        """Replace the log's index with an empty one. `position` is the offset of the log file in the program's
-        whole output, and `birth` is the log's creation time.
+        """Replace the log's index with an empty one. `position` is the number of bytes that the program printed
+        before this log file began. `birth` is the log's creation time.
         """
         os.ftruncate(self._times, 0)
         self._position, self._birth, self._entries = position, birth, 0

@@ -108,11 +108,11 @@ def find(directory: pathlib.Path, role: str | None = None) -> tuple[effects.Proc
 def _unmarked_orphans(
     directory: pathlib.Path, role: str | None, unmarked: list[procfs.Stat]
 ) -> Iterator[effects.ProcessId]:
-    """Yield the orphans that this worker process has adopted and that lack the environment variables which identify
-    their role.
+    """Yield the adopted orphans of this worker process whose role is unknown. These processes lack the environment
+    variables that normally identify the role.
 
-    Such an orphan could come from any program of the worker process. If `role` is given, the orphans are therefore
-    yielded only if no other role has a recorded program.
+    Such an orphan could come from any program of the worker process. If the caller asks for a single `role`, the
+    orphans are yielded only if no other role has a recorded program.
     """
     if not reaping.is_subreaper_of(directory) or not unmarked:
         return
@@ -129,11 +129,11 @@ async def ask(
     within_s: float,
     request: set[effects.ProcessId] | None = None,
 ) -> None:
-    """Send `signal` once to every process of a worker process or of one of its roles, including processes that
-    start during the call. Return when all of them have exited, or after `within_s` seconds.
+    """Send `signal` once to every process that belongs to the worker process in `directory`. If `role` is given,
+    signal only that role's processes. Return when all of them have exited, or after `within_s` seconds.
 
-    `request` is the set of processes that have already received the signal. The function skips those processes, and
-    adds the ones that it signals.
+    Processes that start during the call are signalled too. `request` is the set of processes that have already
+    received the signal. The function skips those processes, and adds each newly signalled process to the set.
     """
     signalled = set() if request is None else request
     deadline, pauses = anyio.current_time() + within_s, backoff.delays_s(ASK_FIRST_S, ASK_SLOWEST_S)

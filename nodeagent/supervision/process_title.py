@@ -15,8 +15,8 @@ _FIRST_FIELD, _FIELDS_BEFORE_STATE = 47, 2
 
 
 def replace(argv: Sequence[str], environment: Mapping[str, str]) -> None:
-    """Replace this process's command line and whole environment, as /proc shows them. Raises `OSError` if either is
-    longer than the one that it replaces.
+    """Replace this process's command line and whole environment, as /proc shows them. Raises `OSError` if the new
+    command line or environment is longer than the original.
     """
     with open("/proc/self/stat", "rb", buffering=0) as file:  # noqa: PTH123 pathlib would unshare more memory
         fields = file.readall().rpartition(b")")[2].split()[_FIRST_FIELD - _FIELDS_BEFORE_STATE :]

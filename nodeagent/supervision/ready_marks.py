@@ -87,8 +87,9 @@ def is_ready(nodes: pathlib.Path, role: str, version: names.Version) -> bool:
 
 
 def has_changing_dependent(nodes: pathlib.Path, role: str, version: names.Version) -> bool:
-    """Return whether the restart of `role` must wait for a program that depends on it through `start_after`. The
-    restart must wait while such a program is running and has not finished switching to `version`.
+    """Return whether the restart of `role` must wait for a dependent program, which is a program that lists `role`
+    in `start_after`. The restart must wait while a dependent program is running and has not finished switching to
+    `version`.
     """
     for path in nodes.glob(f"*/{FOLDER}/{PROGRESS}"):
         progress = _read_progress(path)

@@ -41,12 +41,12 @@ async def run() -> None:
 
 
 def reap_adopted() -> None:
-    """Immediately reap the zombies that this process has adopted as orphans. Children that this process started
-    itself are left alone.
+    """Reap the zombies among this process's adopted orphans now, without waiting for the periodic check. Children
+    that this process started itself are left alone.
 
-    A program with a PID file, such as PostgreSQL, refuses to start while the zombie of its previous run exists, so
-    these zombies cannot wait for the periodic check. A zombie counts as adopted if it neither leads its own session
-    nor is in this process's session.
+    A program with a PID file, such as PostgreSQL, refuses to start while the zombie of its previous run exists.
+
+    A zombie counts as adopted if it is not a session leader and belongs to a different session than this process.
     """
     for pid in process_tree.exited_children():
         with contextlib.suppress(ChildProcessError, ProcessLookupError):

@@ -32,10 +32,10 @@ def borrowed(state: pathlib.Path, owner: str) -> dict[str, list[pathlib.Path]]:
 
 
 def hand_over(state: pathlib.Path, owner: str, running: Collection[str]) -> None:
-    """Move each file that other roles link to out of the state directory of the role `owner`, so that the directory
-    can be deleted.
+    """Move the shared files out of the state directory of the role `owner`, so that the directory can be deleted. A
+    file is shared if another role has a symbolic link to it.
 
-    The file moves to one of the roles that link to it, preferably to a role in `running`. Raises `OSError` on
+    Each file moves to one of the roles that link to it, preferably to a role in `running`. Raises `OSError` on
     failure.
     """
     for name, links in borrowed(state, owner).items():
@@ -54,8 +54,8 @@ def hand_over(state: pathlib.Path, owner: str, running: Collection[str]) -> None
 
 
 def rescue(state: pathlib.Path, running: Collection[str]) -> None:
-    """Move the files that running roles use out of the folders of roles that no longer run here. Raises `OSError`
-    on failure.
+    """Move shared files out of the directories of removed roles, if a role in `running` still uses those files.
+    Raises `OSError` on failure.
     """
     targets = (link_target(path) for role in running for path in (state / role).glob("*"))
     owners = {target.parent.name for target in targets if target and target.parent.parent == state.resolve()}

@@ -24,8 +24,8 @@ def times(row: results.Row, rows: Sequence[results.Row]) -> Sequence[str]:
 
 
 def sentences(rows: Sequence[results.Row]) -> Sequence[str]:
-    """Return lines that say how many times slower Tiercast is than each minimal relay tree. They accompany tables
-    that have no columns for these ratios.
+    """Return lines of text that compare Tiercast's time with that of each minimal relay tree, as a ratio. The lines
+    are shown with tables that have no ratio columns.
     """
     lines = []
     for row in rows:

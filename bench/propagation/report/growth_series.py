@@ -59,7 +59,9 @@ class Curve(msgspec.Struct, frozen=True):
         )  # fmt: skip
 
     def cells(self, row: results.Row) -> Sequence[str]:
-        """Return one row of the table. Bytes and messages are given as downward + upward."""
+        """Format one result as a row of the growth table. Bytes and messages are shown for both directions, as
+        `down + up`.
+        """
         return (
             self.label(row), f"{row.convergence_ms:.1f}", f"{row.worst_ms:.1f}", _words(_mic_ms(row), 1),
             _words(row.commits, 0), f"{row.server_us_per_agent:.0f}", f"{row.agents_us_per_agent:.0f}",
@@ -69,7 +71,9 @@ class Curve(msgspec.Struct, frozen=True):
 
     @property
     def sentence(self) -> str:
-        """A summary of the factor by which each figure grows from the first point of the series to the last."""
+        """A one-line summary of the series. For each figure, the line gives the ratio of the last value to the
+        first.
+        """
         first, last = self.rows[0], self.rows[-1]
         grown = {
             "converged": (first.convergence_ms, last.convergence_ms),
@@ -151,7 +155,9 @@ def _without(axis: Axis, kind: results.Kind) -> results.Kind:
 
 
 def _mic_ms(row: results.Row) -> float | None:
-    """Return the coordinator's CPU time until it had stored the result of the revision, if that was measured."""
+    """Return the coordinator's CPU time for one revision in milliseconds, or None if it was not measured. The time
+    includes storing the result of the rollout.
+    """
     return None if row.mic_us is None else (row.mic_us + (row.mic_after_us or 0.0)) / 1000
 
 

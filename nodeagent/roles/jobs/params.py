@@ -79,8 +79,9 @@ def hot(_old: role.Params, _new: role.Params) -> bool:
 
 
 def newer(_params: Mapping[str, Any], protocol: int) -> tuple[str, ...]:
-    """Return the names of the job's parameters that a server of protocol version `protocol` does not support. If
-    such a server cannot run jobs at all, the result names the parameter `command`, which marks the whole role as
-    unsupported.
+    """Return the names of the job's parameters that an older server would not accept. `protocol` is that server's
+    protocol version.
+
+    If the server is too old to run jobs, the result is `("command",)`, which marks the whole role as unsupported.
     """
     return ("command",) if protocol < PROTOCOL else ()

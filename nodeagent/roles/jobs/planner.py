@@ -52,10 +52,10 @@ class Planner:
     def start_next(
         self, now: float, requests: Sequence[job_folder.Request], fresh_id: str
     ) -> job_messages.Run | None:
-        """Return the run of the job that must start now and record it as started, or return None if no run is due.
+        """If a run of the job is due, record the run as started and return it. Otherwise return None.
 
-        `fresh_id` becomes the id of a scheduled run. Call this method while a run is in progress too, so that the
-        scheduled times that fall within that run are skipped.
+        `fresh_id` becomes the id of a scheduled run. Keep calling this method while a run is in progress, so that
+        the planner skips the scheduled times during that run.
         """
         trigger, run_id = self._due(now), fresh_id
         if self.is_running:
@@ -79,8 +79,8 @@ class Planner:
             self._update(last_success=now)
 
     def _due(self, now: float) -> str:
-        """Return the reason (schedule or catch-up) why a scheduled run of the job must start now, or an empty
-        string if none is due. In either case, mark all scheduled times up to `now` as handled.
+        """Check whether a scheduled run of the job must start now. Return the run's trigger (schedule or catch-up),
+        or an empty string if no run is due. In either case, mark all scheduled times up to `now` as handled.
         """
         tolerated_s, self._tolerated_s = self._tolerated_s, CLOCK_STEP_S
         if self._schedule is None:
@@ -102,14 +102,14 @@ class Planner:
         return trigger
 
     def _handled_until(self, now: float) -> float:
-        """Return the time up to which the job's scheduled runs have already been started or skipped. The planner
-        uses this time to avoid starting the same scheduled run twice.
+        """Return the time up to which the job's schedule has been handled. All scheduled runs until then have been
+        started or skipped, and must not start again.
 
-        The result takes two kinds of wrong clock into account:
+        The result allows for two kinds of wrong clock:
 
-        - A recorded time that lies far in the future is ignored.
-        - A machine may boot with its clock set to 1970, so the start times of earlier runs count as well as the
-          recorded time.
+        - The clock may have been far ahead. A stored time that lies far in the future is therefore ignored.
+        - The machine may have booted with its clock at 1970. The result is therefore at least the start time of the
+          latest scheduled run.
         """
         scheduled = {job_messages.SCHEDULE, job_messages.CATCH_UP}
         latest = now + CLOCK_STEP_S

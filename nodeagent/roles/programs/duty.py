@@ -44,8 +44,8 @@ class Duty:
     def __init__(self, present: Part, boot_id: str, interrupted: int | None = None) -> None:
         """Create the tracker for a program instance whose current mode is `present`.
 
-        If the instance's last run as the active instance did not stop cleanly, `interrupted` is the fencing number
-        of that run.
+        `interrupted` is set if the instance was active earlier and did not stop cleanly. The value is the fencing
+        number that the instance had at that time.
         """
         self.present = present
         self.grant: Grant | None = Grant(Mode.STOPPED)

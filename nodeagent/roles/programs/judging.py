@@ -30,8 +30,8 @@ async def judge(wanted: program.Program, within_s: float = CHECK_TIMEOUT_S) -> N
 
 
 async def rehearse(params: process_params.ProcessParams, context: role.Context) -> str:
-    """Check a program of a prepared revision as if it were about to start. Return the problem, or an empty string
-    if there is none.
+    """Check whether a program could start with the parameters of a prepared revision, without starting the program.
+    Return the problem, or an empty string if there is none.
     """
     wanted = program.Program(params, context)
     try:

@@ -42,8 +42,9 @@ class Listener:
         """Yield the queued sd_notify(3) messages without blocking. Only messages from root, from this process's
         user and from the user id `user` are accepted.
 
-        The buffer for ancillary data has space only for the sender's credentials, so the kernel closes any file
-        descriptor that comes with a message. A sender of `BARRIER=1` waits for exactly that close.
+        A program that sends `BARRIER=1` attaches a file descriptor, and waits until the receiver closes the
+        descriptor. The kernel closes it automatically here, because the buffer for ancillary data has space only
+        for the sender's credentials.
         """
         for _ in range(BATCH):
             try:

@@ -108,8 +108,10 @@ class Program:
         }
 
     def _socket(self) -> str:
-        """Return the path for `TIERCAST_SOCKET`. A program that has `keys` and runs as its own user gets
-        `keys.sock`, because that user cannot open the server agent's usual socket.
+        """Return the path for `TIERCAST_SOCKET`, which is normally the server agent's local socket.
+
+        A program that runs as a separate user cannot open that socket. If such a program has a `keys` parameter, it
+        gets `keys.sock` instead.
         """
         if self.params.keys and self.account.user > 0:
             return str(settings.Layout(self.context.server_directory).keys_socket)
@@ -180,10 +182,10 @@ class Program:
             self.hand_over(folder)
 
     def share_files(self, files: pathlib.Path | None = None) -> None:
-        """Make the parent directories of the program's files traversable for other users, if the `mode` or `owner`
-        of any file gives another user access.
+        """Let other users reach the program's files, by making the parent directories traversable. This happens
+        only if a file has an `owner`, or a `mode` that gives other users access.
 
-        Without this step, a program that drops its privileges itself could not read the file. Raises `OSError` on
+        Without this step, a program that drops its own privileges could not read such a file. Raises `OSError` on
         failure.
         """
         declared = (file for file in self.params.files.values() if isinstance(file, process_params.File))

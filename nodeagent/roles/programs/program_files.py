@@ -136,9 +136,11 @@ class Files:
     def _clear(self, path: pathlib.Path, written: str | None, *, leaves: bool) -> None:
         """Make way for a new file at `path`, without destroying a file that Tiercast did not write.
 
-        `written` is the digest of what Tiercast last wrote at `path`. A file with that digest is deleted, and any
-        other file is moved to a backup directory. If `leaves` is set, the file also stays at `path`, so that the
-        caller can replace it atomically.
+        `written` is the digest of what Tiercast last wrote at `path`. If the existing file has that digest, it is
+        deleted. Otherwise it is moved to a backup directory.
+
+        If `leaves` is set, the existing file is not removed from `path`, so that the caller can replace it
+        atomically. The backup is then a hard link.
         """
         if not os.path.lexists(path) or (path.is_dir() and not path.is_symlink()):
             return

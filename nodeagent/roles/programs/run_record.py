@@ -30,8 +30,8 @@ class Record:
         self._keep(exits.begun(self._history, self._clock.wall()))
 
     def end(self, why: str, status: int | None, problem: str = "") -> None:
-        """Record that the program has exited for the reason `why`, or that `problem` prevented it from starting.
-        Only the first call after each start has an effect.
+        """Record that the program has exited or could not start. `why` classifies the exit, and `problem` describes
+        a failed start. Only the first call after each start has an effect.
         """
         if self._history.began:
             code, name = exits.of_status(status)
@@ -51,7 +51,7 @@ class Record:
 
 
 def unasked(params: process_params.ProcessParams, status: int | None) -> str:
-    """Classify an exit that Tiercast did not request. Return `done` if the program exited with status 0 and is not
-    restarted, and otherwise `crash`.
+    """Classify an exit that Tiercast did not request. The result is `done` if the exit status is 0 and the restart
+    policy is not `always`. Any other exit is a `crash`.
     """
     return exits.DONE if status == 0 and params.restart_policy != "always" else exits.CRASH

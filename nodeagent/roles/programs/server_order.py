@@ -38,8 +38,8 @@ async def wait_for_dependencies(target: program.Program, timeout_s: float) -> No
 
 
 async def wait_for_dependents(context: role.Context) -> None:
-    """Before a role restarts, wait until the programs that list it in `start_after` and are also being restarted
-    have stopped. The wait has a timeout.
+    """Delay a role's restart until its dependent programs have stopped. A dependent program lists the role in
+    `start_after`. The wait covers only the programs that are also being restarted, and has a timeout.
     """
     with anyio.move_on_after(limits.NODE_STOP_TIMEOUT_S):
         while ready_marks.has_changing_dependent(_nodes(context), context.role, context.view().version):  # noqa: ASYNC110 a file sends no event
