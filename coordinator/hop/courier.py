@@ -81,8 +81,8 @@ class Courier:
         )
 
     def answer(self, verb: str, request: bytes) -> bytes | None:
-        """Answer a server's request for a secret from the imported bundle, in place of the coordinator. Return None
-        for any other kind of request, or if the bundle does not contain the response.
+        """Use the imported bundle to answer a server's request for a secret, in place of the coordinator. Return
+        None for any other kind of request, or if the bundle does not contain the response.
         """
         if self.bundle is None or verb != requests.SECRET:
             return None
@@ -94,8 +94,8 @@ class Courier:
         return self.bundle.secrets.get(wanted.key)
 
     async def run(self) -> None:
-        """Keep passing the imported bundle to the server agent or site relay and saving the resulting acks, until
-        the task is cancelled.
+        """Deliver the imported bundle to the server agent or site relay, and save the resulting acks. Repeat both
+        steps until the task is cancelled.
         """
         while True:
             self._wake = anyio.Event()

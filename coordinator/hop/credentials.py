@@ -2,8 +2,8 @@
 
 The contexts are rebuilt when the server's identity is renewed or the trusted CAs change.
 
-Invariant: after a CA is retired, the certificates that it issued cannot open a connection. The owners of open
-connections are notified, and they close every connection that was opened with such a certificate.
+Invariant: a certificate from a retired CA cannot open a connection. When a CA is retired, the owners of open
+connections are notified. They close every connection whose peer has a certificate from that CA.
 """
 
 import asyncio

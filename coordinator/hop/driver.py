@@ -71,8 +71,9 @@ class AckTable(Protocol):
         ...
 
     def take_beats(self, beats: ack_batch.Beats) -> tuple[object, ...] | None:
-        """Handle a batch of plain heartbeats, which do not carry a signed coordinator heartbeat. Return None if
-        there are no outputs and `deadline` is unchanged.
+        """Handle a batch of plain heartbeats. Return None if there are no outputs and `deadline` is unchanged.
+
+        A plain heartbeat is a `Heartbeat` frame without a signed coordinator heartbeat in it.
         """
         ...
 
@@ -234,8 +235,8 @@ class Driver:
             self.act(outputs)
 
     def act(self, outputs: Iterable[object]) -> None:
-        """Carry out outputs that the caller obtained by calling a method of the state machine directly instead of
-        through `feed`.
+        """Carry out outputs of the state machine. Use this method after calling the state machine directly, rather
+        than through `feed`.
         """
         if self._closed:
             return

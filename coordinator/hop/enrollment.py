@@ -94,9 +94,10 @@ class Door:
         self._full = True
 
     async def _run_exchange(self, connected: socket.socket, source: str, inside: tuple[int, float]) -> None:
-        """Perform the TLS handshake with a joining machine, read its request and send the response. `inside` is a
-        pair: the number under which the connection limiter counts this connection, and the deadline for the
-        request.
+        """Perform the TLS handshake with a joining machine, read its request and send the response.
+
+        `inside` is the pair (ticket, deadline). The ticket identifies this connection to the connection limiter,
+        and the request must arrive by the deadline.
         """
         presented, (ticket, until) = self._shown(), inside
         async with asyncio.timeout_at(until):

@@ -65,8 +65,8 @@ class HandshakeQueue(Generic[Handshake]):
         self._new.setdefault(source, OrderedDict())[handshake] = since
 
     def add_started(self, handshake: Handshake) -> None:
-        """Queue the next step of a TLS handshake that is already in progress, which means that this process has
-        already sent data for it.
+        """Queue the next step of a TLS handshake that is in progress. A handshake is in progress once this process
+        has sent data for it.
         """
         self._started[handshake] = None
 

@@ -123,10 +123,11 @@ class Acks(Protocol):
     """A batch that collects the acks and heartbeats of many connections."""
 
     def add(self, link_id: names.LinkId, data: bytes) -> bool:
-        """Add `data` to the batch if it is exactly one ack, or one plain heartbeat that carries no signed
-        coordinator heartbeat. Return whether the data was added.
+        """Add `data` to the batch if it is exactly one ack or one plain heartbeat. Return whether the data was
+        added.
 
-        `data` must be shorter than `wire.SMALL_BYTES`.
+        A plain heartbeat is a `Heartbeat` frame without a signed coordinator heartbeat in it. `data` must be
+        shorter than `wire.SMALL_BYTES`.
         """
         ...
 
@@ -245,8 +246,8 @@ class Link(asyncio.Protocol):
         return self._transport.get_write_buffer_size() if self.open else 0
 
     def is_receiving(self) -> bool:
-        """Return whether a frame is arriving slowly, which means that bytes have arrived since the last call but no
-        frame was completed.
+        """Return whether a frame is arriving slowly. That is the case if bytes have arrived since the last call,
+        but have not completed a frame.
         """
         frames, size_bytes = self._progress
         self._progress = (self.counters.frames_in, self.counters.bytes_in)

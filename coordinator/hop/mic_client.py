@@ -152,8 +152,8 @@ class Upstream:
 
     @property
     def may_wait(self) -> int:
-        """Return how many long-polling requests this connection can have pending. With more, the coordinator could
-        reject the connection's other requests.
+        """Return the maximum number of pending long-polling requests on this connection. Above that number, the
+        coordinator could reject the connection's other requests.
         """
         accepted = self._machine.asks.accepted
         return max(accepted // 2, accepted - limits.ASKS_UNDER_WAY)

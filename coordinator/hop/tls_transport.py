@@ -47,9 +47,11 @@ async def start(
     """Start TLS on a TCP connection, and return when the handshake is complete. The caller must limit the total
     time.
 
-    `response_s` limits each wait for the peer, but does not include the time that the handshake spends in this
-    process's queue. If `may_reject` is set and this server is overloaded, the server may reject a handshake that
-    has been queued for longer than Tiercast's own clients wait.
+    `response_s` limits each wait for the peer. Time in this process's own handshake queue does not count towards
+    that limit.
+
+    If `may_reject` is set, an overloaded server may reject a handshake that has been queued for more than half of
+    `limits.DIAL_TIMEOUT_S`. By then, a Tiercast client would probably time out before the response arrived.
 
     Raises a subclass of `OSError` on failure, such as `ssl.SSLError`, `BusyError` or `TimeoutError`.
     """
@@ -82,8 +84,8 @@ class _HandshakeScheduler:
         self._is_scheduled = False
 
     def wake(self) -> None:
-        """If any handshake is waiting, schedule a short period of handshake computation for the next iteration of
-        the event loop.
+        """If any handshake is waiting, schedule a short time slice for computing handshakes. The slice runs in the
+        next iteration of the event loop.
         """
         if self.queue and not self._is_scheduled:
             self._is_scheduled = True

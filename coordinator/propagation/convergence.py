@@ -219,11 +219,11 @@ class Convergence:
             self.row(link, row, now)
 
     def group(self, link: names.LinkId, group: messages.Group, now: float) -> Sequence[messages.Row]:
-        """Record the acks of a group of servers that report the same progress, using a fast path. Return the
-        per-server states that the fast path cannot handle, which the caller must pass to `rows`.
+        """Record the acks of a group of servers that report the same progress, using a fast path. Return the rows
+        of the servers that the fast path cannot handle. The caller must pass those rows to `rows`.
 
-        The fast path covers servers that were applying the revision, and that are either still applying it or are
-        now ready. The result is the same as that of calling `row` for each server.
+        The fast path handles a server that was applying the revision and is now either ready or still applying it.
+        The result is the same as calling `row` for each server.
         """
         shared, version, linked = group.shared, self.version, self._by_link.get(link, {})
         is_expected = (shared.version, shared.digest, shared.outcome) == (version, self.digest, _OK)
@@ -291,8 +291,10 @@ class Convergence:
             self._duplicates.discard(server)
 
     def tick(self, now: float) -> None:
-        """Re-evaluate the disconnected servers whose time to reconnect has run out. Also flag each server that has
-        had two connections for so long that two machines probably share its identity.
+        """Re-evaluate the disconnected servers that have not reconnected in time.
+
+        Also flag each server that has had two connections for longer than `TWOFOLD_S`, because two machines
+        probably share its identity.
         """
         for server, since in self._duplicate_since.items():
             if now - since > TWOFOLD_S and server not in self._duplicates:
@@ -303,8 +305,8 @@ class Convergence:
 
     @property
     def deadline(self) -> float | None:
-        """Return the next time at which a disconnected server runs out of time to reconnect, or None if no server
-        is being waited for.
+        """Return the earliest deadline by which a disconnected server must reconnect, or None if there is no such
+        deadline.
         """
         return min(self._grace.values()) if self._grace else None
 
@@ -418,9 +420,10 @@ class Convergence:
     def _staged_state(
         self, server: names.ServerId, ack: messages.AckState | None, request: Asked, reached: Sync
     ) -> Sync:
-        """Return a server's rollout state during a staged rollout, or while a revision is unconfirmed. `reached` is
-        the server's state measured against the active revision, which is not the revision that every server should
-        run then.
+        """Return a server's rollout state during a staged rollout, or while a revision is unconfirmed.
+
+        In both situations, some servers may have to run a revision other than the active revision. `reached` is the
+        state that this server has if it should run the active revision.
         """
         if self.expected.reverted(ack):
             return Sync.REVERTED
@@ -475,8 +478,8 @@ class Convergence:
         return self.expected.others(self._counts, self._reachable, len(self.asked))
 
     def defers(self, server: names.ServerId) -> bool:
-        """Return whether the server's last ack reports that the server keeps running an earlier revision until its
-        maintenance window opens.
+        """Return whether the server is waiting for its maintenance window, according to its last ack. Such a server
+        keeps running an earlier revision.
         """
         ack = self.facts[server].ack if self._has_window else None
         return ack is not None and ack.code in messages.DEFERRING
@@ -511,8 +514,8 @@ class Convergence:
         return no_warning or not self.remark(server)
 
     def remarked(self) -> list[names.ServerId]:
-        """Return the servers in the current rollout that have a warning. The scan is fast, because it reads only
-        three fields of each server without a warning.
+        """Return the servers in the current rollout that have a warning. The scan is fast, because three cheap
+        tests rule out most servers.
         """
         return [
             server

@@ -89,7 +89,9 @@ class Expected:
             self._reachable -= reachable
 
     def keep(self, asked: Container[names.ServerId]) -> None:
-        """Remove from the counts every server that is not in `asked`, the servers that the rollout still targets."""
+        """Stop counting the servers that the rollout no longer targets. `asked` contains the servers that it still
+        targets.
+        """
         for server in [one for one in self._ahead if one not in asked]:
             self._drop(server)
 
@@ -103,8 +105,8 @@ class Expected:
         return sync_words.summary(self._counts, self._reachable, len(self._ahead))
 
     def others(self, counts: Mapping[sync_words.Sync, int], reachable: int, asked: int) -> sync_words.Summary:
-        """Return a rollout summary for the servers that a staged rollout has not reached yet, which should still
-        run the active revision. The arguments are the counts for all servers.
+        """Summarise the servers that a staged rollout has not reached yet. These servers should still run the
+        active revision. The arguments are the totals for all servers.
         """
         if not self._ahead:
             return sync_words.summary(counts, reachable, asked)

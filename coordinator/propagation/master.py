@@ -90,10 +90,10 @@ _Inner = publisher.Output | requests.Output
 
 
 class _Membership(msgspec.Struct, frozen=True):
-    """An index of the servers whose acks the coordinator accepts, which are all servers that have not been revoked.
+    """An index of all servers that have not been revoked. The coordinator accepts acks only from these servers.
 
-    The index is consulted for every server in a site relay's report, so it is rebuilt only when the membership
-    records or the revocations change.
+    The coordinator looks up every server of every relay report in this index. To keep that cheap, the index is
+    rebuilt only when the membership records or the revocations change.
     """
 
     admissions: Mapping[names.ServerId, mirror.SignedAdmission]
@@ -171,7 +171,9 @@ class Master:
         )
 
     def _check_admission(self, child: publisher.Child) -> tuple[Output, ...]:
-        """Emit `NewerAdmission` if an authorized server's hello has a newer membership record than the store."""
+        """Emit `NewerAdmission` if an authorized server has presented a membership record that is newer than the
+        store's copy.
+        """
         stored = self.served.content.admissions.get(child.peer)
         if stored is not None and stored.raw == child.hello.admission:
             return ()  # the usual case
@@ -210,8 +212,10 @@ class Master:
 
     @property
     def convergence(self) -> convergence.Convergence:
-        """Return the rollout state of all servers. After `serve`, the state is not recomputed until it is first
-        used, so that the new configuration is sent out without delay.
+        """Return the rollout state of all servers.
+
+        The state is recomputed lazily, on its first use after `serve`, so that the computation does not delay
+        sending a new configuration.
         """
         if self._served_at is not None:
             self._count_served(self._served_at)
@@ -228,8 +232,8 @@ class Master:
         """Emit `Released` for each server that was removed from the document and has reported that it runs no
         roles.
 
-        No server is released during a staged rollout or while a revision is unconfirmed. This method catches up
-        afterwards.
+        No server is released during a staged rollout or while a revision is unconfirmed. This method runs
+        afterwards, and releases the servers that had to wait.
         """
         facts, converged = self.convergence.facts, convergence.Sync.CONVERGED
         leaving = [server for server, expectation in self.convergence.asked.items() if expectation.leaving]
@@ -407,9 +411,9 @@ class Master:
     def _trusted_rows(self, rows: Sequence[messages.Row], site: names.SiteName) -> Sequence[messages.Row]:
         """Return the entries of a site relay's report that the coordinator can trust.
 
-        All entries about the servers of the relay's own site are trusted. For any other server, only a reported
-        disconnect is trusted. Such a disconnect is legitimate, because the server may have become unassigned since
-        it connected.
+        The relay is fully trusted about the servers of its own site. About any other server, the relay may report
+        only a disconnect. This exception is needed because a server may become unassigned while it is connected to
+        the relay.
         """
         trusted: list[messages.Row] = []
         sites = self._membership.sites
@@ -451,8 +455,8 @@ class Master:
         return (Released(row.server),) if released else ()
 
     def _forget_replaced_relay(self, row: messages.Row) -> None:
-        """Stop accepting connections from a site relay that the active revision has removed from a server. This
-        happens once the server has applied that revision, which stops the relay.
+        """Stop accepting connections from a removed site relay once its server has applied the active revision.
+        Applying that revision stops the relay.
         """
         request = self.convergence.asked.get(row.server)
         if request is not None and row.ack is not None and row.ack.level >= messages.Level.APPLIED:
@@ -475,11 +479,11 @@ class Master:
             self._reused_epochs.pop(server, None)
 
     def _raise_boots(self, now: float) -> tuple[Output, ...]:
-        """Tell each server that reuses old ack sequence numbers, as after a disk restore, to raise its boot
-        counter.
+        """Tell servers to raise their boot counter if they reuse old ack sequence numbers, as happens after a disk
+        restore.
 
-        A site relay cannot detect the reuse, because it does not know which numbers the server used in other sites
-        or before the relay started.
+        A site relay cannot detect the reuse. It does not know the numbers that a server used in other sites, or
+        before the relay started.
         """
         outputs: list[Output] = []
         for server, boot in self._reused_epochs.items():
@@ -491,9 +495,10 @@ class Master:
         return tuple(outputs)
 
     def _inspect_offer(self, offer: messages.Offer) -> list[Output]:
-        """Inspect the signed objects that a child offers as newer than the coordinator's. The objects are never
-        accepted. However, a validly signed newer target proves that the store is out of date, and results in
-        `NeedsRecovery`.
+        """Check whether a child's offer proves that the coordinator's store is out of date.
+
+        If the offer contains a validly signed target that is newer than the store's, emit `NeedsRecovery`. The
+        coordinator never accepts the offered objects.
         """
         content = self.served.content
         keyring = self._keyring
@@ -544,7 +549,9 @@ def _replaced(
     old: expansion.Expanded,
     new: expansion.Expanded,
 ) -> dict[tuple[names.ServerName, str], names.SiteName]:
-    """Return the site relays of earlier documents that the new document has removed or moved to another server."""
+    """Return the site relays that earlier documents had and the new document has removed or moved to another
+    server. `before` is the result for the previous document, `old`.
+    """
     result = dict(before)
     for placed in old.by_type.get(core_params.IC, ()):
         if placed.server is not None and placed.site is not None:

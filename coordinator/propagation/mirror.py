@@ -158,8 +158,8 @@ class Content(msgspec.Struct, frozen=True, dict=True):
         return Content(trust, target, record, merged)
 
     def running(self, pointer: objects.Pointer | None) -> "Content":
-        """Return a copy of these signed objects for a server's worker processes, marked with the revision that the
-        workers must run (`pointer`). If `pointer` is None, the workers run the active revision.
+        """Return a copy of these signed objects that tells a server's worker processes to run the revision
+        `pointer`. If `pointer` is None, the workers run the active revision.
         """
         return (
             self

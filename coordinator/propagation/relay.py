@@ -197,8 +197,9 @@ class Relay:
 
     def _after_acks(self, before: float | None, now: float) -> tuple[Output, ...] | None:
         """Return the outputs that are due after a batch of acks, such as a report to the coordinator. Return None
-        if the driver has nothing to do. `before` is the time for which the next report was scheduled before the
-        batch arrived.
+        if the driver has nothing to do.
+
+        `before` is the deadline of the next report, as it was before the batch arrived.
         """
         due = self.table.deadline
         if due is before and (due is None or (self._unanswered and now < due)) and not self._drain.deadline:
@@ -206,8 +207,8 @@ class Relay:
         return self._flush(now)
 
     def take_beats(self, beats: publisher.Beats) -> tuple[Output, ...] | None:
-        """Handle a batch of plain heartbeats from servers, which do not carry a signed coordinator heartbeat.
-        Return None if nothing has to be resent.
+        """Handle a batch of plain heartbeats from servers, and return None if nothing has to be resent. A plain
+        heartbeat is a `Heartbeat` frame without a signed coordinator heartbeat in it.
         """
         outputs = self.publisher.take_beats(beats)
         return tuple(self._process(outputs, beats[-1][2])) if outputs else None
@@ -354,8 +355,8 @@ class Relay:
             self._unanswered.update(self._expected.changed(expected_before, placed))
 
     def _site(self, server: names.ServerId) -> names.SiteName:
-        """Return a server's site according to the relay's own copy of the membership record. The server may have
-        presented a newer record when it connected, which this method ignores.
+        """Return a server's site according to the relay's own copy of the membership record. If the server
+        presented a newer record when it connected, that record is ignored.
         """
         admission = self.content.admissions.get(server)
         return names.SiteName("") if admission is None else admission.content.site
@@ -411,10 +412,13 @@ class Relay:
     # --- requests --------------------------------------------------------------------------------------------------
 
     def _route_request(self, request: requests.Asked, now: float) -> list[Output]:
-        """Route a request. The relay itself answers a server's request for a restart permit. Any other request from
-        a server is forwarded to the coordinator if that operation is allowed. If the coordinator is unreachable, an
-        imported bundle may supply the response. The coordinator's request is forwarded to the server that it names,
-        or is handled by this relay if it names no server.
+        """Answer or forward a request from a server or from the coordinator.
+
+        - The relay itself answers a server's request for a restart permit.
+        - Any other request from a server goes to the coordinator, provided that the operation is allowed. If the
+          coordinator is unreachable, an imported bundle may supply the response.
+        - A request from the coordinator goes to the server that it names. If it names no server, the relay handles
+          it.
         """
         owner = requests.Owner(request.link, request.id)
         if self.publisher.owns(request.link):
@@ -438,7 +442,9 @@ class Relay:
         return self._process(self.asks.ask(owner, down, request.verb, request.server, request.data, now), now)
 
     def _permit(self, request: requests.Asked, now: float) -> tuple[str, bytes]:
-        """Return the error code and the data of the response to a server that wants to restart its replicas."""
+        """Handle a server's request for permission to restart its replicas. Return the response as (error code,
+        data).
+        """
         child = self.publisher.children[request.link]
         if child.hello.kind is not messages.ChildKind.SHELL or not child.placed:
             return "not_allowed", b""

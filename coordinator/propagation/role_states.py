@@ -11,7 +11,7 @@ from coordinator.propagation.protocol import messages
 
 
 class State(enum.StrEnum):
-    """The state of a role, relative to the parameters that the configuration specifies for it."""
+    """The state of a role, which shows whether the role runs correctly with its configured parameters."""
 
     HEALTHY = "healthy"
     PROGRESSING = "progressing"

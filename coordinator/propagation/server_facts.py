@@ -1,5 +1,6 @@
-"""Defines the coordinator's data about each server: what a rollout expects of the server, its known state, and the
-part of that state that is committed to the store. The module `convergence` maintains these values.
+"""Defines the data that the coordinator keeps about each server: what a rollout expects of the server, and the
+server's known state. Part of that state is also committed to the store. The module `convergence` maintains these
+values.
 """
 
 import dataclasses
@@ -87,9 +88,11 @@ class Facts:
     def is_outdated_by(self, ack: messages.AckState) -> bool:
         """Return whether a newly received ack should replace the ack that the coordinator has for this server.
 
-        An ack with a higher epoch (boot counter and sequence number) always replaces the known ack. An ack with the
-        same epoch does so only if the known ack may be incomplete. An ack can be incomplete for two reasons: the
-        store omits its details, and peers with protocol 1 drop its newer fields when they store or relay it.
+        An ack with a higher epoch (boot counter and sequence number) always replaces the known ack. If the epochs
+        are equal, the known ack is replaced only if it may be incomplete. That can happen in two ways:
+
+        - The known ack was loaded from the store, which omits the details.
+        - A peer with protocol 1 stored or relayed the known ack, and dropped the newer fields.
         """
         known = self.ack
         if known is None or ack.epoch != known.epoch:

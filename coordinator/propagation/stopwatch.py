@@ -68,8 +68,8 @@ class Stopwatch:
         self._runs: OrderedDict[names.Version, _Run] = OrderedDict()
 
     def offered(self, now: float) -> None:
-        """Record the time at which an offer arrived while no transfer was in progress. If the offer contains a new
-        revision, that revision's durations are measured from this time.
+        """Record the arrival time of an offer. If the offer contains a new revision, that revision's durations are
+        measured from this time. Call this method only while no transfer is in progress.
         """
         self._offered = now
 
@@ -80,8 +80,9 @@ class Stopwatch:
             self._runs.popitem(last=False)
 
     def times(self, version: names.Version) -> dict[str, float]:
-        """Return the dictionary in which the caller records when each child or role first became ready with this
-        revision. If the revision is not tracked, the result is a throwaway empty dictionary.
+        """Return the dictionary that maps each child or role to the time at which it first became ready with this
+        revision. The caller adds entries directly. If the revision is not tracked, the result is a throwaway empty
+        dictionary.
         """
         run = self._runs.get(version)
         return {} if run is None else run.ready
@@ -167,7 +168,9 @@ class Timed(abc.ABC):
 
     @abc.abstractmethod
     def _ready(self, event: object, outputs: tuple[object, ...]) -> Iterator[tuple[names.Version, str]]:
-        """Yield (version, name) for each child or role that this input and its outputs show to be ready."""
+        """Yield (version, name) for each child or role that is ready, according to this input and the resulting
+        outputs.
+        """
 
 
 def ack_in(event: object) -> messages.AckState | None:

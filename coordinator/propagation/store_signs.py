@@ -24,8 +24,10 @@ KEPT = 4  # terms: an old copy is most often put back within one or two
 
 
 class Signs:
-    """Keeps the newest signed coordinator heartbeat from each of the store's last few Raft terms. Each heartbeat
-    proves how far the store had advanced, which reveals a store that was later restored to an older state.
+    """Keeps the newest signed coordinator heartbeat from each of the store's last few Raft terms.
+
+    Each heartbeat proves that the store once reached a certain commit position. If the store is later restored to
+    an older state, the heartbeats reveal the loss.
     """
 
     def __init__(self) -> None:
@@ -40,8 +42,8 @@ class Signs:
         return tuple(point for point, _raw in self._kept.values())
 
     def take(self, fresh: objects.Fresh, raw: bytes) -> bool:
-        """Keep a verified coordinator heartbeat if its store position is later than the position that is known for
-        the same term. Return whether the heartbeat was kept.
+        """Keep a verified coordinator heartbeat if it has the latest store position seen so far in its Raft term.
+        Return whether the heartbeat was kept.
         """
         point = fresh.store
         if point is None or not self._is_news(point):

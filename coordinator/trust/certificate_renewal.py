@@ -59,9 +59,10 @@ class Wanted(msgspec.Struct, frozen=True):
 def request(
     cluster: names.ClusterId, server_id: names.ServerId, old_pem: bytes, new_pem: bytes, *, uses: bool
 ) -> bytes:
-    """Build a certificate renewal request that asks to certify the key `new_pem` and is signed with the key
-    `old_pem`. Both are private keys in PEM format, and they may be the same key. `uses` tells the coordinator that
-    the server already uses the new key.
+    """Build a request for a new certificate for the key `new_pem`, and sign the request with the key `old_pem`.
+
+    Both are private keys in PEM format, and they may be the same key. `uses` tells the coordinator that the server
+    already uses the new key.
     """
     csr = certificates.signing_request(new_pem, server_id)
     statement = _statement(cluster, server_id, csr, uses=uses)
@@ -96,7 +97,7 @@ def read(cluster: names.ClusterId, data: bytes) -> Wanted:
         raise errors.UnauthenticatedError("the certificate request cannot be decoded") from error
     if not is_csr_valid:
         raise errors.UnauthenticatedError(
-            "the certificate request is not signed by the key that it asks to certify"
+            "the certificate signing request is not signed with the new private key"
         )
     return Wanted(request.server_id, public, digest, certificates.key_digest(signer), request.uses)
 

@@ -8,7 +8,8 @@ Invariants:
 
 - At most `room` connections are open.
 - At the limit, a new connection evicts the oldest connection of the source that has the most connections. The new
-  connection is included in that count, so a source never loses a connection to a source that has more connections.
+  connection already counts for its own source. A source can therefore never evict a connection of a source that has
+  fewer connections.
 """
 
 import contextlib

@@ -111,8 +111,8 @@ def request_proof(line: Line, cluster: names.ClusterId, public: bytes, wall_s: f
 
 
 def grant_proof(line: Line, cluster: names.ClusterId, public: bytes, grant: bytes) -> bytes:
-    """Return the HMAC with which the coordinator authenticates its response to a joining machine, so that a relay
-    that forwards the response cannot alter it.
+    """Return the HMAC that authenticates the coordinator's response to a joining machine. The HMAC prevents a relay
+    from altering the response on the way.
     """
     return _proof(line.secret, _GRANT, cluster, line.id, public, grant)
 

@@ -48,8 +48,9 @@ def check(passphrase: str) -> None:
 
 
 def former(passphrase: str) -> tuple[str, ...]:
-    """Return the forms in which release 0.1.0 misread a passphrase from a UTF-8 or UTF-16 file with a byte-order
-    mark. A key backup from that release may be encrypted with one of these forms instead of the real passphrase.
+    """Return the garbled variants of a passphrase that release 0.1.0 may have used to encrypt a key backup.
+
+    That release misread passphrase files that start with a byte-order mark, in both UTF-8 and UTF-16.
     """
     wide = b"\xff\xfe" + passphrase.encode("utf-16-le", "surrogatepass")
     return "\ufeff" + passphrase, wide.decode(errors="surrogateescape")

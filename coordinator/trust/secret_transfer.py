@@ -28,8 +28,8 @@ class Wanted(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def key(self) -> str:
-        """Return the key under which the response to this request is stored in a bundle file, for a site that
-        cannot reach the coordinator.
+        """Return the key under which a bundle file stores the response to this request. A site that cannot reach
+        the coordinator gets its secrets from such a file.
         """
         return f"{self.server_id} {self.pin} {self.offset}"
 

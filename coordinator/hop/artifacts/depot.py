@@ -160,8 +160,8 @@ class Depot:
         """Return the stored artifact versions that must not be removed, because a running download may use them as
         the base of a patch.
 
-        If a download is stuck until an operator intervenes, for example because the disk is full, its possible
-        bases are not protected. Freeing space matters more in that case.
+        A download that needs an operator's help, for example because the disk is full, protects no versions.
+        Freeing space matters more in that case.
         """
         families = {job.family for job in self._jobs.values() if not job.progress.failure}
         return {artifact.digest for artifact in stored if retention.family(artifact.name) in families}

@@ -154,10 +154,10 @@ class Service:
                 await download.send(stream, messages.Data(await _read(file, request)))
 
     async def _prepare(self, stream: store_stream.Stream, want: messages.Want) -> str:
-        """Wait until the requested artifact has been packed for transfer. Return the digest of the version against
-        which the pack is a patch, or an empty string if the pack contains the whole artifact.
+        """Wait until the requested artifact has been packed for transfer.
 
-        Raises `NotFoundError` if the artifact is not available.
+        If the pack is a patch, return the digest of its base version. If the pack contains the whole artifact,
+        return an empty string. Raises `NotFoundError` if the artifact is not available.
         """
         artifacts, is_suspect = self._depot.store, want.suspect
         while True:

@@ -57,8 +57,10 @@ class Follower:
         cluster: names.ClusterId,
         servers: Callable[[], Awaitable[Mapping[names.ServerName, messages.Stored]]] | None = None,
     ) -> None:
-        """Create a follower that keeps the replica `copy` of the published keys up to date. A site relay also
-        passes `servers`, a function that returns the revision that each of the relay's servers has stored.
+        """Create a follower that keeps `copy`, the local replica of the published keys, up to date.
+
+        A site relay also passes the function `servers`. It returns the stored revision of each of the relay's
+        servers.
         """
         self._copy, self._ground, self._cluster, self._servers = copy, ground, cluster, servers
         self._route: Route | None = None

@@ -242,8 +242,11 @@ class Service:
         self._send(child, self._source.current(child.member.site), self._clock.monotonic(), must_ack=must_ack)
 
     def _send(self, child: _Child, current: snapshot.Snapshot | None, now: float, *, must_ack: bool) -> None:
-        """Send a child its next update of the published keys, unless the child still owes an ack. If the parent
-        needs an ack but no key has changed, send an empty update that asks for the ack.
+        """Send a child its next update of the published keys. Nothing is sent while the parent is waiting for the
+        child's ack.
+
+        If the parent needs an ack although no key has changed, it sends an update without changes that only asks
+        for the ack.
         """
         if child.window.awaits_ack:
             return

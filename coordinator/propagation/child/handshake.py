@@ -25,8 +25,8 @@ class Me(msgspec.Struct, frozen=True):
 
 
 class Dialled(msgspec.Struct, frozen=True):
-    """The parent that a child intended to connect to, and the peer that TLS actually authenticated on that
-    connection.
+    """The expected and the actual peer of an outgoing connection. `parent` is the parent that the child dialled,
+    and `peer` is the server that TLS authenticated.
     """
 
     parent: events.Parent

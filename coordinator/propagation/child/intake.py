@@ -1,20 +1,21 @@
 """Verifies, stores and accepts the signed objects and documents that a process receives. They come from the parent,
 or from a child that has newer objects than this process.
 
-The serial number of an object decides what happens to it, and clocks play no part:
+Every object is verified first. Its serial number then decides what happens to it, and clocks play no part:
 
 - A newer object is accepted, and an identical object is accepted again.
 - An older object is rejected.
 - An object with a known serial number but different bytes is rejected and reported.
 
-Every object is verified first. A target, which is the signed object that says which revision is active, is accepted
-only together with its revision record and its document. The document's size, digest and content are checked first.
-Nothing takes effect before it is durable. Only one `Store` is in progress at a time, and objects that arrive during
-a `Store` wait for the next `Store`.
+A *target* is the signed object that says which revision is active. A target is accepted only together with its
+revision record and its document. The document's size, digest and content are checked first.
 
-Every child runs this code for every revision, so each rarely used part is skipped by testing a single attribute.
-The usual offer contains the whole next revision, and takes a fast path that has the same outputs as the general
-path.
+Nothing takes effect before it is durable. Only one disk write (`Store`) is in progress at a time. Objects that
+arrive during a write wait for the next write.
+
+Every child runs this code for every revision, so the common case must be cheap. A test of a single attribute skips
+each rarely used feature. The usual offer contains the whole next revision and takes a fast path, which produces the
+same outputs as the general path.
 
 Invariants:
 
@@ -153,7 +154,7 @@ class Intake:
 
     @property
     def busy(self) -> bool:
-        """Return whether an accepted object is still being received or stored."""
+        """Return whether a download or a disk write is still pending for a received object."""
         return self._storing is not None or bool(self._staged) or self._wanted is not None
 
     @property
@@ -172,9 +173,9 @@ class Intake:
         """Handle an offer of signed objects. The offer comes from the parent or, if `below` is set, from a child
         that has newer objects.
 
-        Membership records are accepted only from the parent, which sends all of them in ascending order. The reason
-        is that this process tracks only the highest serial number that it has received. After accepting a single
-        record from a child, it would never request the missing records with lower numbers.
+        Membership records are accepted only from the parent, which sends all of them in ascending order. This
+        process tracks only the highest serial number that it has received. A single record from a child could raise
+        that number, and the process would then never request the missing records with lower numbers.
         """
         if link and not below:
             self._parent = link
@@ -198,8 +199,10 @@ class Intake:
     def _process_objects(
         self, link: names.LinkId, offer: messages.Offer, *, below: bool
     ) -> tuple[list[Output], list[mirror.SignedRecord]]:
-        """Verify the signed objects of an offer, and process all of them except the revision records. Return the
-        resulting outputs and the revision records, which the caller processes once their target is known.
+        """Verify and process the signed objects of an offer. Return the resulting outputs and the offer's revision
+        records.
+
+        The revision records are verified but not processed. The caller processes them once their target is known.
         """
         outputs: list[Output] = []
         records: list[mirror.SignedRecord] = []
@@ -294,9 +297,10 @@ class Intake:
         return ()
 
     def _choose(self, link: names.LinkId, offer: messages.Offer) -> None:
-        """In a worker process, record which revision the server agent has told the worker to run. A signed target
-        can refer to several revisions, and the agent may send the same target again with a different revision
-        selected.
+        """Record which revision the server agent has selected for this worker process.
+
+        A signed target can refer to several revisions. The agent may therefore send the same target again and
+        select a different revision.
         """
         wanted, current = self._wanted, self.content.target
         if wanted is None and current is not None:
@@ -334,9 +338,11 @@ class Intake:
     def _store_directly(
         self, record: mirror.SignedRecord, signed: mirror.SignedTarget, chunk: messages.Chunk
     ) -> events.Store | None:
-        """Try the fast path for the usual offer, in which `chunk` is the complete, new and valid document of the
-        next revision. Return the `Store` output that writes the revision, or None if the offer must take the
-        general path.
+        """Try to store an offered revision on the fast path. Return the `Store` output, or None if the offer must
+        take the general path.
+
+        The fast path handles the usual offer, in which `chunk` is the complete, new and valid document of the next
+        revision.
         """
         target, current, cache = signed.content, self.content.target, self.shelf
         digest, size_bytes = record.content.digest, record.content.size_bytes
@@ -379,9 +385,7 @@ class Intake:
     # --- the target's body -----------------------------------------------------------------------------------------
 
     def _match(self, wanted: next_target.Wanted, records: Sequence[mirror.SignedRecord]) -> Sequence[Output]:
-        """Find the revision record that belongs to the pending target, and prepare to fetch the document that the
-        record identifies.
-        """
+        """Find the revision record for a newly received target, and prepare to download that revision's document."""
         if wanted.record is not None:
             return ()
         target, digest = wanted.target.content, wanted.target.content.active.digest
@@ -444,9 +448,10 @@ class Intake:
         return self._take(wanted, wanted.record, body)
 
     def _keep_previous(self, wanted: next_target.Wanted, body: bytes) -> Sequence[Output]:
-        """Validate the previous revision's document, and queue it to be written to disk. The server needs that
-        document in order to revert if the new revision is not confirmed. The new revision's document is fetched
-        afterwards.
+        """Validate the previous revision's document, and queue it for writing to disk.
+
+        If the new revision is not confirmed, the server reverts to this document. The new revision's document is
+        fetched afterwards.
         """
         assert wanted.previous is not None
         refusal = self._check(body)

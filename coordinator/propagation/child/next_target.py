@@ -59,8 +59,10 @@ class Wanted(msgspec.Struct):
             self.assembly = encoding.Assembly(pointer.digest, pointer.size_bytes)
 
     def has_previous(self) -> mirror.SignedRecord:
-        """Record that the document needed for an automatic revert has been stored, and start fetching the document
-        of the new revision. Return the revision record of the new revision.
+        """Start downloading the new revision's document, and return that revision's record.
+
+        Call this method once the previous revision's document has been stored. The server needs that document for
+        an automatic revert.
         """
         assert self.record is not None
         self.previous, self.full, self.requested, self.nudged = None, False, None, None
@@ -77,8 +79,8 @@ class Wanted(msgspec.Struct):
         return messages.Pull(self.assembly.digest, "" if self.full else base, self.requested)
 
     def nudge(self) -> None:
-        """Allow a chunk to be requested again if its request has gone unanswered since the previous heartbeat. The
-        caller must call this method at every heartbeat.
+        """Let a stalled download repeat its chunk request. A download is stalled if no chunk has arrived since the
+        previous heartbeat. The caller must call this method at every heartbeat.
         """
         if self.assembly is None:
             return
@@ -107,8 +109,8 @@ class Wanted(msgspec.Struct):
 
 
 def previous(*targets: mirror.SignedTarget | None) -> tuple[names.Digest, ...]:
-    """Return the digests of the documents that a server needs for an automatic revert. There is one digest for each
-    of these targets whose revision is still unconfirmed.
+    """Return the digests of the documents that a server needs for an automatic revert. Each target with an
+    unconfirmed revision contributes the digest of its previous revision.
     """
     unconfirmed = [signed.content.unconfirmed for signed in targets if signed is not None]
     return tuple(one.previous.digest for one in unconfirmed if one is not None)

@@ -193,11 +193,11 @@ class Search:
 
     @property
     def _patience_s(self) -> float:
-        """Return how long the child waits for a parent to forward fresh data from the coordinator before it tries
-        another parent.
+        """Return how long the child tolerates stale data from a parent before it tries another parent.
 
-        The child waits `limits.STALE_S` for the first parent. After that, it alternates between the preferred
-        parent and other parents. The wait then starts short, and doubles after every two connections.
+        With the first parent, the child waits `limits.STALE_S`. If the data stays stale, the child alternates
+        between the preferred parent and other parents. The wait then starts short, and doubles after every two
+        connections.
         """
         rounds = self._stale_links // 2
         return backoff.delay_s(rounds, limits.SILENT_S, limits.STALE_S) if rounds else limits.STALE_S
@@ -258,8 +258,8 @@ class Search:
             self._not_before = now + (wait if len(self.parents) == 1 else 0.0)
 
     def welcomed(self, attempt: Attempt, now: float) -> Attempt | None:
-        """Start using the connection of an attempt that the parent has accepted. Return the attempt whose
-        connection is replaced, or None.
+        """Start using a connection that the parent has just accepted. If it replaces the connection in use, return
+        the `Attempt` of the old connection. Otherwise return None.
         """
         old = self.main if attempt is self.candidate else None
         if old is not None:

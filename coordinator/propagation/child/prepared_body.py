@@ -99,8 +99,10 @@ class Holding:
         return names.Digest("") if self.pointer is None else self.pointer.digest
 
     def want(self, pointer: objects.Pointer | None, *, held: bool) -> None:
-        """Set the prepared revision whose document must be prefetched, or None if no revision is prepared. `held`
-        means that the document is already stored durably.
+        """Start prefetching the document of the prepared revision `pointer`. If `pointer` is None, stop
+        prefetching.
+
+        Set `held` if the document is already stored durably and needs no download.
         """
         if pointer == self.pointer and (self.stage is not Stage.NOTHING or pointer is None):
             return
@@ -131,9 +133,10 @@ class Holding:
         return messages.Pull(self._assembly.digest, "" if self._full else base, self._assembly.offset)
 
     def nudge(self) -> None:
-        """Allow a chunk to be requested again if its request has gone unanswered since the previous heartbeat. Also
-        periodically retry a document that did not fit on the disk. The caller must call this method at every
-        heartbeat.
+        """Retry a stalled download of the prepared document. The caller must call this method at every heartbeat.
+
+        If no chunk has arrived since the previous heartbeat, the missing chunk may be requested again. A document
+        that did not fit on the disk is retried periodically.
         """
         if self.stage is Stage.REFUSED and self.refusal is not None and self.refusal.code == NO_ROOM:
             self._beats += 1
@@ -191,11 +194,11 @@ class Holding:
             self._came = None
 
     def refused(self, refusal: Refusal) -> None:
-        """Record that the document was rejected."""
+        """Record that the document of the prepared revision was rejected."""
         self.stage, self.refusal, self._beats = Stage.REFUSED, refusal, 0
 
     def stored(self) -> None:
-        """Record that the document has been stored durably."""
+        """Record that the document of the prepared revision has been stored durably."""
         self.stage, self.refusal = Stage.HELD, None
 
     def status(self) -> Told:

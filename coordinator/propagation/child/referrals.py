@@ -23,8 +23,8 @@ _PORTS = range(1, 2**16)  # port 0 would name a Unix socket
 
 
 class Referrals:
-    """A server's configured parents, and the additional parent addresses (referrals) that each of them last
-    supplied.
+    """A server's list of parents. The list contains the configured parents, and the latest further addresses
+    (referrals) from each configured parent.
     """
 
     def __init__(self, given: tuple[events.Parent, ...]) -> None:

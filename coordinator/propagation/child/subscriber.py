@@ -60,8 +60,8 @@ class Down(msgspec.Struct, frozen=True):
 
 
 class RaiseBoot(msgspec.Struct, frozen=True):
-    """Tells the caller that the parent knows a higher boot counter for this server than the server's own. The
-    caller must store a boot counter above `known` and resend the ack.
+    """Tells the caller that this server's boot counter is too low, because the parent knows the higher value
+    `known`. The caller must store a boot counter above `known` and resend the ack.
     """
 
     known: int
@@ -143,8 +143,8 @@ class Subscriber:
         """Set the list of parents, most preferred first. The current connection stays open until a connection to a
         preferable parent is established.
 
-        Set `unplaced` if this server does not have a document that lists it. Such a server also asks other server
-        agents for the addresses of parents.
+        Set `unplaced` if this server has no document, or if its document does not list it. Such a server also asks
+        other server agents for the addresses of parents.
         """
         if parents == self._referrals.given and unplaced == self._unplaced:
             return ()
@@ -179,9 +179,11 @@ class Subscriber:
         return () if link is None else (events.Send((link,), frame),)
 
     def shown(self, raw: bytes) -> None:
-        """Handle a signed coordinator heartbeat that a child has reported. If the heartbeat shows a later commit
-        position of the store than this process knows for that term, queue the heartbeat for the parent. The
-        coordinator uses these positions to detect that its store has lost data.
+        """Handle a signed coordinator heartbeat that a child has reported.
+
+        Each heartbeat contains a Raft term and a commit position of the store. If the position is the latest that
+        this process has seen in that term, the heartbeat is queued for the parent. The coordinator uses these
+        positions to detect that its store has lost data.
         """
         if self.freshness.seen.shown(raw, self.intake.keyring):
             self._unreported_freshness.append(raw)
@@ -247,8 +249,9 @@ class Subscriber:
     def _beat(self, main: _Attempt, now: float) -> tuple[Output, ...]:
         """Send a heartbeat to the parent if one is due, and repeat unanswered requests.
 
-        While a frame from the parent is arriving slowly, an empty offer is sent instead of the heartbeat. A
-        heartbeat would report the objects in that frame as missing, and the parent would send them again.
+        A heartbeat tells the parent which objects the child has. If a frame from the parent is still arriving, the
+        parent would conclude that the frame was lost, and would send its objects again. In that case, the child
+        sends an `Offer` frame without objects instead, which only keeps the connection alive.
         """
         is_receiving = now - main.receiving_at <= limits.HEARTBEAT_S
         is_idle = not (is_receiving or self._unreported_freshness or self.intake.busy)

@@ -164,10 +164,10 @@ def _voters(
 def _is_over(
     contest: standby.Contest | None, coordinator: voting.Participant, fleet: Fleet, now: float
 ) -> bool:
-    """Return whether a failover set that the document no longer defines can be removed now.
+    """Return whether the coordinator can now remove a failover set that is no longer in the document.
 
-    The set can be removed if its lease holder is gone, or has received a lease that never expires. If the document
-    still lists the holder's role, the holder must also be active.
+    The set's lease holder must either be gone or have a lease that never expires. If the document still lists the
+    holder's role, the holder must also be active.
     """
     record, view = coordinator.record, coordinator.view(now)
     if record.holder is None:

@@ -45,8 +45,8 @@ def report(
     sent: tuple[activity.Decision, ...],
     answer: activity.Answer,
 ) -> records.Report:
-    """Convert the response of a server of release 0.2.0 into the failover report that a newer server would have
-    sent about `record`.
+    """Convert a response in the format of release 0.2.0 into a failover report about `record`. The result is the
+    report that a newer server would have sent.
     """
     roles = {decision.role for decision in sent}
     has_lease = any(decision.mode == activity.ACTIVE for decision in sent)
@@ -63,9 +63,10 @@ def report(
 def resumed(name: str, vote: records.Vote | None, holder: standby.Instance | None) -> records.Vote:
     """Return the Paxos state with which a coordinator resumes a failover set at startup.
 
-    `vote` is the stored Paxos state. `holder` is the lease holder, which is also stored separately in the format of
-    release 0.2.0. If `vote` names a different holder, a coordinator of release 0.2.0 has run a failover since
-    `vote` was stored. The set then starts from scratch, with whichever instance is found to be active.
+    The store has two entries for the set: the Paxos state (`vote`), and the lease holder in the format of release
+    0.2.0 (`holder`). A coordinator of release 0.2.0 updates only `holder`. If the two entries name different
+    holders, such a coordinator has run a failover and `vote` is out of date. The set then starts from scratch, with
+    whichever instance is found to be active.
     """
     preferred = () if holder is None else (holder,)
     if vote is None:

@@ -129,8 +129,8 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Vote(msgspec.Struct, frozen=True, array_like=True):
-    """The state that a participant in a failover vote stores durably: the last agreed record of the failover set,
-    and the Paxos state for the next record.
+    """The durable state of one participant in a failover vote: the last agreed record of the failover set, and the
+    Paxos state for the next record.
     """
 
     record: Record

@@ -1,10 +1,14 @@
 """Decides which instance of a failover set should be active next. This module computes the set's next record from
 the current record and the instances' reports, and it does no I/O.
 
-A record only names the lease holder, which is the instance that may be active. The module `voting` ensures that a
-new holder gets no lease while an earlier lease may still be valid, unless the record's `alone` flag is set. This
-module sets that flag only if the earlier holder was seen to have stopped, or if an administrator has declared the
-earlier holder's server dead.
+A record only names the lease holder, which is the instance that may be active. The module `voting` grants the
+lease, and normally makes a new holder wait until any earlier lease has expired. If the record's `alone` flag is
+set, the new holder does not wait. That applies in these cases:
+
+- The set has no earlier holder, or the earlier holder was seen to have stopped.
+- An administrator has declared the earlier holder's server dead.
+- An administrator has forced a switchover, and the earlier lease never expires.
+- The earlier holder has left the set, and the new holder is already active.
 """
 
 from collections.abc import Mapping
@@ -134,10 +138,10 @@ def forced(record: records.Record, to: standby.Instance) -> records.Record:
 
 
 def mode(record: records.Record, instance: standby.Instance, state: str) -> str:
-    """Return the mode that an instance must be in according to the failover record: `active`, `standby` or
-    `stopped`. Return an empty string if the instance should stay in its current mode, `state`.
+    """Return the mode that the failover record requires of an instance: `active`, `standby` or `stopped`. Return an
+    empty string if the instance should stay in its current mode, `state`.
 
-    An instance may follow the mode `active` only while it also has a lease.
+    The result `active` is not sufficient by itself: an instance may be active only while it also has a lease.
     """
     has_holder = record.member(record.holder) is not None
     if instance == record.holder:
@@ -218,8 +222,10 @@ def _with_new_holder(
 ) -> records.Record:
     """Return a copy of the failover record with a new lease holder.
 
-    If the new holder fails before it has started, the previous holder may take over again, unless it has crashed.
-    After a planned handover, no other standby may take over until the new holder has started.
+    The record also lists the instances that may take over if the new holder fails to start:
+
+    - The previous holder may take over again, unless it has crashed.
+    - The synced standbys may take over, unless the change is a planned handover.
     """
     previous = () if cause == CRASH or record.holder is None else (record.holder,)
     candidates = previous if cause == HANDOVER else (*record.synced, *previous)
@@ -313,8 +319,8 @@ def _note_start(record: records.Record, view: View, _intent: Intent) -> records.
 def _note_sync(record: records.Record, view: View, _intent: Intent) -> records.Record | None:
     """Update the list of synced standbys in the failover record.
 
-    A program may report that it is synced long after its replication connection has gone silent. A standby is
-    therefore added only if its server is also in contact with the server of the lease holder.
+    A program may still report itself as synced long after its replication connection has gone silent. A standby is
+    therefore added only if its server is also in contact with the lease holder's server.
     """
     holder = record.member(record.holder)
     if not record.started or record.successor is not None or holder is None:
@@ -364,8 +370,8 @@ def _configure(record: records.Record, view: View, intent: Intent) -> records.Re
 
 
 def _desired_successor(record: records.Record, intent: Intent) -> standby.Instance | None:
-    """Return the instance to which a switchover or a planned move should transfer the lease, or None if neither is
-    pending.
+    """Return the instance that should get the lease in a pending switchover or planned move. Return None if neither
+    is pending.
     """
     if intent.request is not None and intent.request.applies_to(record):
         return intent.request.to
@@ -427,8 +433,10 @@ def _finish_handover(record: records.Record, view: View, _intent: Intent) -> rec
 
 
 def _handover_state(record: records.Record, holder: standby.Instance, view: View) -> str:
-    """Return a status message for a switchover in progress. While a replication position is still being measured,
-    the message says that a check is in progress instead of reporting a problem.
+    """Return a status message for a switchover in progress.
+
+    A replication position that is still being measured does not count as a problem. The message then says that a
+    check is in progress.
     """
     if not _has_stopped(holder, view):
         return f"{holder} is stopping"
@@ -441,8 +449,8 @@ def _handover_state(record: records.Record, holder: standby.Instance, view: View
 
 
 def _unproven(record: records.Record, view: View) -> str:
-    """Return why the standby chosen for a switchover must not replace the stopped lease holder, or an empty string
-    if the standby may take over.
+    """Check that the standby chosen for a switchover may take over from the stopped lease holder. Return the reason
+    why it may not, or an empty string if it may.
     """
     holder, successor = record.holder, record.successor
     assert holder is not None

@@ -1,15 +1,16 @@
 """Implements one participant in the vote of a failover set. The participants agree on the set's next state (its
 record), and grant the lease that allows one instance to be active. This module does no I/O.
 
-Each record is decided by one instance of Paxos among the voters of the previous record. The participants exchange
-only reports of their complete state, so messages may be lost, repeated or reordered.
+The voters listed in one record decide the next record by Paxos. The participants exchange only reports of their
+complete state, so messages may be lost, repeated or reordered.
 
 The owner of a `Participant` must store the attribute `vote` durably before it sends a report or passes an `Order`
 to a local instance.
 
-Two instances are never active at the same time, for two reasons. First, the holder needs a lease from a majority of
-the voters. Second, a voter grants no lease to a new holder while the lease that it granted to an earlier holder may
-still be valid.
+Two rules ensure that two instances are never active at the same time:
+
+- The holder needs a lease from a majority of the voters.
+- A voter grants a lease to a new holder only after its lease to the earlier holder has certainly ended.
 """
 
 import math
@@ -50,7 +51,7 @@ class Order(msgspec.Struct, frozen=True):
 
 
 class Orders(msgspec.Struct, frozen=True):
-    """The instructions for the local program instances that follow from one failover record. An instance without an
+    """The instructions that one failover record implies for the local program instances. An instance without an
     instruction stays in its current mode.
     """
 
@@ -64,8 +65,8 @@ class _Heard(msgspec.Struct, frozen=True):
 
 
 def lease_end(granted: float, lease_s: float) -> float:
-    """Return the time by which a lease that was granted at the time `granted` has certainly expired. The result
-    includes a margin for clocks that run at slightly different rates.
+    """Return the time by which a lease has certainly expired. `granted` is the time at which the lease was granted.
+    The result includes a margin for clocks that run at slightly different rates.
     """
     return granted + lease_s * 1.01 + 1.0
 
@@ -138,8 +139,8 @@ class Participant:
         self._learn_if_accepted(now)
 
     def observe(self, orders: Orders, instances: tuple[activity.Told, ...]) -> None:
-        """Record the state of the local program instances. The caller must have read that state after it passed
-        `orders` to the instances.
+        """Record the state of the local program instances. The caller must first pass `orders` to the instances,
+        and only then read their state.
         """
         self._observed, self._instances = orders.version, instances
         self._passed_on_s = max((order.until_s for order in orders.items), default=0.0)

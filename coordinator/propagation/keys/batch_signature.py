@@ -72,7 +72,7 @@ def _leaf(payload: bytes) -> bytes:
 
 
 def _parent(one: bytes, other: bytes) -> bytes:
-    """Return the hash of the parent of two Merkle tree nodes. The nodes are hashed in sorted order, so that a proof
-    does not need to say which node is on the left.
+    """Combine the hashes of two sibling nodes of the Merkle tree into the hash of their parent. The siblings are
+    hashed in sorted order, so that a proof does not need to say which sibling is on the left.
     """
     return hashlib.sha256(b"\1" + one + other if one < other else b"\1" + other + one).digest()

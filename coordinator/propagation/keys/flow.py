@@ -22,8 +22,8 @@ def is_confirmed(turn: int, heartbeat_s: int) -> bool:
 
 
 class Window:
-    """Counts the key updates that a parent has sent to one child since the child's last ack, in order to decide
-    when to ask for the next ack.
+    """Decides when a parent asks a child to acknowledge its updates of the published keys. The decision depends on
+    the number and size of the updates since the child's last ack.
     """
 
     def __init__(self) -> None:

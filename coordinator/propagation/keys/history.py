@@ -12,7 +12,7 @@ REPLACED_BYTES_KEPT = limits.PUBLISHED_BYTES
 
 
 def replaced_size(old: snapshot.Snapshot, changes: list[snapshot.Change]) -> int:
-    """Return the total size in bytes of the entries in the snapshot `old` that the changes replace or delete."""
+    """Return how many bytes of the snapshot `old` the changes replace or delete."""
     return sum(hash_tree.size_of(entry) for key, _ in changes if (entry := old.get(key)) is not None)
 
 
@@ -29,8 +29,10 @@ class History:
         self._replaced_bytes = 0
 
     def add(self, new: snapshot.Snapshot | None, replaced_bytes: int | None = None) -> None:
-        """Add the next snapshot to the history, or clear the history if `new` is None. `replaced_bytes` is the size
-        of the entries that `new` replaces. It is computed here if the caller does not already know it.
+        """Add the next snapshot to the history, or clear the history if `new` is None.
+
+        `replaced_bytes` is the size of the entries that `new` replaces. If the caller omits the size, this method
+        computes it.
         """
         last = self._recent[-1][0] if self._recent else None
         if new is None or last is None or new.generation != last.generation:

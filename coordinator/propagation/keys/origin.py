@@ -66,8 +66,8 @@ class Origin:
         """Return whether a server has received a particular change to the published keys. `revision` is the store
         revision of the change, and `stored` is the revision that the server has on disk.
 
-        If `stored` is ahead of the site's current snapshot, the result is False, because the server's keys come
-        from writes that the store has since lost.
+        If `stored` is ahead of the site's current snapshot, the server's keys come from writes that the store has
+        since lost. The result is then False.
         """
         return (
             site in self.revisions and min(revision, self.revisions[site]) <= stored <= self.revisions[site]

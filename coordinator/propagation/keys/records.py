@@ -31,8 +31,8 @@ _RECORD = msgspec.msgpack.Decoder(Record)
 
 
 def encode(old: snapshot.Trees, new: snapshot.Snapshot, wall_offset: float) -> bytes:
-    """Return the file record that stores the changes from the keys `old` to the snapshot `new`. `wall_offset` is
-    the wall-clock time minus the monotonic time.
+    """Encode the difference between the previous keys (`old`) and the snapshot `new` as one file record.
+    `wall_offset` is the wall-clock time minus the monotonic time.
     """
     patches = []
     for prefix, tree in new.trees.items():

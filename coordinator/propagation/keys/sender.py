@@ -45,11 +45,11 @@ class Sender:
         return self.position < target.head.position
 
     def skip_to(self, target: snapshot.Snapshot) -> bool:
-        """Record that the child is being sent a cached update (see `Shared`) that brings it to the snapshot
-        `target`.
+        """Record that a cached update (see `Shared`) is bringing the child to the snapshot `target`, and return
+        True.
 
-        If the child has only just connected, its keys are not known exactly. In that case, record nothing and
-        return False.
+        A child that has only just connected cannot use a cached update, because its keys are not known exactly. In
+        that case, record nothing and return False.
         """
         # A child that has just connected may have a draft, so its position does not determine its keys.
         if not self._trees:
@@ -63,8 +63,10 @@ class Sender:
         part_bytes: int = limits.PUBLISHED_PART_BYTES,
         shared: Shared | None = None,
     ) -> Iterator[messages.Update]:
-        """Yield the updates that bring the child to the snapshot `target`. The last update carries the
-        coordinator's signature, and the caller must set the age of the keys (`age_s`) in that update.
+        """Yield the updates that bring the child to the snapshot `target`.
+
+        The last update carries the coordinator's signature. The caller must set that update's field `age_s` to the
+        age of the keys.
         """
         cached_updates = shared.towards(target) if shared is not None and self._trees else {}
         start = self.position

@@ -14,8 +14,8 @@ _SORT_RUN = 10_000
 
 
 class Snapshot(msgspec.Struct, frozen=True, eq=False):
-    """The published keys of a site at one store revision, together with the digests of those keys that the
-    coordinator signed.
+    """The published keys of a site at one store revision, together with their digests and the coordinator's
+    signature.
     """
 
     head: messages.Head

@@ -8,8 +8,8 @@ The parent builds its copy of the table from the last full roll-up and the roll-
 
 Invariants:
 
-- However many of those roll-ups the parent has received, its copy never contains an ack that the table did not
-  contain.
+- The parent's copy contains only acks that have been in the table. This holds even while some roll-ups are still on
+  their way.
 - When no change is waiting to be sent, the parent's copy equals the table.
 """
 
@@ -58,8 +58,8 @@ class Table:
         return None if entry is None else _whole(server, entry)
 
     def note(self, remark: str, now: float) -> None:
-        """Set a warning about the site relay itself, which is attached to the report of each connected server. An
-        empty string clears the warning.
+        """Set a warning about the site relay itself. The relay reports this warning for each of its connected
+        servers. An empty string clears the warning.
         """
         if remark != self._remark:
             self._remark = remark
@@ -170,8 +170,10 @@ class Table:
         self.deadline = None
 
     def is_due(self, now: float, *, answered: bool) -> bool:
-        """Return whether it is time to report to the coordinator. If `answered` is set, every connected server has
-        finished with the newest revision, and pending changes are reported without waiting.
+        """Return whether it is time to report to the coordinator.
+
+        Set `answered` if every connected server has finished with the newest revision. Pending changes are then due
+        immediately.
         """
         return self.deadline is not None and (answered or now >= self.deadline)
 
@@ -243,11 +245,11 @@ def _size(ack: messages.AckState) -> int:
 
 
 def _grouped(entries: Iterable[tuple[names.ServerId, _Entry]]) -> _Piece:
-    """Return the content of a report to the coordinator: rows for individual servers, and groups for servers that
-    report the same progress.
+    """Build the content of a site relay's report to the coordinator. Servers that report the same progress form a
+    group, and every other server gets its own row.
 
-    Ready servers come last, so that the coordinator learns about regressions before it can conclude that the
-    rollout is complete.
+    Ready servers come last. The coordinator therefore sees any regression before it can conclude that the rollout
+    is complete.
     """
     rows: list[messages.Row] = []
     groups: dict[messages.AckState, dict[names.ServerId, bytes]] = {}

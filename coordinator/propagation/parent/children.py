@@ -119,8 +119,8 @@ class ChildUp(msgspec.Struct, frozen=True):
 
 
 class ChildRemarked(msgspec.Struct, frozen=True):
-    """Tells the caller that the warning about a child's connection, such as an expired certificate or a duplicate
-    identity, has changed.
+    """Tells the caller that the warning about a child's connection has changed. Such a warning reports, for
+    example, an expired certificate or a duplicate identity.
     """
 
     link: names.LinkId
@@ -156,23 +156,23 @@ class ChildRollup(msgspec.Struct, frozen=True):
 
 
 class ChildSign(msgspec.Struct, frozen=True):
-    """Tells the caller that a child has reported a signed coordinator heartbeat that it received earlier. The
-    coordinator uses such reports to detect a store that has lost data.
+    """Tells the caller that a child has sent back an earlier signed heartbeat of the coordinator. The coordinator
+    uses these heartbeats to detect that its store has lost data.
     """
 
     raw: bytes
 
 
 class UpwardOffer(msgspec.Struct, frozen=True):
-    """Tells the caller that a child has newer signed objects than this parent, and offers them."""
+    """Tells the caller that a child has offered signed objects that are newer than this parent's."""
 
     link: names.LinkId
     offer: messages.Offer
 
 
 class UpwardChunk(msgspec.Struct, frozen=True):
-    """Tells the caller that a child which has a newer configuration than this parent has sent a chunk of its
-    document.
+    """Tells the caller that a child has sent a chunk of its document. A child does this if its configuration is
+    newer than this parent's.
     """
 
     link: names.LinkId

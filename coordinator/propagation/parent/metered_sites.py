@@ -50,11 +50,11 @@ class Schedule:
     def due(
         self, connected: Iterable[children.Child], numbers: objects.Numbers, now: float
     ) -> list[tuple[children.Child, int]]:
-        """Return the relays of metered sites that need a heartbeat now, each with the interval to announce (0 for
-        the default interval).
+        """Return the relays of metered sites that need a heartbeat now. Each relay is paired with the interval to
+        announce to it, or with 0 for the default interval.
 
-        `numbers` are the serial numbers of the newest signed objects. When they change, the default interval
-        applies for a while.
+        `numbers` are the serial numbers of the newest signed objects. After these numbers change, the default
+        interval applies for `ACTIVE_S`.
         """
         if numbers != self._numbers:
             self._numbers, self._active_until = numbers, now + ACTIVE_S

@@ -26,8 +26,10 @@ _NOTHING = names.Digest("")
 
 
 def sent_at_first(content: mirror.Content, hello: messages.Hello) -> objects.Numbers:
-    """Return the serial numbers of the objects that need not be sent to a newly connected child. These are the
-    numbers in the child's hello. If the child has rejected the current target, that target counts as sent too.
+    """Return the serial numbers that the parent treats as already sent to a newly connected child.
+
+    The numbers come from the child's hello. If the child has rejected the current target, that target also counts
+    as sent, so that it is not offered again.
     """
     numbers, ack, target = hello.numbers, hello.ack, content.target
     refused = (
@@ -96,8 +98,10 @@ def _has_admission(content: mirror.Content, child: children.Child) -> bool:
 
 
 def _lack(content: mirror.Content, child: children.Child) -> tuple[objects.Numbers, Lack | None]:
-    """Work out the next offer to a child. Return the serial numbers that the child will have after the offer, and
-    the objects to send, or None instead of the objects if the child is up to date.
+    """Compute the next offer to a child, and return a pair:
+
+    - The serial numbers that the child will have after the offer.
+    - The objects to send, or None if the child is up to date.
     """
     wanted, sent = due(content, child), child.sent
     raws = lacking(content, child, wanted)
@@ -132,12 +136,12 @@ def due(content: mirror.Content, child: children.Child) -> objects.Numbers:
 def announced(
     content: mirror.Content, below: Iterable[children.Child]
 ) -> Mapping[objects.Numbers, Sequence[names.LinkId]]:
-    """Group the children that can be sent the same heartbeat. Return the connections of each group, keyed by the
-    serial numbers that the heartbeat announces.
+    """Group the children so that each group can share one heartbeat frame. Return a mapping from the serial numbers
+    in a heartbeat to the connections that get this heartbeat.
 
-    Each server has its own membership record, with its own serial number. That number is left out for assigned
-    servers that were up to date at their last heartbeat, so that all of them share one frame. If such a server
-    loses its membership record, the server's own next heartbeat reveals the loss.
+    Each server's membership record has a different serial number, which would make every heartbeat different. The
+    heartbeat therefore omits that number for assigned servers that were up to date at their last heartbeat. If such
+    a server loses its membership record, the server's own next heartbeat reveals the loss.
     """
     groups: dict[objects.Numbers, list[names.LinkId]] = {}
     up_to_date: list[names.LinkId] = []

@@ -1,9 +1,11 @@
-"""Tracks the unassigned (`parked`) servers that site relays report. For each server, this module records the relay
-through which it can be reached, and its last ack. The module does no I/O.
+"""Tracks the unassigned (`parked`) servers that site relays report. For each server, this module records its last
+ack and the relay that can reach it. The module does no I/O.
 
-An unassigned server belongs to no site, so the coordinator trusts a relay's report about it less than a report
-about the relay's own servers. Such a report never affects a rollout, is kept only in memory, and is never compared
-with what the coordinator received from the server itself.
+An unassigned server belongs to no site, so a relay's report about it is only partly trusted:
+
+- The report never affects a rollout.
+- The report is kept only in memory.
+- The report is never compared with what the coordinator received from the server itself.
 
 Invariant: a server is shown as connected only while its relay is connected and reports the server.
 """
@@ -41,8 +43,8 @@ class Sightings:
             row.pop(link, None)
 
     def way(self, server: names.ServerId) -> names.LinkId | None:
-        """Return the coordinator's connection to the site relay through which an unassigned server can be reached,
-        or None if the server is disconnected.
+        """Return the connection to the site relay that can reach this unassigned server. Return None if the server
+        is disconnected.
         """
         return next(reversed(self._rows.get(server, {})), None)
 
@@ -58,7 +60,7 @@ class Sightings:
         return "" if link is None else self._rows[server][link].remark
 
     def keep(self, parked: Iterable[names.ServerId]) -> None:
-        """Forget every server that is not in `parked`, the servers that are currently unassigned."""
+        """Forget the servers that are no longer unassigned. `parked` lists the servers that are still unassigned."""
         wanted = set(parked)
         for server in [*self._rows, *self._acks]:
             if server not in wanted:

@@ -134,8 +134,8 @@ class Publisher:
         return (*outputs, *self._offer(tuple(self.children.values()), same_admissions=same_rights))
 
     def _resend_target(self, child: Child) -> bool:
-        """If a worker process runs a different revision than its server, mark the signed target as not sent, so
-        that the worker is offered it again. Return whether the target was marked.
+        """Make sure that a worker process is offered the signed target again if it runs a different revision than
+        its server. Return whether a new offer is needed.
         """
         if child.admit.scope is not Scope.NODE or self.content.target is None:
             return False
@@ -155,9 +155,9 @@ class Publisher:
     def _known_boot(self, peer: names.ServerId, hello: messages.Hello) -> int:
         """Return the boot counter to send to a child in the `Welcome` frame.
 
-        A child whose disk was lost or restored may reuse old ack sequence numbers, so that its acks would be
-        ignored. Such a child is sent a boot counter that is higher than its own, which makes the child raise its
-        counter.
+        A child whose disk was lost or restored may reuse old ack sequence numbers. The parent would ignore those
+        acks as outdated. The parent therefore sends such a child a higher boot counter, which makes the child raise
+        its own counter.
         """
         known = self._epochs.get(peer)
         if known is None:
@@ -170,7 +170,7 @@ class Publisher:
         self.fresh = raw
 
     def refer(self, addresses: tuple[objects.ParentAddress, ...]) -> tuple[Output, ...]:
-        """Set the addresses of other parents (referrals) that are sent to each child when it connects.
+        """Set the addresses of other parents (referrals). Each child receives these addresses when it connects.
 
         If the addresses have changed, unassigned children are disconnected with a `Bye` frame that carries the new
         addresses. The disconnect is needed because an offer cannot carry referrals.
@@ -406,16 +406,18 @@ class Publisher:
         return counted
 
     def take_group(self, shared: messages.AckState, parts: Parts) -> tuple[child_acks.Counted, Parts]:
-        """Record, in one pass, the compact acks of healthy servers that report the same progress.
+        """Record the compact acks of healthy servers that report the same progress, using a fast path.
 
         `shared` is the content that the acks have in common, and `parts` holds the bytes that differ for each
-        server. Return the recorded acks, and the parts that this fast path cannot handle. The caller must rebuild
-        the acks of those parts and pass them to `take_acks`.
+        server. Return the recorded acks and the leftover parts, which the fast path cannot handle. The caller must
+        rebuild a complete ack from each leftover part, and pass those acks to `take_acks`.
         """
         return child_acks.take_group(self.children, self.content.digest, shared, parts)
 
     def take_beats(self, beats: Beats) -> list[Output]:
-        """Handle a batch of plain heartbeats from children, which do not carry a signed coordinator heartbeat."""
+        """Handle a batch of plain heartbeats from children. A plain heartbeat is a `Heartbeat` frame without a
+        signed coordinator heartbeat in it.
+        """
         outputs: list[Output] = []
         digest = self.content.digest
         for link, beat, now in beats:

@@ -138,8 +138,8 @@ class _Incoming(msgspec.Struct):
 
 
 class _PendingRequests:
-    """Tracks either the sent or the received requests that are pending on each connection, so that their number can
-    be limited. Large requests have a separate limit.
+    """Limits the number of pending requests on each connection. One instance covers one direction, either sent or
+    received requests. Large requests have a separate limit.
     """
 
     def __init__(self) -> None:

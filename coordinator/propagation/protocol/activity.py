@@ -40,7 +40,9 @@ class Decision(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Active(msgspec.Struct, frozen=True, array_like=True):
-    """Tells a server which instance of a failover set is active, because programs on that server refer to the set."""
+    """Tells a server which instance of a failover set is active. A server needs this information if its programs
+    refer to the set.
+    """
 
     set: str
     server: names.ServerName

@@ -37,8 +37,8 @@ POSITIONS = 1 << 32
 
 
 class Began(msgspec.Struct, frozen=True, array_like=True):
-    """Records when a server accepted an unconfirmed revision, which starts the confirmation timeout. The server
-    stores this record durably.
+    """The time at which a server accepted an unconfirmed revision. The confirmation timeout runs from this time.
+    The server stores the record durably.
     """
 
     version: names.Version
@@ -87,8 +87,10 @@ def is_early(target: objects.Target, server: names.ServerId, site: names.SiteNam
 
 
 def others(target: objects.Target) -> tuple[objects.Pointer, ...]:
-    """Return the revisions other than the active revision that a server may have to run. There are at most two: the
-    prepared revision, and the revision to revert to if the active revision is not confirmed.
+    """Return the non-active revisions that a server may have to run. There are at most two:
+
+    - The prepared revision.
+    - The previous revision, to which the server reverts if the active revision is not confirmed.
     """
     previous = None if target.unconfirmed is None else target.unconfirmed.previous
     return tuple(pointer for pointer in (target.prepared, previous) if pointer is not None)
@@ -115,11 +117,11 @@ def position(generation: int, revision: int, server: names.ServerId) -> int:
 
 
 def share(generation: int, revision: int, servers: Collection[names.ServerId], count: int) -> int:
-    """Return the threshold (`Early.below`) with which a staged rollout selects exactly `count` of `servers` to run
-    the prepared revision.
+    """Return the threshold (`Early.below`) that selects exactly `count` of `servers` for a staged rollout. The
+    selected servers run the prepared revision.
 
-    If another server has the same hash position as the last selected server, it is selected too. With 10,000
-    servers, such a collision happens about once in 400,000 calls.
+    If two servers have the same hash position at the threshold, both are selected. With 10,000 servers, such a
+    collision happens about once in 400,000 calls.
     """
     if count <= 0:
         return 0

@@ -146,7 +146,7 @@ class RoleAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The content of a server's acknowledgement, which is its complete state with respect to one revision. An ack
+    """The content of a server's acknowledgement (ack): the server's complete state for one revision. An ack
     describes a state, not an event, so it replaces every ack with a lower `epoch`.
     """
 

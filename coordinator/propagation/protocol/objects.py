@@ -135,10 +135,10 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
         return names.Version(self.generation, self.active.revision)
 
     def follows(self, other: "Target") -> bool:
-        """Return whether this target is newer than `other` in the usual way, with the same generation, a higher
+        """Return whether this target is an ordinary successor of `other`: it has the same generation, a higher
         serial number and a higher revision.
 
-        A result of False does not mean that this target is older. To find that out, the caller must compare
+        A result of False does not mean that this target is older. To find out which target is older, compare
         `serial` and `version` separately.
         """
         return (
@@ -193,8 +193,10 @@ class ParentAddress(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Admission(msgspec.Struct, frozen=True, array_like=True):
-    """A server's membership record. One counter (`seq`) numbers the records of all servers, so a child's highest
-    serial number tells its parent which records the child already has.
+    """A server's membership record.
+
+    The records of all servers are numbered by one counter (`seq`). A child therefore reports only its highest
+    number, and the parent can tell which records the child lacks.
     """
 
     generation: int

@@ -7,9 +7,7 @@ PLACES = 100
 
 
 class Asked(msgspec.Struct, frozen=True):
-    """A request to check whether the addresses and ports on which roles are going to listen are available on a
-    server.
-    """
+    """Asks a server whether certain addresses and ports are available, because roles are going to listen on them."""
 
     places: tuple[tuple[str, int], ...]
 

@@ -107,8 +107,8 @@ def stated(state: messages.AckState, protocol: int) -> messages.AckState:
 
 
 def restates(protocol: int) -> bool:
-    """Return whether acks must be translated (with `stated`) for a peer that uses this protocol version, because
-    they can contain values that the version lacks.
+    """Return whether this protocol version lacks some of the values that an ack can contain. If so, the caller must
+    translate each ack with `stated`.
     """
     return protocol < messages.PROTOCOL and _NEWER[protocol].words
 
@@ -175,7 +175,9 @@ def _ack(state: messages.AckState, protocol: int) -> messages.AckState:
 
 def _translate_enum(word: _Word, otherwise: _Word, protocol: int) -> _Word:
     """Translate the enum value `word` for a peer with an older protocol. If that protocol lacks the value, return
-    `otherwise`, which must be the value that the enum substitutes for unknown values.
+    `otherwise`.
+
+    `otherwise` must be the enum's own fallback for unknown values.
     """
     return word if since(type(word).__name__, word.name.lower()) <= protocol else otherwise
 

@@ -49,8 +49,8 @@ SMALL_BYTES = 1024
 def _starts(payload: bytes) -> tuple[bytes, ...]:
     """Build a lookup table for recognising one type of small frame without decoding it.
 
-    `payload` is the bytes with which every payload of that type starts. Entry `n` of the table is the start of such
-    a frame of `n` bytes: the length prefix, followed by `payload`.
+    Every payload of that type must start with the bytes `payload`. The table is indexed by frame size. Each entry
+    contains the first bytes of a frame of that size: the length prefix, followed by `payload`.
     """
     return tuple(
         max(0, size - HEADER_BYTES).to_bytes(HEADER_BYTES, "big") + payload for size in range(SMALL_BYTES)

@@ -99,8 +99,10 @@ class Pieces:
 
 
 def parts(raws: tuple[bytes, ...]) -> list[tuple[bytes, ...]]:
-    """Split signed objects into ordered groups that each fit into one frame. The groups are filled starting from
-    the last object, so that the target and its revision record, which come last, stay in the same frame.
+    """Split signed objects into ordered groups that each fit into one frame.
+
+    The last two objects are the target and its revision record, which must stay in the same frame. The groups are
+    therefore filled from the end of the list.
     """
     parts: list[list[bytes]] = [[]]
     size = 0

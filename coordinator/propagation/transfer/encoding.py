@@ -253,8 +253,11 @@ class Assembly:
 
     @property
     def came(self) -> tuple[names.Digest, str, bytes]:
-        """Describe how the document arrived, as (digest, digest of the delta's base document, zstd frame). The base
-        digest is empty if the document was not a delta, and the frame is empty if the document was not compressed.
+        """Return the form in which the document arrived, as a tuple of three values:
+
+        - The digest of the document.
+        - The digest of the delta's base document, or an empty string if the document was not a delta.
+        - The zstd frame, or empty bytes if the document was not compressed.
         """
         return (self.digest, self.base, self.encoding if self.base else self.frame)
 
@@ -276,10 +279,10 @@ class Assembly:
             )
         if self._pieces and chunk.base != self.base:
             raise errors.ProtocolError(
-                "the chunks of one document are deltas against different base documents"
+                "the received chunks of a delta do not all refer to the same base document"
             )
         if chunk.base and base is None:
-            raise errors.ProtocolError("received a delta against a document that this server does not have")
+            raise errors.ProtocolError("cannot apply a received delta: this server lacks its base document")
         self.base = chunk.base
         self._pieces.append(chunk.data)
         self.offset += len(chunk.data)

@@ -32,8 +32,9 @@ def walk(
     body: bytes, base: bytes | None = None, trail: Trail = (), *, step: int = STEP_BYTES
 ) -> tuple[names.Digest, Trail]:
     """Return the sha256 digest of the document `body`, and the intermediate hash states for reuse by a later call.
-    If `base` is a similar document and `trail` has its hash states, the prefix that both documents share is not
-    hashed again.
+
+    To save time, pass a similar document as `base` and its hash states as `trail`. The common prefix of the two
+    documents is then not hashed again.
     """
     same = _same_steps(body, base, trail, step) if base is not None else 0
     states = list(trail[:same])
