@@ -109,9 +109,9 @@ def read(layout: settings.Layout) -> Papers:
 
 
 def pass_on(link: mic_client.Upstream, held: Papers) -> None:
-    """Pass the server's current trust bundle and membership record (`held`) to `link`, a role's client for the
-    coordinator. If the server's previous certificate had expired or came from an older CA, also make the client
-    reconnect.
+    """Update the credentials of `link`, the client through which a role talks to the coordinator. `held` contains
+    the server's current trust bundle and membership record. If the server's previous certificate had expired or
+    came from an older CA, the client also reconnects.
 
     Some roles receive no trust bundle over their own connection. Without this call, such a role could not verify
     the coordinator after a key rotation.
@@ -153,8 +153,8 @@ async def newest(
 
 
 async def pin(here: server_state.Home, store: port.Store) -> None:
-    """Periodically reload the public key that each store member must present when it connects, until cancelled.
-    Each key comes from the membership record of the server on which the member runs.
+    """Periodically reload the pinned public keys of the store members, until cancelled. A member must present its
+    pinned key when it connects. The key comes from the membership record of the member's server.
     """
     while True:
         with contextlib.suppress(errors.TiercastError):  # no quorum, or no admission yet: tried again

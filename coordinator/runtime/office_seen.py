@@ -1,7 +1,7 @@
-"""Records when this machine last knew the cluster to have an active coordinator (a leader).
+"""Records the last time at which this machine saw an active coordinator (a leader) in the cluster.
 
-A new leader uses the recorded time to calculate how long a server has been offline. The active coordinator and the
-standbys all store the time as the modification time of an empty file, so that the value survives a restart.
+A new leader uses the recorded time to calculate how long a server has been offline. Every coordinator, active or
+standby, saves the value as the modification time of an empty file. The value therefore survives a restart.
 
 Invariant: the recorded time is never later than the last moment at which there was a leader.
 """

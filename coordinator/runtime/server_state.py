@@ -160,8 +160,8 @@ def shelf_of(digest: names.Digest, body: bytes | None) -> encoding.BodyCache:
 
 def farewell(below: publisher.Publisher, reason: str) -> tuple[publisher.Output, ...]:
     """Return the actions that disconnect all clients of the configuration publisher `below`. Each client first
-    receives a `Bye` message with the `reason`. The result omits the publisher's actions that concern
-    acknowledgements.
+    receives a `Bye` message with the `reason`. The publisher may also produce actions for acknowledgements, but
+    those are left out.
     """
     return tuple(
         action

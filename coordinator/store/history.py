@@ -61,8 +61,8 @@ class _Block:
 
 
 class History:
-    """The recent changes to the store that one member has applied since its process started or last loaded a
-    snapshot.
+    """One member's record of the recent changes to the store. The record starts empty when the process starts, and
+    whenever the member loads a snapshot.
     """
 
     def __init__(self, state: mvcc.State) -> None:

@@ -3,8 +3,8 @@ renewed for its full time to live, as measured on the leader's monotonic clock.
 
 This module does no I/O, and it spends no time on leases that are not due.
 
-Invariant: a lease always lasts for at least its time to live after the last renewal that this leader applied, and
-after this member became the leader. A new leader therefore restarts every lease's timer.
+Invariant: a lease never expires early. Its timer restarts whenever the leader applies a renewal. A new leader also
+restarts the timer of every lease.
 """
 
 import heapq
@@ -53,8 +53,8 @@ class LeaseClock:
                 pass
 
     def due(self, now: float) -> tuple[commands.LeaseExpire, ...]:
-        """Return the commands that expire the leases whose time is up. If a lease still exists `RETRY_S` later
-        because the proposal was lost, its command is returned again.
+        """Return an expiry command for each lease whose time is up. A proposed command can be lost, so it is
+        returned again if the lease still exists `RETRY_S` later.
         """
         result: list[commands.LeaseExpire] = []
         while self._order and self._order[0][0] <= now:

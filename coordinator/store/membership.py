@@ -32,9 +32,10 @@ class Seat(msgspec.Struct, frozen=True):
 
 
 def seat(member: str) -> Seat | None:
-    """Split a store member's id into its token, server and address. Return None if the id is only a token. The
-    single member of a newly created, restored or recovered store has such an id, until the store is handed over or
-    moved.
+    """Split a store member's id into its token, server and address. Return None if the id is only a token.
+
+    A newly created, restored or recovered store has a single member, whose id is only a token. Members get full ids
+    when the store is handed over or moved.
     """
     parts = member.split("/")
     return Seat(parts[0], names.ServerId(parts[1]), parts[2]) if len(parts) == 3 else None
@@ -60,7 +61,7 @@ def wanted(text: str) -> dict[names.ServerName, str]:
         name, equals, address = word.strip().partition("=")
         if not name or not equals or names.ServerName(name) in result:
             raise errors.UsageError(
-                f"the list of members has a malformed or repeated entry {word.strip()[:100]!r}; each "
+                f"the entry {word.strip()[:100]!r} in the list of members is malformed or repeated; each "
                 "member must be listed once, as NAME=ADDRESS"
             )
         try:

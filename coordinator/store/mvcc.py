@@ -221,7 +221,9 @@ def _recorded_result(state: State, request: commands.RequestId | None) -> Result
 
 
 def _place(outcomes: tuple[Outcome, ...], number: int) -> int:
-    """Return the index at which the request `number` is, or would be inserted, in a session's sorted outcomes."""
+    """Return the index of request `number` in a session's sorted outcomes. If the request has no outcome yet,
+    return the index at which to insert one.
+    """
     return bisect.bisect_left(outcomes, number, key=_NUMBER)
 
 

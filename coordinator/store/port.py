@@ -163,9 +163,10 @@ class Lineage(Protocol):
         ...
 
     async def lost(self, seen: Iterable[Point] = ()) -> tuple[str, ...]:
-        """Check whether the store has lost acknowledged writes, and return a message for each proven loss. The
-        store's history is compared with the other members' logs and with `seen`, the history positions that servers
-        have recorded earlier.
+        """Check whether the store has lost acknowledged writes, and return a message for each proven loss.
+
+        The check compares the store's history with the logs of the other members. It also looks for each position
+        in `seen`. Servers recorded these positions earlier, so an intact store has all of them.
 
         Raises `NoQuorumError` if a suspected loss cannot be confirmed or ruled out.
         """

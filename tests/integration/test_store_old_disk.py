@@ -61,7 +61,7 @@ async def test_a_member_that_comes_back_says_what_the_others_have_lost_and_keeps
     async def noticed() -> bool:
         return all(
             [
-                " ".join(await group.stores[one].lost()).startswith("store member m1 has acknowledged")
+                " ".join(await group.stores[one].lost()).startswith("store member m1 still has some")
                 for one in ("m2", "m3")
             ]
         )
@@ -73,7 +73,7 @@ async def test_a_member_that_comes_back_says_what_the_others_have_lost_and_keeps
         try:
             await group.stores["m1"].get(b"/acknowledged")
         except errors.NeedsRecoveryError as problem:
-            return "this store member has acknowledged changes" in problem.message
+            return "this member still has the changes" in problem.message
         except errors.NoQuorumError:  # it may stand for election first, in vain
             return False
         raise AssertionError("a read without a majority")

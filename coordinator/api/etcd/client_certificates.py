@@ -121,7 +121,7 @@ def identified(
 
 @functools.lru_cache(maxsize=4)
 def _issuers(roots: tuple[bytes, ...]) -> frozenset[str]:
-    """Return the IDs of the trusted CAs, given their certificates (`roots`). No valid CA can be missing, because
-    the coordinator issues every certificate itself.
+    """Return the IDs of the trusted CAs, given their certificates (`roots`). The coordinator issues every
+    certificate itself, so it knows all valid CAs.
     """
     return frozenset(certificates.authority_id(root) for root in roots)

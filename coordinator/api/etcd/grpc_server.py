@@ -74,9 +74,10 @@ class Server:
         """Serve a client until its connection closes. Raises `OSError` if the TLS handshake fails.
 
         Thousands of clients may reconnect at the same time after a change of leader. TLS handshakes are therefore
-        computed in short time slices, so that the store on this coordinator can still send its heartbeats. A
-        handshake that has waited for a long time is never rejected. gRPC clients are willing to wait 20 s, whereas
-        a rejection would make their requests fail.
+        computed in short time slices, so that the store on this coordinator can still send its heartbeats.
+
+        A handshake is never rejected for having waited too long. Waiting is better for gRPC clients: they accept a
+        delay of 20 s, but a rejection makes their requests fail.
         """
         connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         connection = Connection(self, guest)

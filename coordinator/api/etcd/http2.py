@@ -164,8 +164,8 @@ class Connection:
         self._streams.pop(stream.number, None)
 
     def expect(self, stream: Stream, size_bytes: int) -> None:
-        """Enlarge a stream's flow-control window if necessary, so that the client can fill `stream.received` up to
-        `size_bytes` bytes.
+        """Enlarge a stream's flow-control window if necessary, so that the receive buffer `stream.received` can
+        grow to `size_bytes` bytes.
         """
         buffered = len(stream.received)
         if buffered + stream.receive_window < max(size_bytes, WINDOW_BYTES // 2):

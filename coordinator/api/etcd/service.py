@@ -33,7 +33,7 @@ _LOG = logs.Log("etcd_api")
 
 
 class Call(msgspec.Struct, frozen=True):
-    """A request to the etcd API that has been authorized, together with its caller."""
+    """An authorized request to the etcd API, together with its caller."""
 
     ctx: request_context.RequestContext
     caller: request_context.Caller
@@ -50,8 +50,8 @@ Stream = Callable[
 
 
 class Row(msgspec.Struct, frozen=True):
-    """One entry in the table of etcd API methods. `verb` is the Tiercast operation whose permission the caller
-    needs. If `verb` is None, a valid client certificate is enough.
+    """One entry in the table of etcd API methods. To call the method, a client needs permission for the Tiercast
+    operation `verb`. If `verb` is None, a valid client certificate is enough.
     """
 
     service: str

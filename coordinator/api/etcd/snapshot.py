@@ -74,8 +74,9 @@ class Snapshot:
 
     @property
     def conditions(self) -> tuple[commands.Compare, ...]:
-        """Return the conditions that make a write fail if any key that was read with `look` has changed since the
-        snapshot. Raises `EtcdError` if too many keys were read.
+        """Return the conditions that protect a transaction's writes against concurrent changes. There is one
+        condition for each key that `look` has read. The condition fails if the key has changed since the snapshot.
+        Raises `EtcdError` if too many keys were read.
         """
         if len(self.seen) > COMPARED_KEYS:
             raise refusals.refused(

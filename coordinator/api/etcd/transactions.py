@@ -129,7 +129,7 @@ async def _execute_on_snapshot(access: kv_operations.Access, request: Any) -> An
             if result.succeeded:
                 return _answer(branch, result)
     raise errors.ConflictError(
-        "the transaction could not be committed, because other clients keep changing the keys that it compares",
+        "cannot commit the transaction, because other clients keep changing the keys in its conditions",
         hint="nothing was written; try again",
     )
 
@@ -162,10 +162,10 @@ def _operations(branch: Taken) -> tuple[commands.Operation, ...]:
 
 
 async def _all_leases_exist(access: kv_operations.Access, request: Any) -> bool:
-    """Return whether every lease that a transaction refers to exists, in both branches.
+    """Return whether all leases in a transaction's success and failure branches exist.
 
-    If a lease is missing, the branch must be chosen before the commit, because a missing lease is an error only in
-    the branch that runs.
+    A missing lease is an error only in the branch that runs. If a lease is missing, the caller must therefore find
+    out which branch runs before it commits the transaction.
     """
     operations = (*request.success, *request.failure)
     lease_ids = {

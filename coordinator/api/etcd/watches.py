@@ -146,8 +146,8 @@ class _Watches:
         await self._write(answer)
 
     async def _progress(self) -> None:
-        """Answer a pending progress request with the revision that all watches of the stream have reached. If a
-        watch is still behind the last event sent, leave the request pending.
+        """Answer a pending progress request with the revision that all watches of the stream have reached. The
+        request stays pending if that revision is older than an event that the stream has already sent.
         """
         async with self._turn:
             current_revision = await self._current_revision()
@@ -282,10 +282,10 @@ class _Watches:
         return True
 
     async def _unchanged_until(self, followed: _Watch, oldest: int) -> int:
-        """Find out how far a watch can skip ahead without missing an event.
+        """Return the revision to which a watch can skip ahead without missing an event.
 
-        Return the latest revision up to which the watch's keys are known to be unchanged, counting from the last
-        revision that was sent to the client. Return 0 if the keys may have changed.
+        The watched keys are known to be unchanged between the last revision sent to the client and the returned
+        revision. Return 0 if the keys may have changed.
         """
         reached = self._access.space.quiet.reach(followed.range, followed.sent + 1)
         if reached >= oldest - 1 or followed.wanted.end:

@@ -50,9 +50,9 @@ def encoded(kind: str, number: str, data: bytes) -> bytes:
 class Ring:
     """A buffer of the most recent events, already encoded for sending to clients.
 
-    Events are numbered within one leadership term of the coordinator, so the buffer holds the events of only one
-    term. For clients from another term, the buffer can also hold a `reset` event, which describes the state just
-    before the oldest buffered event.
+    Event numbers are valid only within one leadership term of the coordinator, so the buffer holds the events of a
+    single term. A client may have received its last event in another term. For such clients, the buffer can also
+    hold a `reset` event, which describes the state just before the oldest buffered event.
     """
 
     def __init__(self) -> None:

@@ -55,7 +55,7 @@ def token(request: web.Request) -> str:
         csrf_header = request.headers.get(FORGERY, "")
         if not hmac.compare_digest(csrf_header.encode(), _csrf_token(cookie_token).encode()):
             raise errors.NotAllowedError(
-                f"a change from the web UI must include a valid {FORGERY} header",
+                f"the request from the web UI has no valid {FORGERY} header, which is required for changes",
                 hint="reload the page and log in again",
             )
     return cookie_token

@@ -111,8 +111,8 @@ class DcRole:
 
 
 def _is_unchanged(data: bytes, saved_roster: bytes) -> bool:
-    """Return whether the fetched roster (the list of domains and accounts) need not be saved. That is the case if
-    the roster differs from the saved one only in its timestamp, and by less than `AGED_S`. Raises
+    """Return whether saving the fetched roster (the list of domains and accounts) can be skipped. It can be skipped
+    if only the timestamp has changed, and the saved roster is less than `AGED_S` older than the fetched one. Raises
     `msgspec.MsgspecError` if the data cannot be decoded.
     """
     new = msgspec.json.decode(data, type=people.Roster)

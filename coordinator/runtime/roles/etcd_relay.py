@@ -1,11 +1,14 @@
 """Forwards connections from the `etcd_port` of a standby coordinator to the leader, byte for byte.
 
-Clients of etcd spread their requests over all members, and treat a member that does not respond as broken. TLS and
-tokens are handled between the client and the leader, so this proxy decrypts nothing.
+A standby needs this proxy because etcd clients spread their requests over all members. They treat a member as
+broken if it does not respond. TLS and tokens are handled between the client and the leader, so the proxy decrypts
+nothing.
 
-A connection never waits indefinitely. A new connection is closed if no leader responds within the time that a
-takeover needs. An established connection is closed if the leader changes, because the client's watches would stay
-silent if the former leader is frozen.
+A client never waits indefinitely:
+
+- A new connection is closed if no leader responds within the time that a takeover needs.
+- An established connection is closed when the leader changes. The former leader may be frozen, and the client's
+  watches would then stay silent.
 """
 
 import contextlib
@@ -118,8 +121,8 @@ class Relay:
             self._over.set()
 
     async def close(self) -> None:
-        """Stop the proxy and wait until its port is free. Clients that have not received a response yet are
-        forwarded to the next listener on the same port.
+        """Stop the proxy and wait until its port is free. If a client is still waiting for its first response, its
+        connection is forwarded to whichever listener opens the port next.
         """
         self._scope.cancel()
         with anyio.move_on_after(CLOSED_S):  # it may never have begun

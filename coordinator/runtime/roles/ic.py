@@ -260,11 +260,13 @@ class IcRole:
         return role.AppliedHot()
 
     async def configured(self, view: role.View) -> None:
-        """Handle a new configuration document on the relay's server, by updating the addresses on which the relay
-        listens and at which it contacts the coordinator.
+        """Update the relay's addresses after its server has accepted a new configuration document. The document
+        determines where the relay listens and where it contacts the coordinator.
 
-        The coordinator's addresses are updated only if the new document is at least as new as the relay's cached
-        document, or if the server has reverted an unconfirmed revision.
+        The coordinator's addresses are updated in only two cases:
+
+        - The new document is at least as new as the relay's cached document.
+        - The server has reverted an unconfirmed revision.
         """
         if self._relay is not None and self._prefers_server_document(view):
             self._follow(view.body)
@@ -272,9 +274,11 @@ class IcRole:
             await self._former.follow(runtime_former.of(self._context, view.body))
 
     def _prefers_server_document(self, view: role.View) -> bool:
-        """Return whether the relay should look up the coordinator's address in the configuration document that its
-        server has accepted (`view`), rather than in the relay's cached document. The server's document is preferred
-        if it is at least as new, or if the server has reverted an unconfirmed revision.
+        """Return whether the relay should take the coordinator's address from its server's configuration document
+        (`view`). The alternative is the document in the relay's own cache.
+
+        The server's document is preferred if it is at least as new, or if the server has reverted an unconfirmed
+        revision.
         """
         assert self._relay is not None
         content = self._relay.content

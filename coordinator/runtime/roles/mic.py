@@ -280,8 +280,8 @@ class MicRole:
         self._reopened = anyio.Event()
 
     async def _open_beside_a_copy(self) -> None:
-        """Open the store, retrying until the process that copied the store to this server has released the
-        store's directory and port.
+        """Open the store, and retry while its directory or port is in use. After a store move, the process that
+        copied the store to this server may still hold both.
         """
         until = self._context.clock.monotonic() + COPY_ENDS_S
         while True:
@@ -353,8 +353,9 @@ class MicRole:
     def _failure_report(self, problem: errors.TiercastError) -> role.Report:
         """Return the role's health report after a failed attempt to become the leader.
 
-        If another coordinator is the leader, the role is a healthy standby. After any other error, the role is
-        degraded, or is still progressing if the store has not had a quorum since it was opened.
+        - If another coordinator is the leader, the role is a healthy standby.
+        - If the store has not had a quorum since it was opened, the role is progressing.
+        - In all other cases, the role is degraded.
         """
         if isinstance(problem, leadership.HeldError):
             return role.Report(role.Health.HEALTHY, "standby", problem.message)
@@ -457,7 +458,7 @@ class MicRole:
         return await shared_level.raise_now(self._active(), store.raise_level)
 
     async def _prepare(self, wanted: dict[names.ServerName, str]) -> tuple[str, ...]:
-        """Prepare a move of the store to the `wanted` members for a control-socket request, and return what the
+        """Handle a control-socket request to prepare a store move. `wanted` lists the new members. Return what the
         move is still waiting for. Raises `NoCoordinatorError` if this coordinator is a standby.
         """
         return await prepare.prepare(self._active(), wanted)

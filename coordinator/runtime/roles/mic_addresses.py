@@ -1,9 +1,9 @@
-"""Tracks the coordinator addresses that a standby gives to connecting servers, so that they can find the active
-coordinator.
+"""Tracks the addresses of all coordinators. A standby gives these addresses to connecting servers, so that the
+servers can find the active coordinator.
 
-The addresses normally come from the local server's document. However, the local server may have missed the revision
-that added the active coordinator, and may know no parent except this standby. The addresses are then read from the
-store.
+The addresses normally come from the local server's configuration document. That document can be outdated: the
+server may have missed the revision that added the active coordinator, and this standby may be its only known
+parent. In that case, the addresses are read from the store.
 """
 
 import msgspec

@@ -95,8 +95,10 @@ class StoreMove:
         return self._store is not None and next_group.is_late(self._layout, self._store.member)
 
     def follow(self) -> None:
-        """Replace the files of the old store member with those of the member that joins the already running new
-        Raft group. The old member must be closed. The call blocks, and raises `OSError` on failure.
+        """Replace this server's old store member on disk after the new Raft group has started without this server.
+        The replacement is the member that was prepared for joining late.
+
+        The old member must be closed. The call blocks, and raises `OSError` on failure.
         """
         next_group.place_late(self._layout)
 
@@ -180,8 +182,8 @@ class StoreMove:
             yield
 
     def place(self) -> None:
-        """Replace the files of the old store member with those of this server's member of the new Raft group. The
-        old member must be closed. The call blocks, and raises `OSError` on failure.
+        """Replace this server's old store member on disk with its member of the new Raft group. The old member must
+        be closed. The call blocks, and raises `OSError` on failure.
         """
         assert self._ended is not None
         next_group.place(self._layout, self._me, self._ended.source().state)
@@ -208,8 +210,8 @@ class StoreMove:
         return progress is not None and progress.whole
 
     def over(self) -> None:
-        """Record that the Raft group to which the store has moved has an active coordinator, which distributes the
-        configuration from now on.
+        """Record that the new Raft group of a store move has an active coordinator. That coordinator distributes
+        the configuration from now on.
         """
         self._over, self.waits = True, False
 

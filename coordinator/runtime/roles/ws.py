@@ -218,8 +218,10 @@ class WsRole:
 
 
 def _on_master_site(context: role.Context) -> bool:
-    """Return whether this server is on the master site. If the server has no configuration document yet, it must be
-    the first server, which `tiercast server init` has just created, so the result is True.
+    """Return whether this server is on the master site.
+
+    The result is True if the server has no configuration document yet. Only the first server can be in that state,
+    just after `tiercast server init`.
     """
     document = ws_certificate.accepted(context)
     if document is None:

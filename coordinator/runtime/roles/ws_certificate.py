@@ -148,7 +148,7 @@ class Certificate:
                 )
         except (msgspec.DecodeError, ValueError) as error:
             raise errors.ProtocolError(
-                f"the HTTPS certificate that the coordinator issued cannot be read: {redaction.reason(error)}"
+                f"cannot read the HTTPS certificate from the coordinator: {redaction.reason(error)}"
             ) from error
         return self._save(Pair(certificate_pem, key))
 

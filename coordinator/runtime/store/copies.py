@@ -158,9 +158,8 @@ class Copies:
             self._knocked = None
 
     def beside(self, door: serve.Strangers) -> serve.Strangers:
-        """Return a connection handler that serves two protocols on one port. The handler passes requests for a copy
-        of the store to this service, and all other connections to `door`, the endpoint through which new servers
-        join.
+        """Return a connection handler that lets this service share a port with `door`, the join endpoint for new
+        servers. Requests for a copy of the store go to this service. All other connections go to `door`.
         """
         return _Router(self, door)
 

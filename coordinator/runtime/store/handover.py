@@ -173,8 +173,8 @@ async def _seal_and_snapshot(
         if items != {(servers[name], address) for name, address in wanted.items()}:
             raise errors.RefusedError(
                 f"a handover of the store to other members has already started ({', '.join(members)})",
-                hint="finish the started handover by passing the same members to --set; you can change them again "
-                "afterwards",
+                hint="finish that handover first, by passing its members to --set; you can change the members "
+                "again afterwards",
             )
         await store.snapshot(part)
     return members
@@ -307,9 +307,11 @@ def join(ground: StoreEnv, content: HandOver) -> Iterator[str]:
 
 
 def _make_way(ground: StoreEnv, cluster: names.ClusterId, member: str) -> bool:
-    """Clear the store's directory for the new store member `member`, by moving aside the files of a Raft group that
-    was sealed (permanently closed). Return True if the new member must still be created, and False if it already
-    exists. Raises `InUseError` if the directory holds another group that is not sealed.
+    """Clear the store's directory for the new store member `member`. If the directory holds a sealed (permanently
+    closed) Raft group, that group's files are moved aside.
+
+    Return True if the new member must still be created, and False if it already exists. Raises `InUseError` if the
+    directory holds another group that is not sealed.
     """
     member_setup.finish(ground.layout.store)
     if not ground.layout.store.exists():

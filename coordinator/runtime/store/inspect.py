@@ -146,8 +146,9 @@ class StoreAt(msgspec.Struct, frozen=True):
         return loaded, items, inspected
 
     def _older_than_issued(self, version: names.Version) -> Iterator[str]:
-        """Yield a warning if the coordinator has already issued a newer configuration version than the restored
-        `version`. After such a restore, the coordinator stays read-only until the store is recovered.
+        """Yield a warning if the restored configuration `version` is outdated, which means that the coordinator has
+        already issued a newer one. After such a restore, the coordinator stays read-only until the store is
+        recovered.
         """
         for state in sorted(self.layout.state.glob(f"*/{high_water_mark.NAME}")):
             mark = high_water_mark.HighWater(disk.DirectoryDisk(state.parent)).mark

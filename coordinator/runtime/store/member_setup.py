@@ -57,11 +57,11 @@ async def open_store(
 
 
 def finish(directory: pathlib.Path) -> bool:
-    """Complete a handover of the store to new members that crashed just before its last step, which renames the new
-    store to `directory`. Return whether there was such a handover.
+    """Complete a store handover that crashed just before its last step. That step renames the new store to
+    `directory`. Return whether a handover was completed.
 
     After such a crash, `directory` is missing, because the old store has already been moved aside. Without this
-    repair, the server on which `init` ran would create a new, empty store there.
+    repair, the first server (where `init` ran) would create a new, empty store there.
     """
     next_directory = next_to(directory)
     if directory.exists() or not next_directory.exists():

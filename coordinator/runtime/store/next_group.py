@@ -200,9 +200,10 @@ def _running_member(layout: settings.Layout) -> str:
 
 
 def is_late(layout: settings.Layout, member: str) -> bool:
-    """Return whether a new store member has been prepared on disk to replace the running `member`, which missed the
-    move to a new Raft group. If the prepared files are incomplete or belong to `member` itself, delete them and
-    return False.
+    """Return whether a replacement for the running store member `member` is ready on disk. A member needs a
+    replacement if it has missed the move to a new Raft group.
+
+    If the replacement's files are incomplete or belong to `member` itself, delete them and return False.
     """
     if not late(layout).exists():
         return False
@@ -215,8 +216,8 @@ def is_late(layout: settings.Layout, member: str) -> bool:
 
 
 def place_late(layout: settings.Layout) -> None:
-    """Replace the local store with the member that was prepared to join an already running Raft group. Raises
-    `OSError` on failure.
+    """Replace the local store with the new member in the staging directory (see `late`). This step lets the server
+    join a Raft group that is already running. Raises `OSError` on failure.
     """
     with files.held(late(layout)) as store_files:
         identity = journal.identity(store_files)
@@ -250,15 +251,15 @@ def _check_ended(layout: settings.Layout, cluster: names.ClusterId) -> None:
 
 
 def _aside(layout: settings.Layout, member: str) -> pathlib.Path:
-    """Return the directory to which the previous Raft group's files are moved when the store member `member`
-    replaces them.
+    """Return the directory that holds the previous Raft group's files after a store move. `member` is this server's
+    member of the new group.
     """
     return layout.root / f"{BEFORE}{member.partition('/')[0]}"
 
 
 def before(layout: settings.Layout, cluster: names.ClusterId, member: str) -> Ended | None:
-    """Return the final state of the previous Raft group, which the store member `member` has replaced. Return None
-    if this server does not have the previous group's files. Raises `DamagedError` if those files are corrupt.
+    """Return the final state of the previous Raft group, or None if this server does not have that group's files.
+    `member` is this server's member of the new group. Raises `DamagedError` if the files are corrupt.
     """
     directory = _aside(layout, member)
     if not directory.exists():
@@ -270,7 +271,9 @@ def before(layout: settings.Layout, cluster: names.ClusterId, member: str) -> En
 
 
 def forget(layout: settings.Layout, member: str) -> None:
-    """Remove the files of the previous Raft group, which the store member `member` has replaced."""
+    """Remove the files of the previous Raft group after a store move. `member` is this server's member of the new
+    group.
+    """
     shutil.rmtree(_aside(layout, member), ignore_errors=True)
 
 

@@ -159,9 +159,9 @@ def _best(sources: Sequence[Source]) -> Source | None:
 
 
 def _with_newest_admission(home: server_state.Home, sources: list[Source]) -> server_state.Home:
-    """Return a copy of this server's local state (`home`) with the newest trust bundle and the newest version of
-    its own membership record that the recovery has found. The other servers check that record when this server
-    connects to them.
+    """Return a copy of this server's local state (`home`), updated from the recovery's `sources`. The copy has the
+    newest trust bundle and this server's newest membership record. The other servers check that record when this
+    server connects to them.
     """
     me = home.identity.server_id
     result = _newest([admission for source in sources for admission in source.content.admissions.values()])

@@ -48,7 +48,9 @@ async def raise_now(ctx: context.RequestContext, raise_level: Callable[[], Await
 
 
 class Wait:
-    """Tracks how long it has been possible, without interruption, to raise the store to the newest feature level."""
+    """Times the waiting period before an automatic upgrade of the store's feature level. The period starts again
+    whenever something blocks the upgrade.
+    """
 
     def __init__(self) -> None:
         self._since: float | None = None

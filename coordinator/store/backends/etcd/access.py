@@ -94,7 +94,7 @@ def check(access: Access) -> Access:
         )
     if access.cert_pem and not access.ca_pem:
         raise errors.UsageError(
-            "a client certificate for etcd can only be used with TLS, but no CA was given to enable TLS",
+            "a client certificate for etcd requires TLS, but TLS is off because no CA was given",
             hint="specify etcd's CA with --store-ca",
         )
     return access
@@ -110,7 +110,7 @@ def check_version(version: str, endpoint: str) -> None:
     if not is_supported:
         raise errors.RefusedError(
             f"etcd at {endpoint} runs an unsupported version: {version or 'unknown'} (supported: "
-            "3.4.22 or later in 3.4, and 3.5.6 or later)",
+            "3.4.22 and later 3.4 releases, or 3.5.6 and later)",
             hint="upgrade etcd first; versions 3.5.0 to 3.5.5 can corrupt data after a crash",
         )
 

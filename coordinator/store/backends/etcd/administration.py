@@ -240,8 +240,8 @@ async def trim_sessions(through: gateway.Gateway, ours: transactions.Ours, most:
 
 
 async def tidy(through: gateway.Gateway, ours: transactions.Ours) -> None:
-    """Delete the leftover chunks of large values whose keys were deleted or overwritten. Errors are ignored,
-    because the next cleanup deletes any chunks that remain.
+    """Delete the chunks of large values that are no longer used. Chunks are left over when their key is deleted or
+    overwritten. Errors are ignored, because the next cleanup deletes any remaining chunks.
     """
     start = ours.keys.holding
     request = {"key": start, "range_end": commands.prefix_end(start)}

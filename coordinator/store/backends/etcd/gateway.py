@@ -77,8 +77,9 @@ class Gateway:
         Raises `NoQuorumError` if the request was not executed, and `UnknownOutcomeError` if it may have been
         executed. If etcd rejects the request, the corresponding error is raised.
 
-        `done` is the error type with which etcd rejects a repetition of this request. If a retry fails with that
-        error after an attempt that received no response, the call raises `DoneBeforeError`.
+        etcd rejects some requests if they have already been executed. For such a request, pass the type of that
+        rejection as `done`. If one attempt gets no response and a retry then fails with `done`, the call raises
+        `DoneBeforeError`.
         """
         body = messages.encode(message)
         call = _Call(self, sending, len(body) / BYTES_A_SECOND)
@@ -152,13 +153,15 @@ class Gateway:
             member.known = True
 
     def _check_age(self, before: messages.Header, header: messages.Header, member: members.Member) -> None:
-        """Detect an etcd cluster that has lost data. Raises `NeedsRecoveryError` if the response `header` has an
-        older revision or term than `before`, the newest header that was seen before the request was sent.
+        """Raise `NeedsRecoveryError` if a response shows that the etcd cluster has lost data.
+
+        `header` belongs to the response. `before` is the newest header that the gateway had seen when it sent the
+        request. Data was lost if the revision or the term in `header` is older than in `before`.
         """
         if header.revision < before.revision or header.raft_term < before.raft_term:
             current, previous = (f"{item.revision} in term {item.raft_term}" for item in (header, before))
             self.over = errors.NeedsRecoveryError(
-                f"etcd at {member.endpoint} has older data than before: revision {current} (previously {previous})",
+                f"etcd at {member.endpoint} has gone back to older data: revision {current} (previously {previous})",
                 hint="etcd was restored from a backup or lost its disk; run `tiercast store recover` to "
                 "rebuild the store",
             )
@@ -247,8 +250,8 @@ class _Call:
 
     @property
     def _is_unexecuted_write(self) -> bool:
-        """Return whether this call is a write and etcd has certainly executed none of its earlier attempts. The
-        outcome of such a write is still known, but would become unknown if an attempt were cancelled in flight.
+        """Return whether this call is a write that etcd has certainly not executed so far. Cancelling an attempt in
+        flight would lose this certainty, and the write's outcome would be unknown.
         """
         return self._sending is not Sending.READ and not self.doubt
 
@@ -276,9 +279,7 @@ class _Call:
                 raise self._final_error(error)
 
     def refused(self, refused: members.RefusedError) -> None:
-        """Handle an error response from etcd. Return if another attempt can succeed, and otherwise raise the
-        error.
-        """
+        """Handle an error response from etcd. The error is raised unless another attempt can succeed."""
         self.last = refused.error
         match refused.fate:
             case refusals.Fate.REFUSED:

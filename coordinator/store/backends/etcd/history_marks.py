@@ -50,10 +50,11 @@ class Mark(msgspec.Struct, frozen=True):
         return Mark(self.number + 1, writers)
 
     def lacks(self, seen: port.Point) -> bool:
-        """Return whether etcd's current data lacks the write at the position `seen`. A missing write means that
-        etcd was restored from an older copy.
+        """Return whether the write at the position `seen` is missing from etcd. A missing write means that etcd was
+        restored from an older copy.
 
-        If the counter no longer records which process wrote that position, only the counter values are compared.
+        A position consists of a value of the write counter and the process that wrote the value. Both are normally
+        compared. If the writer of that value is no longer on record, only the value is compared.
         """
         writer = log.term_in(self.writers, seen.index)
         return seen.index > self.number or writer not in {None, seen.term}
@@ -76,10 +77,11 @@ class Marks:
         """Whether anything has been written since the counter was last incremented."""
 
     async def lost(self, ours: transactions.Ours, seen: Iterable[port.Point]) -> bool:
-        """Return whether etcd has lost a write that servers have seen or that this process has made.
+        """Return whether etcd has lost a write. The check covers this process's own writes and the positions in
+        `seen`, which servers have recorded.
 
-        If no write is missing, the method also increments the write counter, provided that the store has been
-        written to since the last increment. Errors from etcd are propagated.
+        If nothing is lost, the method also brings the write counter up to date: it increments the counter if the
+        store has been written to since the last increment. Errors from etcd are propagated.
         """
         if ours.root != self._root:
             self._root, self.point, self.due = ours.root, None, True

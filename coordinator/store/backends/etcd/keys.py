@@ -103,8 +103,8 @@ class Root:
         return self.all + b"large/" + group.hex().encode() + b"/"
 
     def holders(self, group: bytes) -> bytes:
-        """Return the name of the etcd key that lists which store keys have their large values in one set of chunks.
-        `group` is the id of that set.
+        """Return the name of the bookkeeping key in etcd for one set of chunks. The bookkeeping key lists the store
+        keys whose large values are in those chunks. `group` is the id of the set.
         """
         return self.holding + group.hex().encode()
 

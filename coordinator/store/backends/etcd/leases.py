@@ -1,9 +1,12 @@
 """Implements conditional lease commands on etcd. etcd's own lease commands have no conditions, so a transaction
 checks the conditions first.
 
-A renewal that is delayed after the check can still extend a lease, but that breaks no guarantee. A lease is revoked
-in two steps: a conditional transaction deletes the lease's keys, and then etcd revokes the lease itself. Any key
-that was attached to the lease between the two steps is removed as if the lease had expired.
+A renewal may be delayed between the check and its execution. Such a renewal still extends the lease, but that
+breaks no guarantee.
+
+A lease is revoked in two steps. First, a conditional transaction deletes the lease's keys. Then etcd revokes the
+lease itself. If a key is attached to the lease between the two steps, the key is removed as if the lease had
+expired.
 
 Invariant: once the conditions fail, no later step of the command has any effect.
 """

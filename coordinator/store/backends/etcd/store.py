@@ -213,9 +213,9 @@ class EtcdStore:
     # --- large values ---------------------------------------------------------------------------------------------------
 
     async def _stage(self, opened: administration.Opened, parted: large_values.Parted) -> int:
-        """Write the chunks of a transaction's large values to etcd, and return the id of the lease to which the
-        chunks are attached. The chunks stay invisible to readers until the transaction commits. Raises the same
-        errors as a read.
+        """Write a transaction's large values to etcd in chunks, ahead of the transaction itself. The chunks are
+        attached to a new lease, and stay invisible to readers until the transaction commits. Return the lease's id.
+        Raises the same errors as a read.
         """
         try:
             lease = await self.grant(STAGE_S)
@@ -317,8 +317,10 @@ class EtcdStore:
         self._compacted = max(self._compacted, revision)
 
     async def _once(self, path: str, request: messages.Message, done: type[errors.TiercastError]) -> None:
-        """Send a request that must take effect only once, and retry until its outcome is known. If a retry fails
-        with the error type `done`, an earlier attempt has succeeded and the call returns normally.
+        """Send a request that must take effect only once, and retry until its outcome is known.
+
+        etcd rejects a repetition of the request with the error type `done`. On a retry, that error shows that an
+        earlier attempt succeeded, so the call returns normally.
         """
         try:
             await self.gateway.call(path, request, messages.Answer, gateway.Sending.REPEATABLE, done)

@@ -214,8 +214,8 @@ def _compare(root: keys.Root, compare: commands.Compare) -> messages.Message:
 
 
 def _delete_settled(root: keys.Root, request: commands.RequestId) -> messages.Message:
-    """Return the etcd operation that cleans up the results that are kept for retries. The operation deletes the
-    results of those requests in the session whose responses the client has already received.
+    """Return the etcd operation that deletes a session's obsolete request results. A result is kept in case the
+    client retries the request. It becomes obsolete once the client has received the response.
     """
     session = root.session(request.session)
     lower = compared(session, commands.Target.VALUE, commands.Relation.LESS, settled(request.settled))
@@ -252,11 +252,11 @@ def outcome(
 
 
 def known(answer: messages.Txn, ours: Ours) -> port.TxnResult:
-    """Return the recorded result of a transaction that etcd did not execute again, because an earlier attempt had
-    already been executed.
+    """Handle a transaction that etcd has skipped. There are three possible causes:
 
-    The transaction may also have been skipped for two other reasons. Raises `RefusedError` if the store has been
-    replaced, and `UnknownOutcomeError` if the store no longer remembers the request.
+    - An earlier attempt was already executed. The recorded result of that attempt is returned.
+    - The store has been replaced. `RefusedError` is raised.
+    - The store no longer remembers the request. `UnknownOutcomeError` is raised.
     """
     result = [done.response_range.kvs for done in answer.responses if done.response_range is not None]
     check_guard(result[0], ours)

@@ -24,15 +24,15 @@ TOLD: Final = "this member's disk lost acknowledged entries: it has no vote unti
 
 
 def marked(directory: files.Files) -> bool:
-    """Return whether the member's directory has the marker file that says that the member has lost entries and has
-    not caught up yet.
+    """Return whether the member's directory has a catch-up marker file. The file means that the member has lost log
+    entries and has not caught up yet.
     """
     return MARK in directory.names()
 
 
 def owed(directory: files.Files) -> log.Position | None:
-    """Return the position that the member's log is known to have reached before the member lost entries. The
-    position is read from the catch-up marker file. Return None if the position is unknown.
+    """Return how far the member's log had reached before the member lost entries. The catch-up marker file stores
+    this position. Return None if the position is unknown.
     """
     try:
         return _POSITION.decode(directory.read(MARK)) if marked(directory) else None
@@ -41,8 +41,8 @@ def owed(directory: files.Files) -> log.Position | None:
 
 
 def mark(directory: files.Files, end: log.Position | None = None) -> None:
-    """Durably write the marker file that says that the member is catching up. `end` is the position that the
-    member's log had reached before it lost entries, if known. Raises `OSError` on failure.
+    """Record that the member is catching up, by durably writing its catch-up marker file. If known, `end` is the
+    member's last log position before the loss of entries. Raises `OSError` on failure.
     """
     marker = directory.open(MARK, 0)
     marker.cut(0)

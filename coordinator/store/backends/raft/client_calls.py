@@ -163,16 +163,16 @@ class _Session:
 
 
 def _reconcile_retry(command: commands.Command, result: mvcc.Result) -> mvcc.Result:
-    """Correct the result of a command that was retried after an attempt with an unknown outcome.
+    """Correct the result of a retried command whose earlier attempt had an unknown outcome.
 
-    Some rejections prove that the earlier attempt succeeded, for example when a lease that was to be revoked no
-    longer exists. Such a rejection is converted to success. Raises `UnknownOutcomeError` if the outcome of the
+    Some rejections prove that the earlier attempt succeeded, and are converted to success. For example, a retried
+    revocation is rejected because the lease no longer exists. Raises `UnknownOutcomeError` if the outcome of the
     earlier attempt remains unclear.
     """
     if result == mvcc.OVERRULED:
         raise errors.UnknownOutcomeError(
-            "it is unknown whether the lease was changed: a retry was rejected because a precondition is "
-            "no longer true, but an earlier attempt may have succeeded"
+            "the outcome of the lease request is unknown: an earlier attempt may have succeeded, and the "
+            "retry failed a precondition"
         )
     success_codes = {
         commands.LeaseRevoke: "lease_gone",

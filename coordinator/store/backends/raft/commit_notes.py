@@ -1,8 +1,10 @@
 """Decides when a Raft member records its commit index in its journal. This module does no I/O.
 
-The record is called a *commit note*. It is written together with the next log entries or, if none follow,
-separately after a short delay. A restarted member thus knows which entries were committed, and does not discard
-them in favour of members whose disks have lost them.
+The record is called a *commit note*. It tells a restarted member which of its entries were committed. The member
+then keeps those entries, even if the other members have lost them.
+
+A commit note is written together with the next log entries. If no entries follow, the note is written separately
+after a short delay.
 
 Invariants:
 

@@ -52,7 +52,7 @@ class Part(msgspec.Struct, frozen=True, array_like=True, tag=2):
 
 
 class Entries(msgspec.Struct, frozen=True, array_like=True, tag=3):
-    """A frame with the log entries that follow the entries that the receiver has already copied."""
+    """A frame that carries the next log entries to a server that is copying the store."""
 
     entries: tuple[log.Entry, ...]
     last: int
@@ -86,7 +86,7 @@ class Giver:
 
     @property
     def end(self) -> log.Position:
-        """Return the position of the last log entry that was sent to the server that is copying the store."""
+        """Return the position of the last log entry that was sent to the receiving server."""
         return self._have.end
 
     def next(self, source: Source) -> Frame | None:
@@ -165,11 +165,11 @@ class Taker:
 
 
 def first(cluster: names.ClusterId, sealed: mvcc.State) -> snapshot.Loaded:
-    """Return the snapshot from which every member of the next Raft group starts. `sealed` is the old group's final
-    state.
+    """Return the initial snapshot for every member of the next Raft group. `sealed` is the old group's final state.
 
-    The snapshot's log position is derived from the store's revision. The end of the old log cannot be used, because
-    no-op entries may follow the `Seal` entry that closed the old group, and not every member has those entries.
+    All members need the same log position for the snapshot, so the position is derived from the store's revision.
+    The end of the old log can differ between members, because some of them may have no-op entries after the closing
+    `Seal` entry.
     """
     assert sealed.sealed, "only a sealed group has a successor"
     end = log.Position(max(sealed.revision, 1), _FIRST_TERM)

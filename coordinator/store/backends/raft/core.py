@@ -304,19 +304,24 @@ class Core:
 
     @property
     def outvoted(self) -> bool:
-        """Return whether this member is isolated because other members have lost entries that this member has
-        committed. Such a member ignores the conflicting members. It is not isolated if the current leader still has
-        the entries.
+        """Return whether this member is isolated because other members have lost committed entries.
+
+        This member still has those entries, so it ignores the members that lost them. If the current leader also
+        has the entries, this member does not count as isolated.
         """
         return bool(self.apart) and (self.leader is None or self.leader in self.apart)
 
     def lacks(self, committed: log.Position) -> bool:
-        """Return whether this member lacks the log entry at the position `committed`, which is known from elsewhere
-        to have been committed. If the entry is so old that the log no longer remembers its term, the result is
+        """Return whether a committed entry is missing from this member's log. `committed` is the entry's position,
+        as reported by another source. For a very old entry, the log no longer remembers the term, and the result is
         False.
 
-        True may only mean that this member is behind. To prove that the Raft group has lost the entry, the caller
-        must first learn of the entry, then complete a new read barrier, and only then call this method.
+        A result of True does not prove data loss, because this member may just be behind. To prove that the Raft
+        group has lost the entry, the caller must follow this order:
+
+        - First, learn the entry's position.
+        - Next, complete a new read barrier.
+        - Finally, call this method.
         """
         local_term = self.log.past_term(committed.index)
         return committed.index > self.commit or (local_term is not None and local_term != committed.term)
@@ -344,8 +349,10 @@ class Core:
         return []
 
     def _take(self, entries: Sequence[log.Entry]) -> list[messages.Output]:
-        """Append the leader's entries that this member does not have yet. An old message may be delivered again, so
-        the log is truncated only if a received entry has a different term than the local entry at the same index.
+        """Append the leader's entries to the local log, and skip the entries that are already there.
+
+        An old message may be delivered twice, and must not remove newer entries. The log is therefore truncated
+        only at a conflict: an index at which the received entry and the local entry have different terms.
         """
         first_new = next(
             (position for position, e in enumerate(entries) if self.log.term_at(e.index) != e.term),
@@ -373,8 +380,8 @@ class Core:
         return [*outputs, messages.KeepPiece(sender, piece)]
 
     def gives_up(self, sender: str, end: log.Position, terms: Sequence[log.Position]) -> bool:
-        """Return whether installing a leader's snapshot would discard an entry that this member knows to be
-        committed. If so, the snapshot is not installed and that leader is ignored.
+        """Return whether a leader's snapshot conflicts with this member's committed entries. Installing such a
+        snapshot would discard a committed entry, so this member rejects the snapshot and ignores that leader.
         """
         index = min(self._floor, end.index)
         term = log.term_in(terms, index)

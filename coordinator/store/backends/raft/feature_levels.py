@@ -53,8 +53,8 @@ class Levels:
         return min((commands.LEVEL, *self._linked.values()))
 
     def rises_at(self, present: int) -> float | None:
-        """Return the time at which the Raft group will automatically be raised to a feature level that older
-        versions do not support. `present` is the group's current level. Return None if no such upgrade is pending.
+        """Return the time of the Raft group's next automatic upgrade, or None if no upgrade is pending. An upgrade
+        counts only if older versions do not support the new feature level. `present` is the group's current level.
         """
         common = self.common
         return self._since[common] + RISE_AFTER_S if common > max(present, commands.RELEASED) else None

@@ -164,9 +164,9 @@ class Forwarding:
         """Handle a change of the Raft leader: fail the pending requests, and forget which member has sent the
         recent commands.
 
-        A leader hands leadership to any member that has sent all recent commands. If that history survived a leader
-        change, a member that keeps losing leadership would regain it with its next command. Each of those changes
-        would restart all lease timers.
+        A leader hands leadership to a member that has sent all recent commands. That count must start again after a
+        leader change. Otherwise a member could lose leadership and regain it with its next command, over and over.
+        Each of those changes would restart all lease timers.
         """
         self._origin = _Origin()
         self.doubt()
@@ -241,8 +241,8 @@ class Forwarding:
 
 
 class _Origin:
-    """Tracks which member sends commands to the leader, so that leadership can move to a member that sends all of
-    them.
+    """Tracks where the Raft leader's commands come from. If a single member sends all commands, leadership can move
+    to that member.
     """
 
     def __init__(self) -> None:
@@ -251,8 +251,9 @@ class _Origin:
         self._since = 0.0
 
     def came(self, member: str) -> bool:
-        """Count a command that the leader received from `member`. An empty name stands for the leader itself.
-        Return whether `member` has been the only source of commands for long enough to be made the leader.
+        """Count a command that the leader received from `member`, and return whether leadership should move to
+        `member`. Leadership should move once a single member has sent all commands for long enough. An empty name
+        stands for the leader itself.
         """
         now = asyncio.get_running_loop().time()
         if member != self._member:
@@ -264,8 +265,8 @@ class _Origin:
 def _resolve(
     waiting: dict[int, tuple[str, "asyncio.Future[T]"]], sender: str, ticket: int, answer: T
 ) -> None:
-    """Pass a response (`answer`) to the caller that is waiting for the request with the number `ticket`. The
-    response is ignored unless `sender` is the member to which the request was sent.
+    """Deliver the response `answer` to the caller that sent request number `ticket`. The response is ignored if the
+    request was not addressed to `sender`.
     """
     recipient, future = waiting.get(ticket, ("", None))
     if future is not None and recipient == sender and not future.done():

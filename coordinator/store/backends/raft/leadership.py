@@ -138,11 +138,11 @@ class Leading:
         )
 
     def roomier(self, since: float) -> str | None:
-        """Choose a follower to take over from a leader whose disk is full, or return None if a handover would not
+        """Choose a follower to take over because the leader's disk is full. Return None if a handover would not
         help.
 
-        A handover helps only if a majority of the group consists of followers that have free space and have
-        responded since the time `since`. The chosen follower is one of them, and has a complete log.
+        A follower is usable if it has free space and has responded since the time `since`. A handover helps only if
+        the usable followers form a majority of the group. The result is a usable follower with a complete log.
         """
         with_space = {m: p for m, p in self.others.items() if p.heard >= since and not p.full}
         if len(with_space) < self._majority:
@@ -160,9 +160,10 @@ class Leading:
         return with_space < self._majority
 
     def wanted(self, since: float, index: int) -> int:
-        """Return how far the leader may compact its log, given that it wants to compact up to `index`. A follower
-        that is receiving an older snapshot will need the entries after that snapshot, so those entries are kept.
-        Followers that have not responded since the time `since` are ignored.
+        """Return the index up to which the leader may compact its log. The result is at most `index`.
+
+        The result is lower while a follower is receiving an older snapshot, because the follower will need the
+        entries after that snapshot. A follower counts only if it has responded since the time `since`.
         """
         ends = (
             p.piece_end.index for p in self.others.values() if p.piece_end is not None and p.heard >= since
@@ -200,8 +201,11 @@ class Leading:
         return outputs
 
     def announce(self, commit: int) -> list[messages.Output]:
-        """Return the messages that send the current commit index to the followers that do not know it yet. Clients
-        of those followers may be waiting for a commit, and would otherwise have to wait for the next heartbeat.
+        """Return messages that announce the new commit index to the followers. Followers that already know the
+        index are skipped.
+
+        A follower's clients may be waiting for the commit. Without these messages, they would have to wait for the
+        next heartbeat.
         """
         return [
             self._beat(member, progress, commit)
@@ -242,11 +246,11 @@ class Leading:
         return [self._outdated(member, progress), *self.lost(member, commit)]
 
     def parted(self, member: str, place: int) -> None:
-        """Record that a follower's log conflicts with an entry that the leader has committed at the index `place`,
-        and restart replication from that index.
+        """Record that a follower's log conflicts with a committed entry, and restart replication to the follower.
+        `place` is the index of the conflict.
 
-        A leader normally finds a conflict from the follower's responses, but the responses of such a follower are
-        ignored.
+        The leader normally discovers a conflict from the follower's responses. That does not work here, because the
+        leader ignores all responses from such a follower.
         """
         progress = self.others[member]
         progress.match, progress.parted, progress.mode, progress.beats = 0, place, Mode.PROBE, 0
@@ -331,9 +335,10 @@ class Leading:
     def _confirm_loss(
         self, member: str, progress: Progress, heartbeat_round: int, commit: int
     ) -> list[messages.Output]:
-        """Handle a response that suggests that a follower has lost entries that it had acknowledged. The response
-        may be stale, so the leader first sends a new heartbeat. The loss counts as confirmed only if the response
-        to that heartbeat, or to a later one, shows the loss too.
+        """Check whether a follower has really lost acknowledged entries, as its response suggests.
+
+        The response may be stale, so the leader first sends a new heartbeat. The loss is confirmed only if the
+        follower reports it again, in response to that heartbeat or a later one.
         """
         if not progress.denied:
             self._round += 1

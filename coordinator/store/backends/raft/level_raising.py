@@ -1,9 +1,12 @@
-"""Raises the feature level of a running Raft group. Older versions of Tiercast may be unable to read the store
-afterwards, so this module also saves a snapshot of the earlier state, which allows a downgrade. The
-`feature_levels` module decides when the level may be raised.
+"""Raises the feature level of a running Raft group. The `feature_levels` module decides when the level may be
+raised.
 
-Invariant: if some released version does not support the new level, the member that proposes the level has made its
-snapshot durable first. Every other member saves its snapshot when it applies the command that raises the level.
+Older versions of Tiercast may be unable to read the store afterwards. To allow a downgrade, each member therefore
+saves a snapshot of the earlier state. This snapshot is needed only if some released version does not support the
+new level.
+
+Invariant: the proposing member makes its snapshot durable before it proposes such a level. Every other member saves
+its snapshot when it applies the upgrade command.
 """
 
 import asyncio
@@ -73,9 +76,8 @@ class Raising:
             raise commands.risen(state.level)
         if common <= state.level:
             raise errors.RefusedError(
-                f"cannot upgrade the store now: it is at feature level {state.level} and this version "
-                f"supports {commands.LEVEL}, but the level that all members support is "
-                f"{common or 'unknown'}",
+                f"cannot upgrade the store from feature level {state.level} to {commands.LEVEL} now: "
+                f"the level that all members support is {common or 'unknown'}",
                 hint="make sure that all members are online and run the new version, then try again",
             )
         await self._keeper.keep_before(common, self._header_at(self._machine.applied), state)

@@ -6,8 +6,8 @@ connections during their handshake.
 Invariants:
 
 - At most `ROOM` handshakes are pending, and no handshake lasts longer than `HELLO_S`.
-- Unknown peers cannot lock out a member, however many there are, as long as few connections come from the member's
-  own address.
+- No number of unknown peers can lock out a member, provided that few connections come from the member's own
+  address.
 """
 
 import asyncio

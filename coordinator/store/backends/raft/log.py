@@ -99,8 +99,8 @@ class Log:
         return tuple(term_starts[-TERMS:])
 
     def recall(self, terms: Sequence[Position]) -> None:
-        """Restore the positions at which recent terms began, from the header of a snapshot that ends at `prev`.
-        Snapshots from older versions do not contain those positions.
+        """Restore the log's record of where each recent term began. `terms` comes from the header of a snapshot
+        that ends at `prev`. If an older version wrote the snapshot, `terms` is empty and nothing changes.
         """
         if terms:
             self._removed = tuple(terms)
@@ -125,9 +125,10 @@ class Log:
         return tuple(chosen)
 
     def before(self, index: int, count: int, size_bytes: int) -> int:
-        """Return the index up to which the log should be compacted after a snapshot at `index`. The last `count`
-        entries before the snapshot are kept, or `copied` entries if that is more, as far as they fit into
-        `size_bytes` bytes.
+        """Return the index up to which the log should be compacted after a snapshot at `index`.
+
+        Compaction keeps the last `count` entries that the snapshot covers, or the last `self.copied` entries if
+        that number is larger. Fewer entries are kept if their total size would exceed `size_bytes`.
         """
         first, count = index, max(count, self.copied)
         while first > max(self.prev.index, index - count):

@@ -20,12 +20,12 @@ GROUP_CHARACTERS = 12
 
 
 def refusal() -> errors.NeedsRecoveryError:
-    """Return the error for a member that has committed entries that the other members have lost. Such a member
-    rejects every request with this error.
+    """Return the error with which this member rejects every request after the other members have lost data. The
+    error applies if this member still has the committed entries that the others lost.
     """
     return errors.NeedsRecoveryError(
-        "this store member has acknowledged changes that the other members have lost, and it will "
-        "not discard those changes",
+        "the other store members have lost acknowledged changes; this member still has the changes "
+        "and will not discard them",
         hint="on this server, run `tiercast store recover` to restore the changes, or `tiercast "
         "store rejoin` to discard them",
     )
@@ -34,14 +34,17 @@ def refusal() -> errors.NeedsRecoveryError:
 def missing(
     held: core.Core, claims: Mapping[str, messages.Claim], seen: Iterable[port.Point]
 ) -> tuple[str, ...]:
-    """Return messages for the operator about entries that were committed but are missing from this member's log.
+    """Look for committed entries that are missing from this member's log, and return messages for the operator.
 
-    There are two sources of evidence. `claims` holds the log summaries of the other members, and yields one message
-    for each member that has such an entry. `seen` holds the log positions that Tiercast servers have recorded, and
-    yields at most one message.
+    There are two sources of evidence:
+
+    - `claims` holds the log summaries of the other members. One message is returned for each member that has a
+      missing entry.
+    - `seen` holds the log positions that Tiercast servers have recorded. One message is returned if any of these
+      positions is missing.
     """
     losses = [
-        f"store member {other} has acknowledged changes that the other members have lost"
+        f"store member {other} still has some acknowledged changes, but the other members have lost them"
         for other, claim in claims.items()
         if held.lacks(claim.committed)
     ]
@@ -61,8 +64,8 @@ def alarms(held: core.Core, lost: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def group(identity: journal.Identity) -> str:
-    """Return an id for the Raft group, derived from its member list. The id distinguishes the group's log positions
-    from those of a group that a later handover or restore creates.
+    """Return an id for the Raft group, derived from its member list. A handover or a restore creates a new group,
+    and the id keeps the log positions of the two groups apart.
     """
     return hashlib.sha256("\n".join(identity.members).encode()).hexdigest()[:GROUP_CHARACTERS]
 

@@ -78,7 +78,9 @@ class Install(msgspec.Struct, frozen=True, array_like=True, tag=5):
 
 
 class Installed(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """Reports that the sender has received the first `offset` bytes of the snapshot that ends at `end`."""
+    """A member's acknowledgement of a snapshot chunk. The member has received the first `offset` bytes of the
+    snapshot. `end` identifies the snapshot by the position of its last entry.
+    """
 
     term: int
     end: log.Position
@@ -94,10 +96,10 @@ class Succeed(msgspec.Struct, frozen=True, array_like=True, tag=11):
 
 
 class Outdated(msgspec.Struct, frozen=True, array_like=True, tag=12):
-    """A message that tells a member that it has lost entries. The member had acknowledged all entries up to `index`
-    to the leader of `term`.
+    """A message from the leader of `term` to a member that has lost entries. Before the loss, the member had
+    acknowledged all entries up to `index` to this leader.
 
-    Older versions do not know this message, so the leader sends it only to members that have sent a `Claim`.
+    Older versions do not know this message. The leader therefore sends it only to members that have sent a `Claim`.
     """
 
     term: int
@@ -190,19 +192,21 @@ class Read(msgspec.Struct, frozen=True):
 
 
 class Persisted(msgspec.Struct, frozen=True):
-    """An input that reports that the local log is durable up to `position`."""
+    """An input to the Raft state machine: the local log is durable up to `position`."""
 
     position: log.Position
 
 
 class Snapshotted(msgspec.Struct, frozen=True):
-    """An input that reports that a snapshot is durable, so the log entries up to the index `keep` may be removed."""
+    """An input to the Raft state machine: a snapshot is now durable. The log entries up to the index `keep` may be
+    removed.
+    """
 
     keep: int
 
 
 class Replaced(msgspec.Struct, frozen=True):
-    """An input that reports that the snapshot received from `leader` is durable and has been loaded."""
+    """An input to the Raft state machine: the snapshot from `leader` is durable and has been loaded."""
 
     leader: str
     end: log.Position
@@ -211,8 +215,8 @@ class Replaced(msgspec.Struct, frozen=True):
 
 
 class Reconnected(msgspec.Struct, frozen=True):
-    """An input that reports a new connection to `member`. Messages that were sent on the old connection may have
-    been lost.
+    """An input to the Raft state machine: there is a new connection to `member`. Messages on the old connection may
+    have been lost.
     """
 
     member: str
@@ -228,21 +232,21 @@ class Resign(msgspec.Struct, frozen=True):
 
 
 class Claimed(msgspec.Struct, frozen=True):
-    """An input that reports that another member has connected and has sent a summary of its log."""
+    """An input to the Raft state machine: another member has connected and has sent a summary of its log."""
 
     member: str
     claim: Claim
 
 
 class Space(msgspec.Struct, frozen=True):
-    """An input that reports that the local disk has become full, or has free space again."""
+    """An input to the Raft state machine: the local disk has become full, or has free space again."""
 
     full: bool
 
 
 class CaughtUp(msgspec.Struct, frozen=True):
-    """An input that reports that the local log again contains every acknowledged entry, so this member may vote
-    again.
+    """An input to the Raft state machine: the local log contains every acknowledged entry again. This member may
+    now vote again.
     """
 
 
@@ -314,8 +318,8 @@ class Commit(msgspec.Struct, frozen=True):
 
 
 class Accepted(msgspec.Struct, frozen=True):
-    """An output that reports the position at which the leader has appended a proposed command. The command is not
-    committed yet.
+    """An output of the Raft state machine: the leader has appended a proposed command to its log at `position`. The
+    command is not committed yet.
     """
 
     ticket: int
@@ -323,8 +327,8 @@ class Accepted(msgspec.Struct, frozen=True):
 
 
 class Declined(msgspec.Struct, frozen=True):
-    """An output that reports that a proposal or read was rejected without any effect, for example because this
-    member is not the leader.
+    """An output of the Raft state machine: a proposal or a read was rejected and had no effect. One possible cause
+    is that this member is not the leader.
     """
 
     ticket: int
@@ -340,8 +344,8 @@ class Readable(msgspec.Struct, frozen=True):
 
 
 class Office(msgspec.Struct, frozen=True):
-    """An output that reports a leader change. It gives the term and the leader that this member now knows, and says
-    whether this member is itself the leader.
+    """An output of the Raft state machine: the leader has changed. The output gives the term and the leader, as far
+    as this member knows them. It also says whether this member is itself the leader.
     """
 
     term: int
@@ -350,8 +354,8 @@ class Office(msgspec.Struct, frozen=True):
 
 
 class CatchUp(msgspec.Struct, frozen=True):
-    """An output that reports that the local disk has lost acknowledged entries. The caller must record the loss
-    durably, and must pass `CaughtUp` to the Raft state machine once the log has those entries again.
+    """An output of the Raft state machine: the local disk has lost acknowledged entries. The caller must record the
+    loss durably. Once the log has those entries again, the caller must pass `CaughtUp` to the state machine.
     """
 
 

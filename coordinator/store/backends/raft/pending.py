@@ -1,9 +1,11 @@
-"""Tracks the callers that are waiting for a proposal to enter the log, for an entry to be applied, or for a read
-barrier.
+"""Tracks the callers that are waiting for a Raft member. A caller waits for a proposal to enter the log, for an
+entry to be applied, or for a read barrier.
 
-Invariant: every caller gets exactly one response. The response is the command's result, or an error that says why
-nothing was done (for example, another entry took the log position), or an error that says that the outcome is
-unknown.
+Invariant: every caller gets exactly one of these responses:
+
+- The result of its request.
+- An error that explains why nothing was done. For example, another entry took the command's log position.
+- An error that reports an unknown outcome.
 """
 
 import asyncio
@@ -37,8 +39,8 @@ class OvertakenError(Exception):
 
 
 class _Waiting(msgspec.Struct, frozen=True):
-    """A caller that is waiting for its command to be applied. The entry at the command's log index is the caller's
-    command only if the entry has the term `term`.
+    """A caller that is waiting for its command to be applied. `term` is the term of the command's log entry. If the
+    entry at that index has a different term when it is applied, another entry has replaced the command.
     """
 
     term: int
@@ -97,10 +99,10 @@ class Pending:
             barrier.set_result(output.index)
 
     def applied(self, entry: log.Entry, result: mvcc.Result) -> None:
-        """Pass the result of an applied log entry to the caller that is waiting for it.
+        """Pass the result of an applied log entry to the waiting caller.
 
-        Recent results are also cached. A follower may apply a forwarded command before the leader has reported the
-        command's log position, in which case the caller asks for the result only afterwards.
+        The result is also cached, because the caller may not be waiting yet. The caller of a forwarded command must
+        first learn the command's log position from the leader, and this member may apply the command before then.
         """
         self._recent[entry.index] = (entry.term, result)
         self._recent.pop(entry.index - RECENT, None)
@@ -135,8 +137,8 @@ class Pending:
             refuse(self._waiting.pop(position).result, InDoubtError())
 
     def doubt(self) -> None:
-        """After a leader change, fail the callers whose commands are in the log but not applied yet, because the
-        outcome of those commands is unknown.
+        """Fail every caller that is waiting for a log entry to be applied. Call this method after a leader change,
+        which makes the outcome of those entries unknown.
         """
         for waiting in self._waiting.values():
             refuse(waiting.result, InDoubtError())

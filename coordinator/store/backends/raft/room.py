@@ -60,8 +60,8 @@ class Room:
         return errors.NoQuorumError("a majority of the store's members is not responding")
 
     def asks(self, size_bytes: int, now: float) -> bool:
-        """Return whether the caller should call `ask` to reserve more disk space before it writes `size_bytes`
-        bytes to the journal.
+        """Return whether more disk space should be reserved before `size_bytes` bytes are written to the journal.
+        If so, the caller reserves the space with `ask`.
         """
         if size_bytes and not self._writer.room(size_bytes):
             return True
@@ -129,8 +129,9 @@ class Room:
     def refusal(
         self, data: bytes, size_bytes: int, held: core.Core, now: float
     ) -> errors.TiercastError | None:
-        """Return the error with which the leader must reject a command for lack of disk space, or None if the
-        command fits. `size_bytes` is the size of the command plus the commands before it in the batch.
+        """Check on the leader whether there is enough disk space for a command. Return None if the command fits,
+        and otherwise the error with which to reject it. `size_bytes` is the total size of this command and all
+        earlier commands of the batch.
         """
         if held.without_room(now) and not _keeps(data):
             return errors.NoSpaceError(

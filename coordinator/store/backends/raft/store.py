@@ -352,7 +352,7 @@ def _check_group(identity: journal.Identity, group: transport.Group | None) -> N
     configured = set(group.addresses) if group is not None else {identity.member}
     if configured != set(identity.members):
         raise errors.IdentityError(
-            f"the configured members {sorted(configured)} differ from those in the store's journal, "
+            f"the store is configured with the members {sorted(configured)}, but its journal lists "
             f"{sorted(identity.members)}",
             hint="use `tiercast store members` to change the members of the store",
         )

@@ -68,9 +68,10 @@ class Keeper:
         return await self._disk.run(lambda: self._incoming.keep(term, piece))
 
     async def install(self, end: log.Position, last: log.Position) -> None:
-        """Install the snapshot that was received from the leader, and remove the files that the snapshot replaces.
-        `end` is the position of the snapshot's last entry, and `last` is the position at which the log ends
-        afterwards.
+        """Install the snapshot from the leader, and remove the files that the snapshot replaces.
+
+        The snapshot covers the log up to the position `end`. If the log keeps any newer entries, `last` is the
+        position of the newest entry. Otherwise `last` equals `end`.
         """
 
         def act() -> None:

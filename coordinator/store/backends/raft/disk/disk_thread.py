@@ -16,8 +16,8 @@ T = TypeVar("T")
 
 
 class Worker:
-    """A thread with a queue of disk operations. It is used instead of an executor, because an executor costs twice
-    as much for operations that take a tenth of a millisecond.
+    """A thread with a queue of disk operations. An executor is not used, because it makes a short operation (a
+    tenth of a millisecond) twice as expensive.
     """
 
     def __init__(self, name: str) -> None:

@@ -37,7 +37,7 @@ UNFINISHED: Final = ".new"
 
 
 class Identity(msgspec.Struct, frozen=True, array_like=True):
-    """The cluster, the id of the member that owns a journal, and the ids of all members of its Raft group. This
+    """The owner of a journal: its cluster, its member id, and the ids of all members of its Raft group. This
     information is stored only in the journal.
     """
 
@@ -169,8 +169,12 @@ class Journal:
     def append(
         self, term: int, vote: str | None, cut: log.Position | None, entries: Sequence[log.Entry]
     ) -> None:
-        """Write Raft state to the journal: the term and vote if they have changed, a truncation of the log after
-        the position `cut` if given, and the new entries. The records are durable only after `sync`.
+        """Write Raft state to the journal. The records are durable only after `sync`, and are written in this
+        order:
+
+        - The term and the vote, if they have changed.
+        - A truncation of the log after the position `cut`, if `cut` is given.
+        - The new entries.
         """
         parts: list[bytes] = []
         if (term, vote) != (self._term, self._vote):
@@ -189,8 +193,8 @@ class Journal:
     def note(self, committed: int) -> None:
         """Write the commit index to the journal. The record is durable only after `sync`.
 
-        The record is encoded as a truncation after the last entry, so older versions that do not record the commit
-        index read it as a no-op.
+        Older versions of Tiercast have no record type for the commit index. The record is therefore encoded as a
+        truncation after the last entry, which those versions read as a no-op.
         """
         self._appender.write(
             [self._encode(records.CUT, self._last.index, self._last.term, _ENCODER.encode(committed))]
@@ -218,8 +222,10 @@ class Journal:
         self._begin(header)
 
     def replace(self, prev: log.Position, last: log.Position) -> None:
-        """Durably record that a snapshot has replaced the log entries up to the position `prev`. `last` is the
-        position at which the log ends afterwards.
+        """Durably record that a snapshot has replaced log entries.
+
+        The snapshot covers the log up to the position `prev`. If the log keeps any newer entries, `last` is the
+        position of the newest entry. Otherwise `last` equals `prev`.
         """
         self._appender.write([self._encode(records.REPLACED, prev.index, prev.term, _ENCODER.encode(last))])
         self._last = last
@@ -394,7 +400,7 @@ class _Reader:
             self.floor = header.prev.index if header.seq == 1 else 0
         elif (header.seq, header.identity, header.prev) != (before.seq + 1, before.identity, self.held.last):
             raise _damaged(
-                name, 0, "the file does not continue the previous journal file, so a file may be missing"
+                name, 0, "this journal file does not start where the previous one ends; a file may be missing"
             )
         self.header = header
         self.term, self.vote = header.term, header.vote
@@ -425,9 +431,10 @@ class _Reader:
                 )
 
     def _replace(self, prev: log.Position, last: log.Position) -> None:
-        """Replay the installation of a snapshot, by dropping the log entries up to the snapshot's last position
-        `prev`. `last` is where the log ended after the installation. If `last` is not beyond `prev`, all later
-        entries are dropped too.
+        """Replay the installation of a snapshot that covers the log up to the position `prev`.
+
+        The covered entries are dropped. `last` shows whether the installation kept the newer entries: they are kept
+        only if `last` is beyond `prev`.
         """
         self.floor = max(self.floor, prev.index)
         if last.index > prev.index:

@@ -90,8 +90,8 @@ def damage(data: bytes, offset: int, salt: int) -> Damage | None:
 
 
 def _read(data: bytes, offset: int, salt: int) -> tuple[Found, int] | None:
-    """Decode the record at `offset`. Return the record and the offset up to which the file had been synced when the
-    record was written. Return None if there is no valid record at `offset`.
+    """Decode the record at `offset`, or return None if there is no valid record there. The result also includes the
+    record's `base` field, which says how much of the file was already synced when the record was written.
     """
     body = offset + HEAD_BYTES
     if body > len(data):

@@ -75,8 +75,8 @@ def decode(name: str, data: bytes) -> Loaded:
 
 
 def keep(directory: files.Files, level: int, header: Header, state: mvcc.State) -> None:
-    """Save a snapshot of the state from before the Raft group was raised to feature level `level`, so that the
-    store can be downgraded. This snapshot is never loaded automatically. Raises `OSError` on failure.
+    """Save a snapshot that allows a later downgrade. `state` is the store's state before the upgrade to feature
+    level `level`. The snapshot is never loaded automatically. Raises `OSError` on failure.
     """
     name = f"{BEFORE_LEVEL}{level}"
     if name in directory.names():

@@ -1,4 +1,5 @@
-"""Transfers a snapshot from the leader to a member that needs entries that the log no longer has.
+"""Transfers a snapshot from the leader to another member. A member needs a snapshot if the leader has already
+compacted the entries that the member lacks.
 
 The functions block and run in the disk thread.
 
@@ -86,9 +87,8 @@ class Incoming:
         """Save a snapshot chunk from the leader. Return the transfer's progress or, after the last chunk, the
         loaded snapshot.
 
-        If disk space or file descriptors are exhausted, return None, so that the leader gets no response and waits
-        before it retries. A response that reported no progress would make the leader resend the chunk in a tight
-        loop.
+        Return None if disk space or file descriptors are exhausted. The leader then gets no response, and waits
+        before it retries. If this member responded instead, the leader would resend the chunk in a tight loop.
         """
         try:
             return self._keep(term, piece)
@@ -137,8 +137,10 @@ class Incoming:
 
 
 def install(directory: files.Files, writer: journal.Journal, end: log.Position, last: log.Position) -> None:
-    """Replace the log up to the position `end` with the snapshot that was received from the leader. `last` is the
-    position at which the log ends afterwards.
+    """Install the snapshot from the leader in place of the log entries that it covers.
+
+    The snapshot covers the log up to the position `end`. If the log keeps any newer entries, `last` is the position
+    of the newest entry. Otherwise `last` equals `end`.
     """
     directory.sync_directory()
     writer.replace(end, last)
