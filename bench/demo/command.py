@@ -24,7 +24,7 @@ INTERRUPTED = 130
 @click.option(
     "--web",
     is_flag=True,
-    help="Run a small chain of branches instead, open the web UI, and keep running until Ctrl-C.",
+    help="Run a sample company with a few branches instead of the checks. The demo opens the web UI and keeps running until Ctrl-C.",
 )
 @click.option(
     "--store",
@@ -34,11 +34,11 @@ INTERRUPTED = 130
     help="The storage backend of the coordinator: the built-in store, or a private etcd with one or three members.",
 )
 def demo(keep: bool, web: bool, store: str) -> int:
-    """Run two sites of three servers on this machine. The demo applies changes, disconnects one site, and lets that
-    site catch up.
+    """Run a demo system on this machine, with two sites of three servers each. The demo applies changes,
+    disconnects one site, and lets that site catch up.
 
-    All files are in one temporary directory, which is removed at the end. The command exits with code 0 only if
-    every check succeeded.
+    The demo keeps all its files in one temporary directory, and removes that directory at the end. The command
+    exits with code 0 only if every check succeeded.
     """
     from bench.demo import addresses, chain, cluster, engine, output, preflight  # noqa: PLC0415 slow imports
 

@@ -36,7 +36,7 @@ _OPTIONS = (
     click.option("--label", multiple=True, metavar="KEY=VALUE",
                  help="Select the servers that have this label or whose site has it. You can also write KEY!=VALUE, or KEY alone for any value. Can be repeated."),
     click.option("--like", default="", metavar="TEMPLATE",
-                 help="Select the roles that are based on this template. If no role is based on the template, select the roles whose names match the value."),
+                 help="Select the roles that are based on this template. If no role is based on TEMPLATE, the value is matched against role names instead."),
 )  # fmt: skip
 
 

@@ -55,7 +55,7 @@ def unreachable(place: str, error: OSError) -> errors.TiercastError:
     if isinstance(error, PermissionError):
         return errors.NotAllowedError(
             f"this user may not open the server agent's socket {place}",
-            hint="run as root or as the server agent's user; to give a role's program access, list the key prefixes that it reads in the role's `keys` parameter",
+            hint="run as root or as the server agent's user; to let a role's program read keys, add their prefixes to the role's `keys` parameter",
         )
     return errors.UnreachableError(
         f"cannot reach the server agent at {place} ({redaction.reason(error)})",

@@ -51,10 +51,11 @@ class Poller:
         poll_s: Callable[[], float],
         is_current: Callable[[_View], bool] = lambda _view: True,
     ) -> Iterator[_View]:
-        """Yield each new state of a resource until the monotonic `deadline`, and at least every `poll_s()` seconds.
+        """Yield the state of a resource whenever it changes, and at least every `poll_s()` seconds. Stop at the
+        monotonic time `deadline`.
 
-        Temporary errors are retried after a pause. So are views that `is_current` rejects, which a web role may still
-        have cached from an earlier change.
+        After a temporary error, the request is retried after a pause. The request is also retried if `is_current`
+        rejects the response, because a web role may still have a cached response from an earlier change.
         """
         clock, index, pauses = self._console.clock, None, 0
         started = clock.monotonic()

@@ -85,7 +85,7 @@ def _wait(
         if query is None:
             if not is_listening:
                 raise errors.UsageError(
-                    "the login cannot finish: the port for the browser's redirect is unavailable, and standard input ended before an address was pasted",
+                    "the login cannot finish: the port for the browser's redirect is unavailable, and no redirect address was pasted before standard input ended",
                     hint="choose a free port with --port",
                 )
         elif _belongs(query, started.state):

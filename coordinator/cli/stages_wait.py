@@ -27,8 +27,10 @@ class Waiter:
     def __init__(
         self, console: session.Session, client: api_client.Client, revision: int, *, any_kind: bool
     ) -> None:
-        """Create a waiter for the rollout of `revision`. If `any_kind` is set, the waiter also follows a rollout
-        without stages, for as long as the coordinator monitors the new revision for failures.
+        """Create a waiter for the rollout of `revision`.
+
+        If `any_kind` is set, the rollout does not need to have stages. The waiter follows such a rollout while the
+        coordinator monitors the new revision for failures.
         """
         self._console = console
         self._poller = polling.Poller(console, client)

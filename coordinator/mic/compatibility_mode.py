@@ -1,8 +1,7 @@
-"""Decides whether the system is in the compatibility mode (`host.compatibility`), publishes the mode and switches
-it.
+"""Determines, publishes and switches the system's compatibility mode (see `host.compatibility`).
 
-The mode is part of the target, the signed object that identifies the active revision. The mode is also stored
-under its own key, because an older coordinator omits it from the targets that it issues.
+The mode is part of the target, which is the signed message that tells servers which revision to run. A coordinator
+of an older release omits the mode from its targets, so the mode is also stored under its own key.
 """
 
 import msgspec
@@ -21,8 +20,8 @@ _ON, _OFF = compatibility.MODE.encode(), b"off"
 
 
 async def settle(ctx: context.RequestContext) -> None:
-    """Decide whether the compatibility mode is on, and send the decision to the servers unless it has been
-    published already. This runs when the coordinator becomes the leader.
+    """Decide whether the compatibility mode is on. This function runs when the coordinator becomes the leader. The
+    mode is sent to the servers unless it has already been published.
     """
     if ctx.state.content.target is None:
         return

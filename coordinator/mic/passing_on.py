@@ -1,8 +1,8 @@
-"""Keeps sending the last configuration to servers while the store moves to new members, until a coordinator on one
-of those members is the leader.
+"""Keeps sending the last configuration to the servers while the store moves to new members.
 
-Otherwise, the new members' servers would never learn that they must run the coordinator. During the move, the
-former coordinator sends only objects that were signed earlier, changes nothing and rejects every request.
+The new members need that configuration, because it tells them to run the coordinator. The former coordinator
+therefore keeps sending it until a coordinator on a new member is the leader. During the move, the former
+coordinator sends only objects that were signed earlier. It changes nothing and rejects every request.
 """
 
 from collections.abc import Callable, Iterable
@@ -79,7 +79,7 @@ class PassingOn:
             await self._drained.wait()
 
     def _relays_with_document(self) -> frozenset[names.ServerId]:
-        """Return the ids of the servers whose site relay is connected and already has the active document."""
+        """Return the server ids of the connected site relays that already have the active document."""
         children, digest = self.machine.publisher.children.values(), self._served.content.digest
         return frozenset(child.peer for child in children if child.holds == digest)
 

@@ -1,7 +1,8 @@
 """The API operations that set, read and remove a secret.
 
-A new value for a secret that is in use is a rotation: it is stored in the same transaction as the revision that
-selects this version, and passes the same guards as any other change.
+Setting a new value for a secret that is in use is called a rotation. A rotation creates a revision that selects the
+new value, and one transaction stores both the value and the revision. A rotation must pass the same checks as any
+other change.
 """
 
 import hmac
@@ -53,7 +54,8 @@ async def put(ctx: context.RequestContext, caller: context.Caller, arguments: se
         applied = await submit.submit(ctx, caller, change)
     if applied.unchanged and rotation.operations and not arguments.dry_run:
         raise errors.ConflictError(
-            f"another change has just removed the roles that use the secret {name}", hint="try again"
+            f"the new value was not stored, because another change has just removed the roles that use the secret {name}",
+            hint="try again",
         )
     return secrets.Stored(name, number, applied.unchanged, applied, active.version)
 
@@ -81,8 +83,8 @@ async def _new_version(
 ) -> secret_pins.Rotation:
     """Return the secret version for the requested value, and the writes that store that version.
 
-    If the current or the newest version already has the value, that version is reused. Repeating a request or an
-    aborted rotation therefore adds no version.
+    If the current or the newest version already has the value, that version is reused. No version is therefore
+    added if a request is repeated, or if an aborted rotation is tried again.
     """
     stored = await records.load(ctx)
     secret = stored.get(arguments.name) or secret_index.Secret(arguments.name, 0, ())
@@ -135,8 +137,8 @@ async def _store_unused(
     unchanged = not rotation.operations and rotation.secret.current == number
     if not unchanged and await _live_references(ctx, name):
         raise errors.ConflictError(
-            f"a revision that is prepared or being rolled out uses the secret {name}",
-            hint="wait until that revision is active, or abort it with `tiercast rollout abort`",
+            f"cannot change the secret {name}, because a prepared revision or a rollout in progress uses it",
+            hint="wait until the new revision is active, or abort its rollout with `tiercast rollout abort`",
         )
     if not (unchanged or arguments.dry_run):
         index = records.put(msgspec.structs.replace(rotation.secret, current=number))

@@ -79,8 +79,8 @@ async def open_mic(means: context.Dependencies, store: port.Store, memory: Memor
 
 
 async def _serve_previous(ctx: context.RequestContext) -> None:
-    """Load into the cache the document to which an unconfirmed revision would revert, because servers that lack
-    that document will request it.
+    """If the active revision is unconfirmed, load the previous document into the cache. Servers need that document
+    to revert, and will request it if they lack it.
     """
     target = ctx.state.content.target
     unconfirmed = None if target is None else target.content.unconfirmed

@@ -63,20 +63,20 @@ def _settings(directory: str | None) -> tuple[settings.Settings, settings.Layout
 @click.option(
     "--identity",
     type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False),
-    help="Create the server from this identity file, which `server enroll` wrote. Needed only for the first start.",
+    help="Create the server from this identity file, which `server enroll` wrote. This option is needed only for the server's first start.",
 )
 @click.option(
     "--at",
     "places",
     multiple=True,
     metavar="HOST:PORT",
-    help="Also try this address to reach the system. Use it if all addresses that the server knows have changed (repeatable).",
+    help="Also try this address to reach the system. Use this option if none of the server's stored addresses is still valid. Can be repeated.",
 )
 @join_commands.LOCAL_ADDRESS
 @click.option(
     "--stop-nodes",
     is_flag=True,
-    help="Stop the worker processes too on SIGTERM. A server that runs as PID 1 of a container always stops them.",
+    help="Stop the worker processes too on SIGTERM. If the server runs as PID 1 of a container, SIGTERM always stops the worker processes.",
 )
 def run(
     directory: str | None,
@@ -137,7 +137,7 @@ def metrics(directory: str | None) -> None:
 @click.option(
     "--on-shutdown",
     is_flag=True,
-    help="Do nothing unless systemd is shutting the machine down. The unit that `server install` writes uses this option.",
+    help="Stop the server only if systemd is shutting the machine down. The unit that `server install` writes uses this option.",
 )
 def stop(directory: str | None, *, no_wait: bool, on_shutdown: bool) -> None:
     """Stop this server's worker processes and then its server agent, and wait until all of them have exited."""
@@ -197,8 +197,9 @@ def clean(directory: str | None, role: str | None, *, yes: bool) -> None:
     help="Also restart worker processes that run your own programs: process roles and custom role types.",
 )
 def refresh(directory: str | None, *, everything: bool) -> None:
-    """Restart this server's worker processes with the installed version of Tiercast, one at a time and the
-    coordinator last.
+    """Restart this server's worker processes with the installed version of Tiercast.
+
+    The worker processes restart one at a time, and the coordinator restarts last.
 
     After an upgrade, restart the server agent first. The worker processes keep running the old version until you
     run this command.

@@ -32,7 +32,7 @@ LOCAL_ADDRESS = click.option(
     "--local-address",
     default=None,
     callback=_validate_address,
-    help="Use this source address for outgoing connections. Needed if several servers share one machine.",
+    help="Use this source address for outgoing connections. This option is needed if several servers share one machine.",
 )
 STDIN = "-"
 LINE_CHARACTERS = 4096  # a pipe holds that much without a reader; our lines have 147
@@ -174,7 +174,7 @@ def check(  # the options of one check
 ) -> int:
     """Check whether this machine is suitable as a server: its address, ports, clock, disk and open-file limit.
 
-    Run this command before `init` or `join`. It exits with code 1 if a check fails.
+    Run this command before `init` or `join`. The command exits with code 1 if a check fails.
     """
     from coordinator.host import clock  # noqa: PLC0415 as above
     from nodeagent.main import check_machine, join_client  # noqa: PLC0415 as above

@@ -80,7 +80,7 @@ def _printable(text: str) -> str:
     "--since",
     callback=_seconds,
     metavar="DURATION",
-    help="Print only the lines from this long ago until now.",
+    help="Print only the lines from this recent period.",
 )
 @click.option("--tail", type=click.IntRange(min=0), metavar="N",
               help="Print only the last N lines [default: 1000; all with --since or --previous].")  # fmt: skip
@@ -167,7 +167,9 @@ def restart(directory: str | None, role: str, timeout: float) -> int:
 @_DIR
 @click.argument("role")
 def run_job(directory: str | None, role: str) -> int:
-    """Run a job on this server now, and print its output. If the job is already running, the new run waits for it."""
+    """Run a job on this server now, and print its output. If the job is already running, the new run starts after
+    the current run has ended.
+    """
     from nodeagent.supervision import job_folder  # noqa: PLC0415 only this command needs it
 
     server = _Server(directory)
@@ -222,7 +224,9 @@ def run_job(directory: str | None, role: str) -> int:
 @click.option("--timeout", callback=_seconds, default="5m", show_default=True, metavar="DURATION",
               help="Wait this long for the site's servers before writing the receipt.")  # fmt: skip
 def import_(directory: str | None, file: pathlib.Path, receipt: pathlib.Path | None, timeout: float) -> int:
-    """Verify a bundle from `tiercast bundle create`, pass it to this server and its site relay, and write a receipt.
+    """Import a bundle that `tiercast bundle create` wrote.
+
+    The command verifies the bundle, passes it to this server and to the site relay, and writes a receipt.
 
     The exit code is 5 if a server of the site has failed, and 6 if a server was not ready in time.
     """

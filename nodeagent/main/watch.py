@@ -24,13 +24,13 @@ _ASKS = {False: b'{"watch": "view"}\n', True: b'{"watch": "document"}\n'}
 )
 @click.option("--dir", "directory", default=None, help="The server's directory (default /var/lib/tiercast).")
 @click.option(
-    "--document", is_flag=True, help="Print the whole configuration with every change, as JSON lines."
+    "--document", is_flag=True, help="After each change, print the whole configuration as one line of JSON."
 )
 @click.option("--once", is_flag=True, help="Print the current state once and exit.")
 @click.option("-o", "form", type=click.Choice(["table", "json"]), default="table")
 def watch(directory: str | None, form: str, *, local: bool, document: bool, once: bool) -> int:
-    """Print the configuration that this server has accepted, and print it again after each change. This works
-    while the server is offline.
+    """Print the configuration that this server has accepted, and print it again after each change. The command
+    works while the server is offline.
     """
     if not (local or directory or document or once):  # all of these are options of `--local`
         raise errors.UsageError(

@@ -139,7 +139,7 @@ async def test_a_system_that_cannot_prove_itself_is_not_told_the_token(tmp_path:
         asked.known_as(asked.url, ca_pem=stranger.ca_pem)
         code, _, talk = await asked.run("status")
     assert code == 9
-    assert "could not be verified as the system" in talk
+    assert "could not be verified for this context" in talk
     assert asked.mic.calls == []
 
 

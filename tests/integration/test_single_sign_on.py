@@ -141,7 +141,7 @@ async def test_an_id_token_with_a_wrong_claim_is_rejected(system):
         ({"nbf": now + 3600}, "not valid yet"),
         ({"email_verified": False}, "not verified"),
         ({"email": "ada@example.com\nroot"}, "single line"),
-        ({"sub": "bea", "groups": None}, "another user"),
+        ({"sub": "bea", "groups": None}, "different users"),
     ):
         system.provider.claims = claims
         await system.rejects(await system.redirected(), words)

@@ -235,7 +235,7 @@ def passwd(name: str | None, domain: str, form: str, *, from_stdin: bool) -> int
 def token() -> None:
     """Create, list, renew and revoke API tokens.
 
-    A new server cannot use an API token to join the system. It needs a join token, which you create with
+    A new server cannot use an API token to join the system. A new server needs a join token, which you create with
     `tiercast token create`.
     """
 

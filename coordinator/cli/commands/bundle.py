@@ -19,7 +19,7 @@ PATH = f"{api_client.CFG}/bundles"
 
 @click.group(cls=command_group.Group)
 def bundle() -> None:
-    """Update a site that has no network connection by carrying files.
+    """Use files to update a site that has no network connection.
 
     A bundle file delivers a revision to the site. A receipt file brings the acknowledgements of the site's servers
     back to the coordinator.

@@ -41,7 +41,7 @@ class _Export(msgspec.Struct, frozen=True):
 def domains() -> None:
     """List, export and import domains, and attach their entities to roles.
 
-    An entity is data of a domain that is stored in a role, such as the domain's users in an LDAP directory.
+    An entity is data that a role stores for a domain, such as the domain's users in an LDAP directory.
     """
 
 
@@ -126,7 +126,7 @@ def _row(domain: people.DomainView) -> tuple[str, ...]:
 @options.system
 @printing.output("table", "json", "yaml")
 def attach(name: str, role: str, domain: str, note: str, form: str) -> int:
-    """Record that a role stores a domain's data, called the entity NAME.
+    """Attach the entity NAME to a role, to record that the role stores data of a domain.
 
     While an entity is attached to a role, Tiercast rejects any change that would move or stop the role (rule D7).
     """

@@ -145,10 +145,11 @@ def _send(console: session.Session, form: str, verb: str, request: dict[str, Any
 
 
 def _describe_end(current: Sequence[holds.Hold], request: Mapping[str, Any]) -> str:
-    """Return the end of the confirmation message for a new maintenance period or freeze, as in ` until TIME: n7`.
+    """Format the end time and the subject of a new maintenance period or freeze, as in ` until TIME: n7`. The
+    caller appends this text to its confirmation message.
 
-    The time comes from `current`, the coordinator's list of maintenance periods and freezes. If the request did not
-    start a period, return an empty string.
+    The end time comes from `current`, the coordinator's list of maintenance periods and freezes. If the request did
+    not start a period, return an empty string.
     """
     if not {"until", "seconds"} & request.keys():
         return ""

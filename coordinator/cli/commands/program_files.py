@@ -66,7 +66,7 @@ def system(folder: pathlib.Path) -> contexts.Context:
     known = contexts.read(folder / CONTEXTS)
     if known.current not in known.contexts or not (folder / CERTIFICATE).exists():
         raise errors.NotFoundError(
-            f"{folder} does not contain both {CERTIFICATE} and a {CONTEXTS} with a current context",
+            f"{folder} is incomplete: either {CERTIFICATE} is missing, or {CONTEXTS} has no current context",
             hint=_CREATE_HINT,
         )
     return known.contexts[known.current]

@@ -41,9 +41,9 @@ def restart(
 ) -> int:
     """Restart roles one after another, with their current parameters.
 
-    Each role is restarted when the previous role is ready. If a role fails, the remaining roles are not restarted.
-    A pattern such as 'web*' never matches jobs or Tiercast's own roles (types mic, ic, dc and ws). If you press
-    Ctrl-C, the command waits for the restarts in progress and then exits.
+    The command waits until a role is ready before it restarts the next role. If a role fails, the remaining roles
+    are not restarted. A pattern such as 'web*' never matches jobs or Tiercast's own roles (types mic, ic, dc and
+    ws). If you press Ctrl-C, the command waits for the restarts in progress and then exits.
 
     The command skips the roles on offline servers and lists them. The exit code is 7 if some roles were skipped,
     and 8 if no server could be reached.
@@ -77,7 +77,7 @@ def _without_unnamed_jobs(targets: Sequence[fleet.Target], words: Sequence[str])
     remaining = [target for target in targets if target.type != references.JOB or target.role in words]
     if not remaining:
         raise errors.NotFoundError(
-            "only jobs were selected, but a job is restarted only if you give its exact name",
+            "the selection contains only jobs; to restart a job, you must give its exact name",
             hint="to run the jobs, use `tiercast run`",
         )
     return remaining

@@ -39,7 +39,7 @@ _IN_PROGRESS = frozenset({job_messages.WAITING, job_messages.RUNNING, jobs.UNKNO
 @click.option("--at-once", type=click.IntRange(min=1), metavar="N",
               help="Run at most this many jobs at a time [default: all].")  # fmt: skip
 @click.option("--when-back", type=options.Duration(), metavar="DURATION",
-              help="If a server is offline, queue its job and run the job if the server reconnects within this time, such as 24h.")  # fmt: skip
+              help="Queue the jobs of offline servers for this long, such as 24h. A queued job runs when its server reconnects.")  # fmt: skip
 @click.option("--timeout", type=options.Duration(), metavar="DURATION",
               help="Stop waiting for results after this time. Jobs that have already started keep running.")  # fmt: skip
 @click.option("--dry-run", is_flag=True, help="List the selected jobs without running them.")

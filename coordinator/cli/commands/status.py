@@ -26,7 +26,7 @@ SITE = click.option(
 NOT_CONVERGED = click.option(
     "--not-converged",
     is_flag=True,
-    help="Show only the servers that have not converged, that is, are not ready with their assigned revision.",
+    help="Show only the servers that have not converged. A server has converged when it runs its assigned revision and is ready.",
 )
 
 

@@ -45,9 +45,9 @@ def switchover(group: str, to: str, timeout: float, form: str, *, force: bool, y
     The active instance stops first and then becomes a standby, so the group has no active instance for a moment.
     GROUP is the name of a standby group, or of a role that has `standby_on`.
 
-    Unless you give --force, the switchover is rejected if no standby is synced within 10 seconds. Also, without
-    --force, the previously active instance is restarted if the standby has not received that instance's last
-    writes.
+    A standby must be in sync within 10 seconds. Otherwise, the switchover is rejected unless you give --force. The
+    standby must also receive the last writes of the old active instance. If those writes are missing and you did
+    not give --force, the old active instance is restarted.
     """
     console = session.current()
     client = console.client()

@@ -210,7 +210,7 @@ def _validate_token(token: str) -> str:
     invalid = next((place for place, item in enumerate(token, 1) if not "!" <= item <= "~"), 0)
     if invalid:
         raise errors.UsageError(
-            f"the token cannot be used: character {invalid} of {len(token)} is not allowed in a token",
+            f"the token cannot be used: it has an invalid character at position {invalid} of {len(token)}",
             hint="copy the token again without spaces or line breaks, or run `tiercast login`",
         )
     return token
@@ -260,7 +260,7 @@ def _connect(connection: _Connection) -> None:
     except ssl.SSLCertVerificationError as error:
         where = f"https://{_bracketed(connection.host)}:{connection.port}"
         raise errors.IdentityError(
-            f"{where} could not be verified as the system of this context: {connection.explain(error)}",
+            f"the certificate of {where} could not be verified for this context: {connection.explain(error)}",
             hint=_hint(error),
         ) from error
 

@@ -26,8 +26,8 @@ class InvalidError(errors.TiercastError):
 
 
 class ForbiddenError(InvalidError):
-    """The document is valid, but changing the running system to it would violate a change rule. `findings` lists
-    each violated rule with the steps that make the change by hand.
+    """The document is valid, but applying it to the running system would violate a change rule. `findings` lists
+    each violated rule, and explains how to make the change manually in several steps.
     """
 
     code = "refused"

@@ -40,8 +40,10 @@ def progress(view: stages.StagesView) -> str:
 
 
 def _reason(view: stages.StagesView) -> str:
-    """Return why the rollout is waiting or has stopped. Return an empty string if that reason is outdated,
-    because the servers that it names have become ready since the coordinator's last decision.
+    """Return why the rollout is waiting or has stopped, or an empty string if the reported reason is outdated.
+
+    The reason dates from the coordinator's last decision. It is outdated if the awaited servers have become ready
+    since then.
     """
     begun = view.stages[: view.stage]
     is_outdated = view.waiting_for in _ABOUT_SERVERS and all(stage.ready == stage.servers for stage in begun)

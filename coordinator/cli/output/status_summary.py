@@ -98,7 +98,9 @@ def _of_revision(following: base.NextRevision, one: base.Blocking) -> base.Block
 
 
 def _absent(view: base.StatusView) -> tuple[base.Blocking, ...]:
-    """Return the offline servers that the staged rollout or the rollout of the active revision has not reached."""
+    """Return the offline servers that a rollout has not reached. The result covers both the staged rollout and the
+    rollout of the active revision.
+    """
     first = () if view.next_revision is None else view.next_revision.absent
     return (*first, *(() if view.rollout is None else view.rollout.absent))
 

@@ -209,8 +209,8 @@ def _compatibility_warnings(document: model.Document) -> list[findings.Finding]:
 
 
 def _with_active_pins(ctx: context.RequestContext, ready: Prepared) -> Prepared:
-    """Add the secret versions and artifact digests of the active revision to a document, so that uploading that
-    revision's files again does not count as a change.
+    """Add the active revision's secret versions and artifact digests to a document. Without them, a repeated upload
+    of the active revision's files would count as a change.
     """
     active, document = ctx.state.expanded, ready.document
     if digests := dict(reference for _role, reference in artifact_references.in_use(active)):
@@ -221,8 +221,10 @@ def _with_active_pins(ctx: context.RequestContext, ready: Prepared) -> Prepared:
 
 
 def as_written_now(ctx: context.RequestContext, ready: Prepared) -> Prepared:
-    """Wherever a new document and the active document express the same thing in different ways, make the new
-    document use the active document's form. Such differences then do not count as changes.
+    """Rewrite a new document so that mere differences in notation do not count as changes.
+
+    If the new document and the active document express the same thing in different ways, the result uses the active
+    document's notation.
     """
     document = equivalence.kept(ctx.state.document, ready.document, (file.text for file in ready.texts))
     if document is ready.document:

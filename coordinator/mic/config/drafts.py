@@ -174,7 +174,7 @@ def _staged_rollout_state(ctx: context.RequestContext, version: names.Version) -
 def _state(ctx: context.RequestContext, version: names.Version) -> str:
     """Return the state of a revision: `active`, `prepared`, `withdrawn` or `superseded`.
 
-    A revision that was withdrawn or lost in a recovery is not active, even if no newer revision exists.
+    The newest revision is not always the active one, because it may have been withdrawn or lost in a recovery.
     """
     if version == ctx.state.version:
         return "active"

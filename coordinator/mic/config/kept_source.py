@@ -1,8 +1,8 @@
-"""Finds the source files of a revision, so that a `tiercast/2` source is not lost when the coordinator generates
-revisions.
+"""Finds the source files of a revision.
 
-A revision stores its uploaded files. The steps of a migration have no files, so they use the source of another
-revision.
+A revision normally stores the files that were uploaded for it. The coordinator also generates revisions without
+files, such as the steps of a migration. Those revisions use the files of another revision, so that a `tiercast/2`
+source is not lost.
 """
 
 from collections.abc import Sequence
@@ -39,8 +39,10 @@ async def _stored(ctx: context.RequestContext, revision: int) -> Texts:
 
 
 async def of_revision(ctx: context.RequestContext, revision: int) -> Texts:
-    """Return the files that were uploaded for a revision. If there are none, return the `tiercast/2` source of the
-    newest earlier revision that has the same document.
+    """Return the files that were uploaded for a revision.
+
+    If the revision has no files, look for the newest earlier revision that has files and the same document. Return
+    the files of that revision if they are a `tiercast/2` source.
     """
     known = ctx.state.records
     if (texts := await _stored(ctx, revision)) or revision not in known:
@@ -53,8 +55,8 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> Texts:
 
 
 async def of_migration(ctx: context.RequestContext) -> tuple[Texts, Texts]:
-    """Return the source files of the two documents between which the current migration moves, as (origin,
-    destination). Both are empty if no migration is in progress.
+    """Return the source files of the current migration's origin document and of its destination document. Both are
+    empty if no migration is in progress.
     """
     latest = ctx.state.latest_rollout
     record = latest.in_progress
@@ -76,10 +78,10 @@ async def current(ctx: context.RequestContext) -> Texts:
 
 
 async def last_source_revision(ctx: context.RequestContext) -> int:
-    """Return the revision whose uploaded files are the current `tiercast/2` source.
+    """Return the revision that holds the current `tiercast/2` source files.
 
-    This is the newest revision with uploaded files, ignoring revisions after the active one. Return 0 if those
-    files are not a `tiercast/2` document.
+    The search goes backwards from the active revision, and stops at the first revision with uploaded files. Return
+    0 if those files are not a `tiercast/2` document.
     """
     for revision in sorted(ctx.state.records, reverse=True):
         if revision <= ctx.state.version.revision and (texts := await _stored(ctx, revision)):

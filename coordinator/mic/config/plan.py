@@ -1,8 +1,12 @@
 """Plans a change against the active document and every older document that some server may still run.
 
-A server may have accepted any revision since the last one that it acknowledged, because it can receive revisions
-from its relay or from other servers while the coordinator cannot see it. The plan ignores an older revision only
-if no server can have it, or if the change rules cannot distinguish it from another revision that the plan covers.
+While a server is out of contact with the coordinator, it can still receive revisions from its relay or from other
+servers. The server may therefore run any revision from its last acknowledged one onwards.
+
+The plan ignores an older revision in only two cases:
+
+- No server can have the revision.
+- The plan already covers another revision that looks the same to the change rules.
 """
 
 import datetime as dt
@@ -39,7 +43,9 @@ class _Outlines(dict[names.Digest, names.Digest]):
 
 
 def ranges(ctx: context.RequestContext) -> dict[int, frozenset[names.ServerName]]:
-    """Group the servers by the oldest revision that they may still run. That revision may have been pruned."""
+    """Group the servers by the oldest revision that each server may still run. Such a revision may already have
+    been pruned from the history.
+    """
     result: dict[int, set[names.ServerName]] = {}
     view = ctx.master.convergence
     for server, target in view.asked.items():
@@ -64,8 +70,10 @@ def _oldest(ctx: context.RequestContext, facts: convergence.Facts, *, leaving: b
 
 
 async def held(ctx: context.RequestContext) -> dict[int, frozenset[names.ServerName]]:
-    """Map each revision to the servers that may be running it. If several revisions are equal in all the parts that
-    the change rules read, only the oldest of them is listed.
+    """Map each revision to the servers that may be running it.
+
+    The change rules read only some parts of a document. If several revisions are equal in those parts, only the
+    oldest of the revisions is listed.
     """
     result: dict[int, frozenset[names.ServerName]] = {}
     active, stored_revisions = ctx.state.version.revision, sorted(ctx.state.records)
@@ -96,7 +104,8 @@ async def _outline(ctx: context.RequestContext, revision: int) -> names.Digest |
 async def live(ctx: context.RequestContext, target: model.Document) -> tuple[transition.Live, ...]:
     """Return the active document, followed by the older documents that some server may still run.
 
-    If several documents are equal in all the parts that the change rules read, only one of them is returned.
+    The change rules read only some parts of a document. If several documents are equal in those parts, only one of
+    the documents is returned.
     """
     current = ctx.state
     active = await _outline(ctx, current.version.revision)
@@ -135,8 +144,8 @@ def absent(ctx: context.RequestContext, target: model.Document) -> frozenset[nam
 
 
 def older(ctx: context.RequestContext) -> dict[names.ServerName, int]:
-    """Return the connected servers whose agent or relay uses an older protocol, with the version of that
-    protocol.
+    """Find the connected servers whose agent or relay uses an older protocol, and map each server to its protocol
+    version.
     """
     view, newest = ctx.master.convergence, messages.PROTOCOL
     result = {

@@ -32,8 +32,11 @@ def returning(
     *,
     settled: bool,
 ) -> _Servers:
-    """Return the servers that have just disconnected. While a new coordinator is still waiting for servers to
-    connect (`settled` is false), return every offline server.
+    """Return the servers that are expected to reconnect soon. Normally, these are the servers that have just
+    disconnected.
+
+    While a new coordinator is still waiting for servers to connect, `settled` is false. It then does not matter how
+    long a server has been offline.
     """
     return frozenset(
         item.name

@@ -1,9 +1,9 @@
-"""Sets (pins) the version of each secret in a document before the document is planned, and warns about programs
-that can read secrets.
+"""Writes the version of each secret into a document before the document is planned. This is called pinning. The
+module also warns about programs that can read secrets.
 
-Every apply, rollback and plan passes through `pinned`, which ignores the versions that a document already
-specifies. A secret that is in use keeps its version unless the request rotates it, so an old document never
-brings back an old value.
+Every apply, rollback and plan passes through the function `pinned`. That function ignores any versions that the
+document already specifies. A secret that is in use keeps its version unless the request rotates the secret. An old
+document therefore never brings back an old value.
 """
 
 from collections.abc import Iterator, Mapping
@@ -37,7 +37,7 @@ class Rotation(msgspec.Struct, frozen=True):
 
 async def active_document(ctx: context.RequestContext) -> document_source.Prepared:
     """Return the active document as the starting point for rotating a secret. The result includes the active
-    revision's uploaded files, which stay valid because they specify no secret versions.
+    revision's uploaded files. Those files contain no secret versions, so they are still valid after the rotation.
     """
     state = ctx.state
     texts = await kept_source.of_revision(ctx, state.version.revision)
@@ -189,8 +189,8 @@ def _finding(
 
 
 def root_warnings(before: expansion.Expanded, document: model.Document) -> tuple[transition.Warned, ...]:
-    """Warn about programs that may run as root, if the change newly lets them read private keys or the secrets of
-    other roles.
+    """Warn if the change gives a program that may run as root new access to private keys or to the secrets of other
+    roles.
     """
     if not any(map(_may_be_root, document.templates.values())) and not any(
         map(_may_be_root, document.roles.values())

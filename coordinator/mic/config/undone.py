@@ -1,7 +1,7 @@
-"""Warns in a plan if the new document would undo the changes of recent revisions.
+"""Adds a warning to a plan if the new document would undo the changes of recent revisions.
 
-The revisions are checked from the active one backwards. The check stops at the first revision whose changes are all
-present in the new document. If the document resets a setting that several revisions changed, the warning names the
+The check goes backwards from the active revision. It stops at the first revision whose changes are all present in
+the new document. If several revisions changed a setting and the document resets that setting, the warning names the
 newest of those revisions.
 """
 
@@ -46,8 +46,8 @@ async def warnings(
 def _add_revision(
     by_revision: dict[int, undone.Found], number: int, bodies: tuple[bytes, bytes, bytes, bytes]
 ) -> dict[int, undone.Found]:
-    """Add revision `number` to the revisions that the new document would undo, and return the updated mapping. The
-    revision is not added if the new document contains all of its changes.
+    """Check whether the new document would undo changes of revision `number`. If so, add that revision to
+    `by_revision`, which holds the undone changes of each revision. Return the resulting mapping.
 
     `bodies` holds four documents: the revision's parent, the revision itself, the active document and the new
     document.

@@ -35,8 +35,9 @@ def forbidden(ctx: context.RequestContext, difference: diff.Difference, document
 def _find_blocking_freeze(
     ctx: context.RequestContext, difference: diff.Difference, document: model.Document
 ) -> tuple[str, str]:
-    """Return why a freeze forbids the change, and the frozen site. The site is empty for a system-wide freeze.
-    Both strings are empty if no freeze forbids the change.
+    """Find a freeze that forbids the change, and return an explanation and the name of the frozen site.
+
+    The site's name is empty for a system-wide freeze. Both strings are empty if no freeze forbids the change.
     """
     current = holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE)
     for freeze in current:

@@ -108,8 +108,8 @@ class _Collector:
             tasks.start_soon(servers.each, due, deliver, job_table.RETRY_S)
 
     async def _save_queue(self, run: str) -> None:
-        """Update a queued request to run jobs, by removing the jobs that have been sent to their servers. If the
-        request has expired, remove the whole request.
+        """Update a run request that is queued for offline servers. Remove the jobs that have been sent to their
+        servers, or remove the whole request if it has expired.
         """
         ctx = self._ctx
         async with ctx.write_lock:

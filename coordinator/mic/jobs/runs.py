@@ -100,8 +100,8 @@ async def _record(
     selected: Sequence[servers.Job],
     when_back_s: float,
 ) -> None:
-    """Write a request to run jobs to the audit log. Raises `RefusedError` if the request is to wait for offline
-    servers but the queue is full.
+    """Record in the audit log that the caller asked to run jobs. Raises `RefusedError` if `when_back_s` is set and
+    the queue for offline servers is full.
     """
     table = await servers.table(ctx)
     if when_back_s and len(table.queue) >= QUEUED_MAX:

@@ -1,8 +1,10 @@
 """Records the compactions that programs request for their own key prefixes.
 
-The store's history is shared, and the store trims it automatically. A program's compaction therefore frees nothing: it
-only makes older revisions of the program's own keys unavailable, as clients of etcd expect. The records last for one
-leadership term, after which older revisions may be readable again.
+All programs share the store's history, and the store trims that history automatically. A program's compaction
+therefore frees no space. The compaction only makes older revisions of the program's own keys unavailable, as
+clients of etcd expect.
+
+The records last for one leadership term. In the next term, older revisions may be readable again.
 """
 
 from collections.abc import Iterable
@@ -25,8 +27,8 @@ class Compactions:
     def oldest(self, prefix: bytes) -> int:
         """Return the oldest revision that may be read for a range under `prefix`.
 
-        Compacting a prefix does not affect reads of a wider range that contains the prefix, so one program cannot
-        cancel the watches of another.
+        A compaction affects only reads that lie entirely within the compacted prefix. One program therefore cannot
+        cancel the watches of another program.
         """
         return max(
             (

@@ -1,8 +1,10 @@
-"""Remembers key ranges in which open watches have seen no change.
+"""Remembers the periods in which a watched key range did not change.
 
-A client that reconnects asks for the changes since the last one that it received, which may be long ago. If a watch
-on the same range was open during that time, the coordinator knows that nothing changed, even if the history has
-been compacted. `QuietRanges.reach` never reports a range as unchanged unless that is certain.
+After a client reconnects, it asks for all changes since the last change that it received. That change may be so old
+that the history has been compacted since. If a watch on the same range was open during that time, the coordinator
+still knows that the client has missed nothing.
+
+`QuietRanges.reach` never reports a range as unchanged unless that is certain.
 """
 
 from collections.abc import Callable
@@ -28,8 +30,8 @@ class QuietRanges:
         self._past: dict[Range, _QuietPeriod] = {}
 
     def begin(self, wanted: Range, watch: object, quiet: Callable[[], tuple[int, int]]) -> None:
-        """Register an open watch. `quiet` returns the first and the last revision of the latest period in which
-        the watch's range did not change.
+        """Register an open watch. The callback `quiet` reports the latest period in which the watched range did not
+        change, as a first and a last revision.
         """
         self._open.setdefault(wanted, {})[watch] = quiet
 
@@ -54,8 +56,8 @@ class QuietRanges:
             del self._past[next(iter(self._past))]
 
     def reach(self, wanted: Range, revision: int) -> int:
-        """Return how long a key range is known to have stayed unchanged after `revision`, as the last revision
-        without a change. Return 0 if no watch covered the range at `revision`.
+        """Return the latest revision up to which a key range has certainly not changed since `revision`. Return 0
+        if no watch covered the range at `revision`.
         """
         seen = [_QuietPeriod(*quiet()) for quiet in self._open.get(wanted, {}).values()]
         if wanted in self._past:

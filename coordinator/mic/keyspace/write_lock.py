@@ -1,7 +1,7 @@
-"""A readers-writer lock for users' writes.
+"""A readers-writer lock for writes to users' keys.
 
-Most writes run concurrently. If a write depends on keys in a way that no store condition can express, it takes
-the lock exclusively and has priority over writes that arrive later.
+Most writes share the lock and run concurrently. Some writes have a precondition that a store transaction cannot
+express. Such a write takes the lock exclusively, and has priority over writes that arrive later.
 """
 
 import contextlib

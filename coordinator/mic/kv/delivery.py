@@ -47,8 +47,9 @@ async def wait(ctx: context.RequestContext, caller: context.Caller, request: kv.
 def _state(
     ctx: context.RequestContext, publisher: transactions.Publisher, sites: set[names.SiteName], revision: int
 ) -> tuple[kv.Delivery, set[names.SiteName]]:
-    """Return which servers have stored the published keys up to `revision`, and the sites that still have servers
-    to wait for.
+    """Report how far a change of a published key has spread. `revision` is the store revision of the change.
+
+    Return two values: the delivery report for the client, and the sites whose servers are still awaited.
     """
     convergence = ctx.master.convergence
     confirmed, waiting, offline, behind = 0, [], [], set()

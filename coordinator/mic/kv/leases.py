@@ -1,10 +1,12 @@
-"""Manages users' leases, which delete their keys when they expire.
+"""Manages users' leases. When a lease expires, its keys are deleted.
 
-Each lease has a record in the store that is attached to the lease itself. Only leases with such a record can be
-renewed or revoked, which protects the system's own leases.
+Each user's lease has a record in the store, and the record expires together with the lease. A user can renew or
+revoke only a lease that has such a record. This protects the system's own leases.
 
-Revoking a lease deletes its keys. A lease can therefore be revoked only by its creator, using a token with the same
-scopes as at the creation, or by a user who may write all keys.
+Revoking a lease deletes its keys, so only these users may revoke a lease:
+
+- The lease's creator, whose token must have the same scopes as the token that created the lease.
+- A user who may write all keys.
 """
 
 from coordinator import errors, limits

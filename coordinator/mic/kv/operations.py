@@ -261,8 +261,10 @@ def check(branches: transactions.Branches) -> None:
 
 
 async def bounded(access: Access, branches: transactions.Branches) -> None:
-    """Raise `NotFoundError` if a transaction attaches a key to a lease that is not an existing user's lease. Raise
-    `TooLargeError` if it deletes so many keys that it would block the store.
+    """Check the leases and the deletions of a user's transaction.
+
+    Raises `NotFoundError` if the transaction uses a lease that does not exist or was not created by a user. Raises
+    `TooLargeError` if a deletion covers so many keys that it would block the store.
     """
     for operation in (*branches.success, *branches.failure):
         match operation:

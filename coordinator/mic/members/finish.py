@@ -28,8 +28,9 @@ class _Wait:
 
 
 async def reconcile(ctx: context.RequestContext) -> float:
-    """Clean up after a move of the store to other servers, and return the seconds until the next check. A committed
-    move is completed, and an uncommitted move is cancelled if its migration has ended.
+    """Clean up after a move of the store to other servers, and return the seconds until the next check.
+
+    If the move was committed, complete it. If the migration has ended without committing the move, cancel the move.
     """
     latest, wait = ctx.state.latest_rollout, ctx.component(_Wait)
     if latest.summaries.migration is not None and latest.migration is None:

@@ -40,8 +40,8 @@ Wanted = Mapping[names.ServerName, str]
 
 
 class _Orders:
-    """Numbers the instructions to copy or delete the store that this coordinator sends, so that a server can ignore
-    an outdated instruction.
+    """Numbers this coordinator's instructions to copy or delete the store, so that a server can ignore an outdated
+    instruction.
     """
 
     _sent = 0
@@ -125,11 +125,12 @@ async def ready(ctx: context.RequestContext) -> moves.Move | None:
 async def decision(
     ctx: context.RequestContext, expanded: expansion.Expanded
 ) -> tuple[commands.Operation, ...]:
-    """Return the operations that commit the prepared move of the store, or none if the store does not move. The
-    caller must add them to the transaction that activates the document `expanded`.
+    """Return the operations that commit the prepared move of the store. The result is empty if the store does not
+    move. The caller must add the operations to the transaction that activates the document `expanded`.
 
-    If `leaves` returns true for these operations, `ctx.moving` is set after the commit. Raises `RefusedError` if
-    the document would place the coordinator on too few members of the store.
+    If the function `leaves` returns true for the operations, `ctx.moving` is set after the commit.
+
+    Raises `RefusedError` if the document would place the coordinator on too few members of the store.
     """
     live, wanted = membership.by_name(ctx.state.content), _coordinator_addresses(expanded)
     by_id = {live[name].server_id: address for name, address in wanted.items() if name in live}
@@ -209,7 +210,9 @@ def _has_members(present: _CurrentMembers, wanted: Mapping[names.ServerId, str])
 
 
 def _non_members(move: moves.Move | None, present: _CurrentMembers) -> tuple[names.ServerId, ...]:
-    """Return the servers that are not members of the store but may hold a copy of it from an uncommitted move."""
+    """Return the servers that may still have a copy of the store from an uncommitted move. The store's current
+    members are excluded.
+    """
     servers = () if move is None else (*(seat.server for seat in move.seats), *move.former)
     return tuple(server for server in dict.fromkeys(servers) if server not in present.addresses)
 
@@ -236,8 +239,10 @@ async def _begin_move(
     *,
     abandoned: tuple[names.ServerId, ...],
 ) -> moves.Move:
-    """Record the start of a move of the store to the servers in `wanted`. The servers in `abandoned` still have
-    data from an earlier move, and must delete that data like former members.
+    """Record the start of a move of the store to the servers in `wanted`.
+
+    The servers in `abandoned` still have data from an earlier move. They are recorded as former members, so that
+    they delete that data.
     """
     new_seats = [
         seats.Seat(ctx.deps.random.token(seats.TOKEN_BYTES), server, address)
@@ -283,8 +288,10 @@ async def _pending_reasons(
 
 
 async def followers(ctx: context.RequestContext, move: moves.Move, *, late: bool) -> tuple[str, ...]:
-    """Describe the new store members that are not following the store's leader yet. If `late` is set, these
-    members may have missed the start of the new Raft group, and are told to start now.
+    """Describe the new store members that are not following the store's leader yet.
+
+    If `late` is set, also tell those members to start now, because they may have missed the start of the new Raft
+    group.
     """
     if move.external:
         return ()
@@ -300,10 +307,10 @@ async def followers(ctx: context.RequestContext, move: moves.Move, *, late: bool
 
 
 def _runs_mic(ctx: context.RequestContext, server: names.ServerId) -> bool:
-    """Return whether a healthy coordinator is running on the server, according to the server's ack.
+    """Return whether the server's ack reports a healthy coordinator on that server.
 
-    A coordinator is healthy only if its store group has a majority. The store's leader may know of that majority
-    even if this coordinator does not.
+    A coordinator is healthy only if a majority of the store's members is running. The ack can therefore show that a
+    majority exists even if only the store's leader knows this, and this coordinator does not.
     """
     ack = unplaced.ack(ctx, server)
     if ack is None or ack.version != ctx.state.version or ack.level < messages.Level.ACCEPTED:
@@ -406,8 +413,8 @@ async def act(ctx: context.RequestContext, arguments: Mapping[str, Any]) -> tupl
 
 
 async def fact(ctx: context.RequestContext, _goal: model.Document) -> Mapping[str, str]:
-    """Report the store's current members to a migration, under the key `migration.mic.FACT`. If a move of the store
-    is ready to commit, report the future members instead.
+    """Tell the migration planner which servers are the store's members. If a move of the store is ready to commit,
+    report the future members instead. The result has the single key `migration.mic.FACT`.
     """
     move, present = await ready(ctx), await _current_members(ctx)
     addresses = present.addresses if move is None else {seat.server: seat.address for seat in move.seats}

@@ -1,4 +1,4 @@
-"""Asks servers whether the ports that a migration will use there are free."""
+"""Asks each server whether the ports that a migration needs on that server are free."""
 
 from collections.abc import Mapping
 

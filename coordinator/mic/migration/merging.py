@@ -29,8 +29,11 @@ class OverlapError(errors.ConflictError):
 async def merged(
     ctx: context.RequestContext, requested: document_source.Prepared
 ) -> tuple[migrations.Documents, document_source.Prepared]:
-    """Merge a new change into the migration in progress. Return the migration's updated start and goal documents,
-    and the document to activate now. Raises `OverlapError` if the change conflicts with the migration.
+    """Merge a new change into the migration in progress. Raises `OverlapError` if the change conflicts with the
+    migration.
+
+    Return two values. The first holds the migration's updated start and goal documents. The second is the document
+    to activate now.
     """
     migration, documents = ctx.state.latest_rollout.migration, ctx.state.latest_rollout.documents
     assert migration is not None
@@ -45,7 +48,7 @@ async def merged(
         requested.document,
     )
     if overlap:
-        raise OverlapError(f"the migration also changes {wording.listing(overlap)}")
+        raise OverlapError(f"both this change and the migration modify {wording.listing(overlap)}")
     findings = await plan.beside(requested, validation.validate, result.active, ctx.catalogue)
     if error := next((finding for finding in findings if finding.severity == "error"), None):
         raise OverlapError(f"this change would make the migration's current step invalid: {error.message}")
@@ -68,8 +71,10 @@ async def _sources(
     ends: tuple[model.Document, model.Document],
     result: merge.Merged,
 ) -> tuple[kept_source.Texts, kept_source.Texts, str]:
-    """Return the source files of the migration's start and goal documents after another change has been merged in.
-    The third value is a warning if either document loses its source files, and is empty otherwise.
+    """Choose the source files that a migration keeps after another change has been merged into it.
+
+    Return three values: the files of the start document, the files of the goal document, and a warning. The warning
+    is empty unless one of the documents loses its source files.
     """
     old_origin, old_destination = await kept_source.of_migration(ctx)
     origin = old_origin if result.base == ends[0] else ()
@@ -153,9 +158,11 @@ async def adopt_older_changes(ctx: context.RequestContext) -> None:
 
 
 async def _last_known(ctx: context.RequestContext, start: int) -> int:
-    """Return the newest revision that was not issued by a 0.1.0 coordinator, but at least `start`.
+    """Return the newest revision whose coordinator supported migrations. The search goes back no further than
+    revision `start`.
 
-    Release 0.1.0 does not support migrations. Its revisions are recognised by their lack of a stored trace.
+    Release 0.1.0 does not support migrations. A revision from that release is recognised because it has no stored
+    trace.
     """
     for revision in sorted(ctx.state.records, reverse=True):
         is_issued = revision <= ctx.state.version.revision

@@ -84,8 +84,8 @@ def _live_without(
 def _live_only_on(
     stranded: frozenset[names.ServerName], live: Sequence[transition.Live]
 ) -> Iterator[transition.Live]:
-    """Yield the documents that may still be running on the offline servers that the migration does not wait for
-    (`stranded`).
+    """Yield the documents that the servers in `stranded` may still run. These servers are offline, and the
+    migration does not wait for them.
     """
     for item in live:
         if item.servers & stranded:

@@ -16,8 +16,8 @@ NAMED = 10
 async def told(
     ctx: context.RequestContext, base: model.Document | None, goal: model.Document
 ) -> tuple[str, ...]:
-    """Return one line for each CLI context and each unused join token whose address stops working when the system
-    migrates from `base` to `goal`.
+    """Describe the CLI contexts and the unused join tokens that need a new address after a migration from `base` to
+    `goal`. Return one line for each.
     """
     result = await _outdated_join_tokens(ctx, goal)
     if base is not None:

@@ -15,8 +15,8 @@ from coordinator.mic.request import context
 async def page(
     ctx: context.RequestContext, way: steps.Way, *, full: bool
 ) -> tuple[rendering.Rendered, tuple[str, ...]]:
-    """Return the steps of a migration as text, and the join tokens and CLI contexts that will need a new address.
-    The text also lists those tokens and contexts.
+    """Format the steps of a migration as text. Return the text, and a list of the join tokens and CLI contexts that
+    will need a new address. The same list also appears at the end of the text.
     """
     stale = await outdated.told(ctx, ctx.state.document, way.steps[-1].document)
     rendered = await plan.beside(ctx.state, way_rendering.page, way, full=full, room=limits.PLAN_TEXT_BYTES)
@@ -28,7 +28,7 @@ async def page(
 async def with_steps(
     ctx: context.RequestContext, planned: base.Planned, way: steps.Way, *, full: bool
 ) -> base.Planned:
-    """Return the plan with the steps of the migration that makes the change."""
+    """Add the steps of a migration to a plan, and return the extended plan."""
     rendered, stale = await page(ctx, way, full=full)
     listed = await plan.beside(ctx.state, listed_steps.listed, way, full=full)
     return msgspec.structs.replace(

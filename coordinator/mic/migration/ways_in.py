@@ -1,5 +1,5 @@
-"""Records how administrators reach the coordinator, so that a migration removes an address of the API only after
-a new one has worked.
+"""Records the API addresses through which administrators reach the coordinator. A migration removes an old API
+address only after a new address has worked.
 """
 
 from collections.abc import Mapping
@@ -41,8 +41,10 @@ def followed(ctx: context.RequestContext) -> None:
 
 
 async def fact(ctx: context.RequestContext, _goal: model.Document) -> Mapping[str, str]:
-    """Report two observations to the migration planner: the API endpoints that administrators have used, and any
-    new API address that clients following the migration may not have learned yet.
+    """Tell the migration planner how clients reach the API.
+
+    The result lists the API endpoints that administrators have used. If the API has a new address, the result also
+    says whether clients that follow the migration may still be unaware of that address.
     """
     result = {ways_in.fact(place): ways_in.ANSWERED for place in ctx.component(Access).endpoints}
     now, known = ctx.clock.monotonic(), membership.by_name(ctx.state.content)

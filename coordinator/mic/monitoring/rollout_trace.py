@@ -33,8 +33,8 @@ _LOG = logs.Log("mic")
 
 
 class Way(msgspec.Struct, frozen=True):
-    """The slowest server of a site: when the coordinator received its ack, and the timings from the server and
-    its site relay.
+    """The timings of a revision's path to the slowest server of a site. They consist of the time at which the
+    coordinator received the server's ack, and the durations that the server and its site relay measured.
     """
 
     server: str
@@ -45,8 +45,9 @@ class Way(msgspec.Struct, frozen=True):
 
 
 def steps(way: Way) -> tuple[traces.Step, ...]:
-    """Split the time that a revision took to reach one server into consecutive steps, such as the network, the site
-    relay and the start of roles. The durations add up to the time for which the coordinator waited for that server.
+    """Break down how long a revision took to reach one server. The result lists consecutive steps, such as the
+    network, the site relay and the start of roles. The steps add up to the time that the coordinator waited for the
+    server.
     """
     left, result = way.heard_ms, list[traces.Step]()
 
@@ -81,7 +82,7 @@ async def trace(
         return msgspec.json.decode(stored_trace.view, type=traces.TraceView)
     if not _is_tracked(ctx, entry):
         raise errors.NotFoundError(
-            f"revision {entry.version.revision} has no trace, because it was superseded or the coordinator changed before its rollout ended",
+            f"revision {entry.version.revision} has no trace: before its rollout ended, either a newer revision replaced it or another coordinator became the leader",
             hint=f"to see its outcome, run `tiercast rollout status {entry.version.revision}`",
         )
     return await _build_trace(ctx, entry, stored_trace or records.Trace())
@@ -95,7 +96,9 @@ class _Stored:
 
 
 async def reconcile(ctx: context.RequestContext) -> None:
-    """Store the trace of the active rollout when it ends, and again once the offline servers have caught up."""
+    """Store the trace of the active rollout when the rollout ends. If some servers were offline, store the trace
+    again after those servers have caught up.
+    """
     active, stored = ctx.state.rollouts.get(ctx.state.rollout), ctx.component(_Stored)
     if active is None or not _is_tracked(ctx, active):
         return

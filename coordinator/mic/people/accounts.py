@@ -59,8 +59,8 @@ def domain_kept(ctx: context.RequestContext, caller: context.Caller, domain: str
 
 
 def check_reach(caller: context.Caller, *ranks: accounts.Rank) -> None:
-    """Raise `NotAllowedError` unless the scopes of the caller's token allow it to manage accounts with the roles
-    in `ranks`.
+    """Check that the scopes of the caller's token allow managing accounts with the roles in `ranks`. Raises
+    `NotAllowedError` otherwise.
 
     The check is needed because a caller who sets an account's password gains all rights of that account.
     """
@@ -138,9 +138,7 @@ def puts(
 async def followed(
     ctx: context.RequestContext, domain: str, changed: Sequence[accounts.PersonRecord]
 ) -> list[commands.Operation]:
-    """Return the writes that update the tokens of these accounts after the accounts' roles or site limits have
-    changed.
-    """
+    """Return the writes that copy the new roles and site limits of the `changed` accounts to their tokens."""
     rights = {person.name: (person.rank, person.sites) for person in changed}
     domain_tokens = await accounts.tokens_of(ctx.store, domain)
     own = (token for token in domain_tokens if token.name in rights and token.kind is not accounts.Kind.FIRST)

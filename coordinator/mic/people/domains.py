@@ -140,8 +140,11 @@ class Kept(msgspec.Struct, frozen=True):
 
 
 async def kept(ctx: context.RequestContext, leaving: Iterable[str] = ()) -> Kept:
-    """Read the accounts and entities that a change of the document must not orphan. `leaving` lists the domains
-    that the change removes; for these domains, the result also says whether they have keys under `/kv/`.
+    """Read the data that belongs to the domains, so that the change rules can reject a document that would orphan
+    the data.
+
+    The result covers the accounts and entities of all domains. `leaving` lists the domains that the change removes.
+    For those domains, the result also says whether they have keys under `/kv/`.
 
     Hold the write lock if a decision depends on the result.
     """

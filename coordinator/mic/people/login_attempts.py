@@ -1,7 +1,8 @@
 """Saves the counts of failed logins in the store, so that a coordinator failover does not reset the limits.
 
-The counts are one small value that is written shortly after a failed attempt and never delays a request. The next
-leader knows all attempts except those of the last `KEEP_S` seconds, up to `login_limits.KEPT_MOST` entries.
+The counts are stored as one small value, in which each list has at most `login_limits.KEPT_MOST` entries. The value is written
+shortly after a failed attempt, and the write never delays a request. A failover can therefore lose the attempts of
+the last `KEEP_S` seconds.
 """
 
 import anyio

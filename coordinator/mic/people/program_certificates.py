@@ -58,8 +58,11 @@ async def renew(
 def _is_issued_for(ctx: context.RequestContext, token: str, pem: str) -> bool:
     """Return whether the coordinator issued this certificate for the token.
 
-    The certificate contains an HMAC of the token's id (the field `mark`), which only the coordinator can compute.
-    Rotating the signing key invalidates that HMAC, so a certificate that a trusted CA has signed is also accepted.
+    The certificate must name the token, and must contain one of two proofs:
+
+    - An HMAC of the token's id (the field `mark`), which only the coordinator can compute.
+    - The signature of a trusted CA. This proof is needed because a rotation of the signing key invalidates the
+      HMAC.
     """
     data, roots = pem.encode(errors="replace"), ctx.state.content.trust.content.roots
     try:

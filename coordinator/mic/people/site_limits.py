@@ -56,7 +56,7 @@ def check_rank(name: str, rank: accounts.Rank, sites: accounts.Sites | None) -> 
     """
     if sites is not None and rank is accounts.Rank.ADMINISTRATOR:
         raise errors.UsageError(
-            f"{name} cannot be an administrator and be limited to sites",
+            f"cannot limit {name} to sites, because an administrator always has access to all sites",
             hint="use the role operator, or remove the limit with `tiercast admin role NAME administrator --all-sites`",
         )
 

@@ -72,8 +72,8 @@ class ActiveRoles:
         return max(0.0, self._next_turn - anyio.current_time())
 
     def number(self, office: leadership.Office) -> orders.Number:
-        """Return the sequence number for the next message to a server, by which the server recognizes outdated
-        messages.
+        """Return the sequence number for the next message to a server. The server uses the number to recognise
+        outdated messages.
         """
         self._count += 1
         return orders.Number(self._ctx.state.version.generation, office.term, self._count)
@@ -130,8 +130,8 @@ class ActiveRoles:
     # --- the document and the servers -------------------------------------------------------------------------------
 
     def _current_contests(self) -> Mapping[str, standby.Contest]:
-        """Return the standby groups of the active document. Also include any group that the document no longer
-        defines, if one of its instances still exists.
+        """Return the standby groups of the active document. A group that was removed from the document is included
+        as long as one of its instances still exists.
         """
         expanded = self._ctx.state.expanded
         if self._contests is None or self._contests[0] is not expanded:
@@ -240,8 +240,10 @@ class ActiveRoles:
                 _LOG.info("active instance changed", server=event.server, reason=event.reason)
 
     def _event(self, record: records.Record) -> stored.Event | None:
-        """Return the event that announces a standby group's new active instance, or None if no instance has newly
-        become active. A failover that a site carried out while it was offline also produces an event.
+        """Return the event that announces a standby group's new active instance. Return None if no instance has
+        newly become active.
+
+        A site can carry out a failover while it is offline. Such a failover also produces an event.
         """
         previous = self._stored.get(record.name)
         before = None if previous is None else previous.record
@@ -261,8 +263,10 @@ class ActiveRoles:
 
 
 def _operations(vote: records.Vote) -> tuple[commands.Operation, ...]:
-    """Return the writes that store the coordinator's vote for one standby group. The active instance is also stored
-    in the format of release 0.2.0, in case a coordinator of that release becomes the leader.
+    """Return the writes that store the coordinator's vote on which instance of a standby group is active.
+
+    The writes also store the active instance in the format of release 0.2.0, in case a coordinator of that release
+    becomes the leader.
     """
     record = vote.record
     put = commands.put(keys.VOTES + record.name.encode(), msgspec.msgpack.encode(vote))

@@ -1,9 +1,9 @@
-"""Tells a server which instance of a standby group is active, if the server's programs refer to that group
-(`{address:redis1}`).
+"""Tells servers which instance of a standby group is active. A server needs to know this if one of its programs
+refers to the group, as in `{address:redis1}`.
 
 A server is told only what the store records, and learns of a new instance only after that instance is active. The
-message is repeated until the server has saved it. While the coordinator is unreachable, the server keeps using
-the saved instance.
+coordinator repeats the message until the server has saved it. While the coordinator is unreachable, the server
+keeps using the saved instance.
 """
 
 import math
@@ -89,8 +89,8 @@ class Followers:
         return True
 
     def _refresh_instances(self) -> bool:
-        """Update the active instances and return whether any changed. An instance stays in use until its
-        successor is active.
+        """Update the active instance of each standby group, and return whether any has changed. The previous
+        instance is still reported until its successor has started.
         """
         before, self.active = self.active, {}
         for name, record in self._deciding.stored_records.items():

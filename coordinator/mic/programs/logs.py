@@ -20,7 +20,7 @@ WAITING = 16  # a connection allows 64 concurrent requests; additional followers
 
 
 class Followers:
-    """Counts the requests for logs that are waiting for new lines at their servers."""
+    """Counts the log requests that are currently waiting for a server to send new lines."""
 
     waiting = 0
 

@@ -60,8 +60,8 @@ async def switch(
 
 
 def _is_settled(ctx: context.RequestContext, contest: standby.Contest, request: programs.Switchover) -> bool:
-    """Return whether a switchover request can stop waiting, because a suitable standby is ready or no standby will
-    be ready soon.
+    """Return whether a switchover request can stop waiting for a standby. The wait ends if a suitable standby is
+    ready, or if none will be ready soon.
     """
     candidates = [one for one in contest.instances if request.to in {"", one.role, one.server}]
     states = {ctx.component(failover.Board).instances.get((one.server, one.role), "") for one in candidates}
@@ -169,7 +169,7 @@ def _synced_target(
     if not homes:
         role, server = others[0].role, others[0].server
         raise errors.RefusedError(
-            f"cannot switch {role} over to {server}, because an unforced switchover can only return the role to the server on which the document places it, and it is already active there",
+            f"cannot switch {role} over to {server}: without --force, a role can only switch to the server on which the document places it, and {role} is already active on that server",
             hint=f"place {role} on {server}, with its current server as `standby_on`, and apply the document",
         )
     synced = next((instance for instance in homes if states[instance] == succession.SYNCED), None)

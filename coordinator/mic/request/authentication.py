@@ -27,7 +27,9 @@ _LOG = logs.Log("mic")
 
 
 class DeniedError(errors.NotAllowedError):
-    """A user has proved their identity without a token, but may not log in. The audit log names the user."""
+    """A login was denied although the user's identity was verified. The error carries the user's name for the audit
+    log, because the request has no token that identifies the user.
+    """
 
     def __init__(self, name: str, message: str, hint: str) -> None:
         super().__init__(message, hint=hint)

@@ -417,22 +417,22 @@ class RequestContext:
         self._publication_is_owed = True
 
     def publish_owed(self) -> None:
-        """Send the servers a committed change that was held back until the API response had been sent (see
-        `publish_after_response`).
-        """
+        """Send the last commit to the servers, if `publish_after_response` has postponed sending it."""
         if self._publication_is_owed:
             self._publication_is_owed = False
             self.publish()
 
     def moves(self) -> None:
-        """Record that the last commit moves the store to other members. From now on, this coordinator rejects
-        changes.
+        """Record that a move of the store to other members has just been committed. From now on, this coordinator
+        rejects changes.
         """
         self.moving = True
         self.notifier.notify()
 
     def require_recovery(self, version: names.Version, reason: str) -> None:
-        """Reject all further changes, also after a restart, until the store has been recovered."""
+        """Reject all further changes until the store has been recovered. A restart of the coordinator does not end
+        this state.
+        """
         if self.recovery:
             return
         _LOG.error("needs recovery", reason=reason)

@@ -22,8 +22,8 @@ class Notifier:
         self.progressed()
 
     def progressed(self) -> None:
-        """Wake only the tasks that follow a rollout's progress, after server reports that left the rollout's state
-        unchanged.
+        """Announce progress reports from servers that have not changed the rollout's state. Only the tasks that
+        follow the rollout's progress are woken.
         """
         anything, self._anything = self._anything, None
         if anything is not None:

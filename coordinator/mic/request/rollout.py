@@ -1,7 +1,8 @@
-"""Reports the current state or the final outcome of each revision's rollout, and chooses the revision that a
+"""Reports the current state or the final outcome of each revision's rollout. Also chooses the revision that a
 rollback restores.
 
-After a failover, the active revision keeps its stored state until the servers have had time to connect.
+After a coordinator failover, the servers need time to reconnect. Until that time has passed, the rollout of the
+active revision is reported with its stored state.
 """
 
 import re
@@ -93,9 +94,7 @@ def elapsed_s(ctx: context.RequestContext, rollout: state_records.Rollout) -> fl
 
 
 def ended(ctx: context.RequestContext) -> bool:
-    """Return whether the rollout of the active revision has finished, although the store still records it as
-    running.
-    """
+    """Return whether the rollout of the active revision has finished but is still recorded as running in the store."""
     entry = ctx.state.rollouts.get(ctx.state.rollout)
     if entry is None or entry.state != convergence.RolloutState.RUNNING:
         return False
@@ -162,10 +161,11 @@ def was_never_active(ctx: context.RequestContext, revision: int) -> bool:
 
 
 def parent(ctx: context.RequestContext, revision: int) -> int:
-    """Return the number of the revision that `revision` replaced, or 0 if that revision has been pruned.
+    """Return the number of the revision that was active before `revision`. Return 0 if that earlier revision has
+    been pruned.
 
-    Only the digest of the replaced document is stored, so the result is the newest earlier revision with that
-    digest.
+    A revision stores only the digest of the document that it replaced. The result is therefore the newest earlier
+    revision with that digest.
     """
     record = ctx.state.records[revision]
     older = (item for item in ctx.state.records.values() if item.revision < revision)
@@ -187,12 +187,12 @@ def _between_steps(ctx: context.RequestContext) -> range:
 
 
 def back(ctx: context.RequestContext) -> int:
-    """Return the revision that a rollback restores by default, or 0 if there is none before the active one.
+    """Return the revision that a rollback restores by default, or 0 if there is no revision before the active one.
 
-    The newest revision of the first non-empty group is chosen:
+    The function tries these groups in order, and returns the newest revision of the first group that is not empty:
 
-    - Revisions that have a different document and ran on all reachable servers.
-    - Revisions that have a different document and were not failed, reverted or aborted.
+    - Revisions with a different document that ran on all reachable servers.
+    - Revisions with a different document that did not fail and were not reverted or aborted.
     - Revisions that were neither reverted nor aborted, preferably with a different document.
 
     Intermediate steps of a migration are never chosen.

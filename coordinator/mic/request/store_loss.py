@@ -1,7 +1,7 @@
-"""Detects whether the store has lost acknowledged writes, by comparing the store with what its members and the
-servers have seen.
+"""Detects whether the store has lost writes that it had already acknowledged. The module compares the store's
+content with what the store's members and the servers have seen.
 
-Without a quorum no loss is reported, but nothing can be changed then either.
+If the store has no quorum, no loss is reported. This is safe, because a store without a quorum accepts no changes.
 """
 
 from coordinator import errors

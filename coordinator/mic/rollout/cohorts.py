@@ -1,5 +1,7 @@
-"""Assigns servers to the stages of a rollout, and encodes a set of servers compactly enough to fit in the signed
-target.
+"""Assigns servers to the stages of a rollout.
+
+The module also encodes a set of servers compactly. The set must fit into the target, which is the signed message
+that tells servers which revision to run.
 
 The module is pure. Each server belongs to exactly one stage. `config.rollout_settings` defines the syntax of a
 stage.
@@ -43,11 +45,13 @@ _Unit = tuple[Member, ...]
 def divide(
     policy: rollout_record.Policy, members: Collection[Member], version: names.Version
 ) -> tuple[records.Cohort, ...]:
-    """Assign the affected servers to stages. Return the servers that each stage adds, ending with the stage `rest`.
+    """Assign the affected servers to stages, and return the servers that each stage adds. The last stage is `rest`.
 
     Raises `UsageError` if a stage such as `site:NAME` matches no server, and `ConflictError` if all servers of the
-    stage are offline. If `policy.lenient` is set, such stages are dropped instead. A stage that is given as a
-    number is always dropped if earlier stages already include that many servers.
+    stage are offline. If `policy.lenient` is set, such stages are dropped instead.
+
+    A stage can also be given as a number of servers. If earlier stages already include that many servers, the stage
+    is always dropped.
     """
     units = _units(members, version, by_site=policy.by_site)
     remaining, cohorts = units, list[records.Cohort]()
@@ -81,11 +85,10 @@ def _units(members: Collection[Member], version: names.Version, *, by_site: bool
 
 
 def _standbys_first(units: Sequence[_Unit], stage_size: int) -> Sequence[_Unit]:
-    """Move the servers of active instances towards the end of the rollout order, so that standbys are updated
-    first.
+    """Reorder the servers so that standbys are updated before active instances.
 
-    The order is left unchanged if the stage has too many servers to list by id. Such a stage is sent to the servers
-    as a range of hash values, so it must stay sorted by hash.
+    The order is left unchanged if the stage has too many servers to list by id. Such a stage is encoded as a range
+    of hash values, so its servers must stay sorted by hash.
     """
     if stage_size > limits.EARLY_SERVERS:
         return units
@@ -129,7 +132,7 @@ def _unusable(stage: str, units: Sequence[_Unit], *, is_offline: bool) -> errors
             hint="remove the stage, or list it earlier",
         )
     return errors.UsageError(
-        f"stage {stage[:80]} adds no server, because it matches no server that the change affects",
+        f"stage {stage[:80]} adds no server, because it matches none of the affected servers",
         hint=findings.near(stage[:80], sorted(known), "run `tiercast plan` to see the affected servers"),
     )
 
@@ -140,12 +143,12 @@ def early(
     sites: Mapping[names.ServerId, names.SiteName],
     optional: Collection[names.ServerId] = (),
 ) -> Early:
-    """Encode the `released` servers, which run the new revision before it is active, compactly enough to send to
-    all servers. `sites` maps every affected server to its site.
+    """Encode a set of servers compactly, so that the set can be sent to all servers. The set, `released`, holds the
+    servers that run the new revision before it is active. `sites` maps every affected server to its site.
 
     A small set is listed by id. A large set is described by whole sites and by a range of hash values
-    (`effective.position`), and only the remaining servers are listed by id. That range may include `optional`
-    servers even if they are not in `released`.
+    (`effective.position`), and only the remaining servers are listed by id. The range may also include servers from
+    `optional` that are not in `released`.
     """
     if len(released) <= limits.EARLY_SERVERS:
         return Early(servers=tuple(sorted(released)))

@@ -24,7 +24,7 @@ _LOG = logs.Log("mic")
 
 
 class _Action:
-    """Remembers which migration has an action that this coordinator has started but not finished."""
+    """Remembers the id of a migration while this coordinator is running one of the migration's actions."""
 
     migration = ""
 
@@ -138,8 +138,10 @@ async def _apply_decision(
 
 
 async def _as_author(ctx: context.RequestContext, record: Record) -> context.Caller:
-    """Return a caller that represents the author of the rollout. When the coordinator later activates the revision,
-    the activation is then attributed to that author and joins the trace of the original request.
+    """Return a caller that represents the author of the rollout.
+
+    The coordinator uses this caller when it activates the revision later. The activation is then attributed to the
+    author, and appears in the trace of the original request.
     """
     trace = await revision_traces.of_revision(ctx, record.version.revision)
     cause = "" if trace is None else trace.cause
@@ -147,7 +149,9 @@ async def _as_author(ctx: context.RequestContext, record: Record) -> context.Cal
 
 
 async def _run_action(ctx: context.RequestContext, migration: str, action: kinds.Action) -> float:
-    """Run an action of a migration without the write lock, so that other requests can continue."""
+    """Run an action of a migration. The write lock is not held during the action, so that other requests can
+    continue.
+    """
     if all(gate.text != action.text for gate in ctx.rollout_progress.waiting.gates):
         _show_action(ctx, action, "in progress")
     if waits := await actions.ACTIONS[action.name](ctx, action.arguments):

@@ -171,9 +171,9 @@ def decide(record: Record, observed: Observed, now: float) -> Decision:
 def _hold(record: Record, observed: Observed) -> objects.Hold:
     """Return the servers that must not restart yet, even if their maintenance window is open.
 
-    Each server chooses the time of its restart, so the coordinator can only hold it back. All servers are held
-    back during a pause, after a failure and during a freeze. At other times, a server is held back only if its
-    restart would violate `--keep`.
+    Each server chooses the time of its own restart, so the coordinator can only hold a server back. Servers are
+    held back during a pause, after a failure and during a freeze. However, a paused rollout by site may finish the
+    sites that it has begun. At other times, a server is held back only if its restart would violate `--keep`.
     """
     stage = frozenset(_stage(record))
     due = [
@@ -201,8 +201,8 @@ def _hold(record: Record, observed: Observed) -> objects.Hold:
 
 
 def _stage(record: Record) -> tuple[names.ServerId, ...]:
-    """Return the servers of the rollout's current step. The last step covers all affected servers, so that it
-    includes any that were not updated in their own stage.
+    """Return the servers of the rollout's current step. For the last step, return all affected servers, because
+    some servers may have missed the update in their own stage.
     """
     return record.steps[record.step].servers if record.step < len(record.steps) - 1 else record.servers
 
@@ -229,8 +229,8 @@ def _next_action(record: Record, observed: Observed, now: float) -> Decision:
 
 
 def _while_halted(record: Record, observed: Observed) -> Decision:
-    """Decide what a paused or stopped rollout does. During a pause, a partly updated site is completed, so that
-    the site does not keep running two versions.
+    """Decide what a paused or stopped rollout does. A paused rollout still finishes any site that is partly
+    updated, so that the site does not keep running two versions.
     """
     servers = list(observed.servers.values())
     if failed := next(
@@ -322,10 +322,10 @@ def _satisfies_keep(record: Record, observed: Observed, servers: Sequence[Server
 
 def _watch(step: rollout_record.Step, stage: Sequence[Server], now: float, *, needs_proof: bool) -> Decision:
     """Decide whether the rollout may leave the current stage. The stage's servers must first have stayed healthy
-    for the stage time.
+    for the stage time (`--stage-time`).
 
-    If `needs_proof` is set, at least one server must have passed that test, so the rollout waits if the whole stage
-    is offline.
+    If `needs_proof` is set, at least one server must have stayed healthy for that long. The rollout therefore waits
+    if all servers of the stage are offline.
     """
     tested = [(server, server.healthy_s) for server in stage if server.healthy_s is not None]
     unproven = [server for server, healthy_s in tested if healthy_s < step.healthy_s]
@@ -364,7 +364,7 @@ def _allowed_by_keep(record: Record, observed: Observed, candidates: Sequence[Se
 def _short_of(
     record: Record, observed: Observed, up: Mapping[ReplicaSet, int], server: Server
 ) -> list[ReplicaSet]:
-    """Return the replica sets that would have too few replicas up while this server restarts."""
+    """Return the replica sets in which too few replicas would stay up if this server restarted now."""
     return [
         key
         for key, restarting in Counter(server.restarts).items()
@@ -386,11 +386,11 @@ def _batch(record: Record, observed: Observed, candidates: Sequence[Server]) -> 
 
 
 def _addressable(record: Record, observed: Observed, chosen: Sequence[Server]) -> tuple[names.ServerId, ...]:
-    """Return as many of the `chosen` servers as the coordinator can tell to update in one signed message, whose
-    size is limited.
+    """Shorten the list of `chosen` servers until it fits into the signed message that tells servers to update.
+    Return the servers that fit.
 
-    In a rollout by site, a site's offline servers are added once all its online servers are updated or included in
-    the result.
+    In a rollout by site, the result may also contain a site's offline servers. They are added once every online
+    server of the site is already updated or is in the result.
     """
     servers = observed.servers.values()
     while chosen:
@@ -406,8 +406,8 @@ def _addressable(record: Record, observed: Observed, chosen: Sequence[Server]) -
 
 
 def early(record: Record, observed: Observed, batch: Sequence[names.ServerId]) -> cohorts.Early:
-    """Return the selection of servers that run the new revision before it is active, in the compact form that is
-    sent to the servers. The selection covers `batch` and the servers of earlier batches.
+    """Encode which servers run the new revision before it is active. These are the servers in `batch` and the
+    servers of earlier batches. The result is compact, because it is sent to the servers.
     """
     servers = observed.servers.values()
     released = {*batch, *(server.id for server in servers if server.released)}

@@ -79,14 +79,16 @@ async def _activate(txn: transaction.Transaction, record: Record, revision: tran
 
 
 def _window(txn: transaction.Transaction, record: Record) -> objects.Window | None:
-    """Return the maintenance window settings to send to the servers with the rollout's next action. Servers that
-    are currently forbidden to restart stay forbidden.
+    """Return the maintenance window settings that the rollout's next action sends to the servers. The list of
+    servers that must not restart yet stays unchanged.
     """
     return windows.instruction(record, None if txn.target.window is None else txn.target.window.hold)
 
 
 def _note_offline(txn: transaction.Transaction, record: Record) -> Record:
-    """Record which servers are offline at the moment when this transaction tells them to run the new revision."""
+    """Record which of the servers in this update are offline. Only the servers that this transaction newly tells to
+    run the revision are considered.
+    """
     view, before = txn.ctx.master.convergence, txn.ctx.state.content.target
     assert before is not None
     offline = (
@@ -102,8 +104,8 @@ def _note_offline(txn: transaction.Transaction, record: Record) -> Record:
 
 
 def _start_confirmation(ctx: context.RequestContext, record: Record) -> tuple[Record, float]:
-    """Start the `--confirm` timer if it is not running yet, which happens when the first server gets the change.
-    Return the updated rollout record and the seconds that remain.
+    """Start the `--confirm` timer, unless it is already running. The timer starts when the first server gets the
+    change. Return the updated rollout record and the seconds until the deadline.
     """
     if not record.awaits_confirmation:
         return record, 0.0

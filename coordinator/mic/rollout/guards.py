@@ -50,8 +50,8 @@ def check(ctx: context.RequestContext, proposal: request.Proposal) -> None:
 
 
 def warnings(ctx: context.RequestContext, proposal: request.Proposal) -> tuple[transition.Warned, ...]:
-    """Run the checks that an apply would have to pass, and return their rejections as warnings for a plan. Some
-    checks raise their error instead (see `Guard.in_plan`).
+    """Run the checks of an apply for a plan. Return a warning for each check that would reject the change. Some
+    checks raise their error even for a plan (see `Guard.in_plan`).
     """
     rejections = []
     for guard in _applicable(proposal):
@@ -121,7 +121,9 @@ def _no_rollout_in_progress(_ctx: context.RequestContext, proposal: request.Prop
 
 
 def conflict(record: rollout_record.Record, detail: str = "") -> errors.ConflictError:
-    """Return the error that names a rollout in progress and the commands that end it."""
+    """Return the error for a change that conflicts with a rollout in progress. The error names the rollout, and its
+    hint lists the commands that end the rollout.
+    """
     next_command = _NEXT_COMMAND[record.state]
     if record.awaits_confirmation and record.current is None:
         next_command, detail = (

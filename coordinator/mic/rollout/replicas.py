@@ -14,7 +14,7 @@ from coordinator.propagation import convergence, role_states
 def restarts(
     ctx: context.RequestContext, difference: diff.Difference
 ) -> dict[names.ServerId, tuple[str, ...]]:
-    """Return, for each server, the replica set of every role that the change restarts there."""
+    """Map each server to the replica sets of the roles that the change restarts on that server."""
     admissions, expanded = membership.by_name(ctx.state.content), ctx.state.expanded
     by_server: dict[names.ServerId, tuple[str, ...]] = {}
     for change in difference.roles:
@@ -39,10 +39,10 @@ def already_failing(ctx: context.RequestContext, difference: diff.Difference) ->
 
 
 def down(facts: convergence.Facts, *, is_untouched: bool = False) -> frozenset[names.RoleName] | None:
-    """Return the roles of a server that are not ready, or None if none of its roles is known to be ready.
+    """Return the roles of a server that are not ready. Return None if no role of the server is known to be ready.
 
-    Set `is_untouched` if the server has not started the new revision. Its status report for the earlier revision is
-    then still valid.
+    Set `is_untouched` if the server has not started the new revision. The server's status report for the earlier
+    revision is then still valid.
     """
     ack = facts.ack
     if facts.sync is convergence.Sync.CONVERGED:
@@ -58,8 +58,10 @@ def on_server(
     not_ready: Collection[str] | None,
     sets: Collection[str],
 ) -> tuple[Counter[str], Counter[str]]:
-    """Count the replicas on one server for each replica set in `sets`. Return the numbers that are up and the
-    totals. `not_ready` lists the server's roles that are not ready; None means that no role is ready.
+    """Count the replicas on one server for each replica set in `sets`. Return two counters: the replicas that are
+    up, and all replicas.
+
+    `not_ready` lists the server's roles that are not ready. If `not_ready` is None, no role is ready.
     """
     up, total = Counter[str](), Counter[str]()
     for role in expanded.by_server.get(server, ()):

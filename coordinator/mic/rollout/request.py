@@ -67,8 +67,8 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_unchanged(self) -> bool:
-        """Whether the change leaves nothing to commit. This is false if only the source files differ from the
-        active revision, because a new revision must store those files.
+        """Whether there is nothing to commit. A change of only the source files still needs a commit, because a new
+        revision must store those files.
         """
         stores_source = self.document.has_new_source and not self.request.prepare_only
         return self.plan.verdict == "unchanged" and not stores_source
@@ -99,8 +99,10 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def refusals(self) -> tuple[transition.Refusal, ...]:
-        """The reasons why the change cannot be made in one step. If the change cannot be made by a migration
-        either, the result contains only the reasons that rule out the migration.
+        """The reasons why the change rules reject the change.
+
+        Normally, the reasons explain why a single step is not enough. If a migration is impossible too, only the
+        reasons against the migration are listed.
         """
         way, refusals = self.way, self.plan.refusals
         return steps.standing(way, refusals) if way and way.refusals else refusals
@@ -129,7 +131,7 @@ def check_options(request: ChangeRequest) -> None:
     options = request.options
     if request.prepare_only and (options.is_given or options.stages or options.auto_revert):
         raise errors.UsageError(
-            "rollout options cannot be used here, because no server runs a revision that is only prepared",
+            "rollout options cannot be used here, because preparing or withdrawing a revision does not roll it out",
             hint="pass the options when you activate the revision with `tiercast apply --prepared`",
         )
     rollout_settings.check_stages(options.stages, lenient=options.stages_default)

@@ -136,7 +136,9 @@ async def _skip(ctx: context.RequestContext, caller: context.Caller, record: Rec
     if not isinstance(decision, decide.Wait):
         raise errors.ConflictError("the rollout is not waiting for anything", hint=_SHOW_ROLLOUT)
     if decision.override is None:
-        raise errors.ConflictError(f"this wait cannot be skipped: {decision.text}", hint=decision.hint)
+        raise errors.ConflictError(
+            f"the rollout cannot skip what it is waiting for: {decision.text}", hint=decision.hint
+        )
     await controller.carry_out(ctx, record, decision.override, observed, caller)
 
 
@@ -179,7 +181,7 @@ def _check_in_time(ctx: context.RequestContext, record: Record) -> None:
         result = f"the servers are returning to revision {record.base.revision}"
     cause = "it was not confirmed in time" if record.awaits_confirmation else record.reason
     raise errors.ConflictError(
-        f"too late: revision {revision} was reverted{cause and f' ({cause})'}, and {result}",
+        f"the confirmation came too late: revision {revision} was reverted{cause and f' ({cause})'}, and {result}",
         hint=f"to apply the revision again, run `tiercast apply {revision}`",
     )
 

@@ -117,8 +117,10 @@ def check_stages(
     goal: document_source.Prepared,
     difference: diff.Difference,
 ) -> None:
-    """Raise an error if the requested stages cannot be used for the migration as a whole. A single migration step
-    may affect fewer servers; the stages that would be empty in that step are dropped later, without an error.
+    """Raise an error if the requested stages cannot be used for the migration as a whole.
+
+    A single migration step may affect fewer servers, so some stages may be empty in that step. Such stages are
+    dropped later, without an error.
     """
     if policy.stages and (members := affected(ctx, goal.document, difference)):
         cohorts.divide(policy, members, ctx.state.version)
@@ -176,7 +178,7 @@ def affected(
 
 
 def _with_active_instance(ctx: context.RequestContext, difference: diff.Difference) -> set[names.ServerName]:
-    """Return the servers on which the change touches the active instance of a program with standbys."""
+    """Return the servers that run the active instance of a standby group, if the change affects that instance."""
     changed = {change.role for change in difference.roles}
     instances = ctx.component(failover.Board).instances
     return {

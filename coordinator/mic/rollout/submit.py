@@ -172,7 +172,7 @@ def _opens_window(ctx: context.RequestContext, proposal: request.Proposal) -> bo
 
 
 def _depends_on_returning(ctx: context.RequestContext, proposal: request.Proposal) -> bool:
-    """Return whether the change would be rejected or delayed because of servers that are reconnecting."""
+    """Return whether servers that are currently reconnecting would block or delay the change."""
     if proposal.way is None:
         return False
     servers = returning.present(ctx)

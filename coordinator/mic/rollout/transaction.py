@@ -152,8 +152,8 @@ class Transaction:
         self.detail = f"revision {record.revision}{self._trace}: {record.message}".removesuffix(": ")
 
     def unconfirmed(self, seconds: float) -> objects.Unconfirmed | None:
-        """Return the instruction that makes servers revert to the currently active revision unless the new revision
-        is confirmed within `seconds`. Return None if `seconds` is 0.
+        """Return the instruction that gives a new revision a confirmation deadline of `seconds`. If the deadline
+        passes, servers revert to the revision that is active now. Return None if `seconds` is 0.
         """
         active = objects.Pointer(self.state.version.revision, self.state.content.digest, len(self.state.body))
         return objects.Unconfirmed(active, seconds) if seconds else None

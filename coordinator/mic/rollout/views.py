@@ -48,8 +48,8 @@ def selected(ctx: context.RequestContext, *, any_kind: bool) -> Record:
 
 
 def _from_history(ctx: context.RequestContext) -> Record:
-    """Build a rollout record with a single step for a plain apply or a prepared revision. The coordinator stores
-    no record for these, so it is derived from the revision history.
+    """Build a single-step rollout record from the revision history. This is needed for a plain apply and for a
+    prepared revision, because the coordinator stores no rollout record in these cases.
     """
     state, is_active = ctx.state, ctx.state.prepared is None
     revision = state.records.get(state.version.revision) if state.prepared is None else state.prepared.record
@@ -94,7 +94,9 @@ def _outcome(ctx: context.RequestContext, record: Record) -> str:
 
 
 def is_unfinished(ctx: context.RequestContext, record: Record) -> bool:
-    """Return whether the revision is active, but servers are still starting it or have failed."""
+    """Return whether the rollout is unfinished although its revision is active. This is the case if servers are
+    still starting the revision or have failed.
+    """
     can_revert = record.migration is None and record.previous.revision > 0
     return can_revert and _outcome(ctx, record) in _UNFINISHED
 
@@ -110,8 +112,10 @@ async def look(
 
 
 def view(ctx: context.RequestContext, record: Record, *, any_kind: bool) -> stages.StagesView:
-    """Return the API's description of a rollout. If `any_kind` is false, the client asked only about stages, so the
-    rollout is reported as done as soon as its revision is active.
+    """Return the API's description of a rollout.
+
+    If `any_kind` is false, the client is interested only in the stages. The rollout is then reported as done as
+    soon as its revision is active.
     """
     outcome, waiting = _outcome(ctx, record), _waiting(ctx, record)
     state = _UNFINISHED.get(outcome, record.state)
@@ -178,7 +182,9 @@ def _stage(ctx: context.RequestContext, record: Record, index: int, state: State
 
 
 def _is_updated(known: convergence.Convergence, record: Record, server: names.ServerId) -> bool:
-    """Return whether a server that was told to run the new revision is starting it or has reported that it runs it."""
+    """Return whether a server is starting the new revision or has reported that revision. The server must already
+    have been told to run the revision.
+    """
     facts = known.facts[server]
     has_started = facts.ack is not None and facts.ack.version >= record.version
     return has_started or (bool(facts.links) and not known.defers(server))

@@ -46,8 +46,8 @@ def promoted(ctx: context.RequestContext) -> tuple[names.ServerName, ...]:
 
 
 def left_over(ctx: context.RequestContext) -> dict[names.ServerId, tuple[str, ...]]:
-    """Return the servers that are still waiting for a maintenance window to start an earlier change. Each server
-    maps to the replica sets of the roles that will restart on it.
+    """Return the servers that have not started an earlier change yet, because they are waiting for a maintenance
+    window. The result maps each server to the replica sets of its pending restarts.
     """
     view, earlier = ctx.master.convergence, ctx.state.latest_rollout.record
     restarts = {} if earlier is None else earlier.restarts
@@ -55,7 +55,9 @@ def left_over(ctx: context.RequestContext) -> dict[names.ServerId, tuple[str, ..
 
 
 def short_of_replicas(ctx: context.RequestContext) -> tuple[names.ServerId, ...]:
-    """Return the connected servers whose site relay denies their restart, because too few other replicas are up."""
+    """Return the connected servers that may not restart because too few other replicas are up. The site relay makes
+    this decision.
+    """
     return tuple(
         server
         for server, facts in ctx.master.convergence.facts.items()
@@ -71,8 +73,8 @@ def awaited(ctx: context.RequestContext) -> str:
 
 
 def describe_opening(ctx: context.RequestContext) -> str:
-    """Return the line of a plan that lists the servers which `--now` would restart outside their maintenance
-    window. Return an empty string if no server is waiting for a window.
+    """Return a line for a plan that lists the servers waiting for their maintenance window. The line says that
+    `--now` restarts those servers. Return an empty string if no server is waiting.
     """
     if not awaited(ctx):
         return ""

@@ -2,8 +2,8 @@
 
 Invariants:
 
-- A server receives a version of a secret only if a revision that has been sent to the servers specifies that
-  version for one of the server's roles.
+- A server receives a version of a secret only if a revision specifies that version for one of the server's roles.
+  That revision must already have been sent to the servers.
 - Each delivery is recorded in the store before the secret is sent, so the list that `known_to` returns is always
   complete.
 """

@@ -9,8 +9,9 @@ from coordinator.propagation.protocol import effective
 
 
 class _Expansions:
-    """Caches the expanded documents of the prepared revision and of the revision to which an unconfirmed revision
-    would revert. The cache avoids expanding them again for each server that requests a secret.
+    """Caches expanded documents, so that they are not expanded again for each server that requests a secret.
+
+    The cache covers the prepared revision, and the revision that servers restore if a change is not confirmed.
     """
 
     def __init__(self) -> None:
@@ -34,8 +35,11 @@ async def expanded(ctx: context.RequestContext, revision: int) -> expansion.Expa
 
 
 async def distributed(ctx: context.RequestContext) -> tuple[expansion.Expanded, ...]:
-    """Return the expanded documents of the revisions that servers have been sent: the active revision, the prepared
-    revision, and the revision to which an unconfirmed revision would revert.
+    """Return the expanded documents of the revisions that have been sent to the servers:
+
+    - The active revision.
+    - The prepared revision.
+    - The revision that servers restore if a change is not confirmed.
     """
     state, cache = ctx.state, ctx.component(_Expansions)
     pointers = () if state.content.target is None else effective.others(state.content.target.content)
@@ -51,8 +55,8 @@ async def distributed(ctx: context.RequestContext) -> tuple[expansion.Expanded, 
 
 
 async def live(ctx: context.RequestContext) -> tuple[expansion.Expanded, ...]:
-    """Return the expanded documents whose secrets must be kept: those that servers have been sent, and those that
-    the rollout in progress may still activate.
+    """Return the expanded documents whose secrets must be kept. A document is included if it has been sent to the
+    servers, or if the rollout in progress may still activate it.
     """
     latest, result = ctx.state.latest_rollout, list(await distributed(ctx))
     if latest.documents is not None:

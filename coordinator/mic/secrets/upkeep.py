@@ -1,5 +1,7 @@
-"""Maintains the stored secrets. It records a secret's last used version when the active revision stops using the
-secret, and re-encrypts all secrets after a key rotation.
+"""Maintains the stored secrets.
+
+When the active revision stops using a secret, this module records which version was last in use. After a key
+rotation, this module re-encrypts all secrets.
 """
 
 import msgspec
@@ -17,7 +19,7 @@ _LOG = logs.Log("mic")
 
 
 class _Encrypted:
-    """Remembers the key with which all stored secrets are known to be encrypted."""
+    """Remembers the id of an encryption key once all stored secrets are known to be encrypted with that key."""
 
     key_id = ""
 

@@ -1,8 +1,8 @@
 """The API operations that list secrets and report which servers use which version.
 
-The version that a role uses is derived from the revision in its server's last acknowledgement. If a role does not
-run that revision's parameters, for example after a fallback, the acknowledgement lists the role's secret
-versions.
+Normally, a role uses the secret versions of the revision that its server last acknowledged. A role may run other
+parameters instead, for example after a fallback. In that case, the acknowledgement lists the role's secret versions
+explicitly.
 """
 
 import collections
@@ -122,8 +122,10 @@ def _is_ahead(version: int, current: int) -> bool:
 
 
 def _progress(ack: messages.AckState, role_name: names.RoleName) -> tuple[str, str]:
-    """Return whether a role is known to run the revision that its server has acknowledged, as a state and a detail
-    text. The state is empty if the role runs that revision, and `pending`, `failed` or `unknown` otherwise.
+    """Check whether a role runs the revision that its server has acknowledged, and return a state and a detail
+    text.
+
+    The state is empty if the role runs that revision. Otherwise, the state is `pending`, `failed` or `unknown`.
     """
     own = next((reported for reported in ack.roles if reported.role == role_name), None)
     if own is not None:

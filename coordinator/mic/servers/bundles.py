@@ -1,9 +1,9 @@
-"""Creates the bundle for a site that has no network connection, and converts the receipt of the bundle's import
-into acks.
+"""Creates the bundle for a site that has no network connection. Importing a bundle at the site produces a receipt,
+which this module converts into acks.
 
-A receipt is trusted like a report over a connection: the server of a site relay may report for its whole site,
-and any other server only for itself. A receipt never makes a server count as connected, and never replaces a
-newer ack.
+A receipt is trusted as far as a report over a connection would be. The server that runs a site relay may report for
+its whole site. Any other server may report only for itself. A receipt never makes a server count as connected, and
+never replaces a newer ack.
 """
 
 import anyio.to_thread
@@ -40,7 +40,7 @@ async def create(
     assert content.record is not None
     if content.target.content.unconfirmed is not None:
         raise errors.RefusedError(
-            "the active revision is not confirmed, so the site would revert it",
+            "cannot create a bundle while the active revision is not confirmed, because the site would revert that revision",
             hint="run `tiercast confirm` first",
         )
     documents = [state.body, *(() if state.prepared is None else (state.prepared.body,))]

@@ -64,7 +64,9 @@ def proven_key(request: x509.CertificateSigningRequest) -> ec.EllipticCurvePubli
     """
     key = request.public_key()
     if not request.is_signature_valid:
-        raise errors.UsageError("the certificate request is not signed by its own key")
+        raise errors.UsageError(
+            "the signature of the certificate request does not match the public key in the request"
+        )
     if not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP256R1):
         raise errors.UsageError("the key in the certificate request must be an ECDSA P-256 key")
     return key
@@ -115,11 +117,11 @@ async def park(ctx: context.RequestContext, server: names.ServerId) -> None:
 
 
 async def readmit(ctx: context.RequestContext, shown: objects.Admission) -> None:
-    """Restore a server's membership record from the copy that the server presents (`shown`), if the store has an
-    older record or none. This happens after the store has been restored from a backup.
+    """Restore a server's membership record if the store has an older record or none. This happens after the store
+    has been restored from a backup. `shown` is the server's own copy of the record.
 
-    A server never accepts a record with a lower serial number than its own. The server therefore gets a new record
-    with a higher number, and with the site that the active document specifies.
+    A server rejects a record whose serial number is lower than that of its own copy. The restored record therefore
+    gets a higher serial number. The record also gets the site that the active document specifies.
     """
     async with ctx.write_lock:
         current, server = ctx.state, shown.server_id

@@ -74,7 +74,7 @@ async def leave(ctx: context.RequestContext, caller: context.Caller, body: bytes
             _check_not_coordinator(ctx, admission.content)
         if admission is None or not _is_signed_by(ctx, request, admission.content):
             raise errors.UnauthenticatedError(
-                "the request to leave is not signed with the key of the server that it names"
+                "the request to leave the system is not signed with the key of the leaving server"
             )
         member = admission.content
         placed = topology.place(ctx.state.document, member.name) is not None

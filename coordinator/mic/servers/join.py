@@ -1,9 +1,10 @@
 """Manages join tokens, the machines that join with them, and servers that have no name yet.
 
-Only the coordinator holds the certificate authority; relays just forward requests and responses. A token can be
-used by one key, which may repeat its request and then receives the same identity. The membership record and the
-use of the token are committed in one transaction before the response. A caller without the token's secret learns
-nothing about the token.
+- Only the coordinator holds the certificate authority. Relays just forward requests and responses.
+- A token can be used with only one public key. The machine with that key may repeat its request, and then receives
+  the same identity.
+- Before the coordinator responds, one transaction stores the membership record and marks the token as used.
+- A caller without the token's secret learns nothing about the token.
 """
 
 import datetime as dt

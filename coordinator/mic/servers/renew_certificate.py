@@ -1,9 +1,10 @@
-"""Renews a server's certificate, either for the same key or for a new key whose request is signed with the old
-one.
+"""Renews a server's certificate. The server may keep its key or switch to a new key.
 
-The server's id never changes. A certificate for a new key is issued only after a membership record with that key
-has been committed, and the old key stays valid until the server proves that it uses the new one. A renewal for
-the same key writes nothing, so it works even while the store cannot commit.
+- The server's id never changes.
+- A request for a new key must be signed with the old key.
+- A certificate for a new key is issued only after a membership record with that key has been committed.
+- The old key stays valid until the server proves that it uses the new key.
+- A renewal for the same key writes nothing, so it works even while the store cannot commit.
 """
 
 import msgspec
@@ -59,7 +60,7 @@ def _updated_admission(admission: objects.Admission, wanted: certificate_renewal
         return msgspec.structs.replace(admission, former="") if done else admission
     if wanted.signer != admission.key_digest:
         raise errors.UnauthenticatedError(
-            "the request for a new key is signed with the server's previous key, but must be signed with its current key"
+            "the server signed its request for a new key with an old key; the request must be signed with the current key"
         )
     return msgspec.structs.replace(admission, key_digest=wanted.digest, former=admission.key_digest)
 

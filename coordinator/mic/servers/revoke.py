@@ -51,8 +51,8 @@ def change(
 
 
 def trust(ctx: context.RequestContext, body: signing.TrustBody) -> mirror.SignedTrust:
-    """Give `body` the next serial number and sign it as the new `trust` object, which lists the trusted CAs, the
-    signing keys and the revoked servers.
+    """Sign `body` as the new `trust` object, with the next serial number. The `trust` object lists the trusted CAs,
+    the signing keys and the revoked servers.
     """
     last = ctx.state.content.trust.content.serial
     generation = max(last.generation, ctx.state.version.generation, 1)

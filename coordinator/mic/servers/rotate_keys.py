@@ -68,11 +68,12 @@ class _Shown(msgspec.Struct, frozen=True):
 
 
 async def publics(ctx: context.RequestContext, members: Iterable[names.ServerId], own_pem: bytes) -> Publics:
-    """Request the public keys of all coordinator servers, and verify them against their membership records.
-    `own_pem` is this server's public key.
+    """Request the public keys of all coordinator servers, and verify each key against the server's membership
+    record. `own_pem` is this server's public key.
 
-    Raises `UnreachableError` if a server does not respond. Without that server's public key, the new CA and signing
-    keys cannot be encrypted for it, and it would stop working as a coordinator.
+    Raises `UnreachableError` if a server does not respond. Every public key is required, because the new CA and
+    signing keys must be encrypted for each server. A server without the new keys would stop working as a
+    coordinator.
     """
     result = {ctx.deps.server_id: own_pem}
     for server in members:
@@ -87,7 +88,7 @@ async def _public_key(ctx: context.RequestContext, server: names.ServerId) -> by
     code, data = await ctx.servers.ask(server, "status")
     if code:
         raise errors.UnreachableError(
-            f"cannot encrypt the new keys for {name}, which runs a coordinator instance, because the request for its public key failed ({code})",
+            f"cannot encrypt the new keys for the coordinator server {name}: the request for its public key failed ({code})",
             hint="bring the server back online, or remove it from the store's members first",
         )
     try:
@@ -190,8 +191,8 @@ async def sign_anew(ctx: context.RequestContext) -> None:
 
 
 def _sign_target_again(ctx: context.RequestContext, target: objects.Target) -> list[mirror.AnySigned]:
-    """Re-sign the target, which identifies the active revision, and the record of that revision. The new target
-    gets the next serial number.
+    """Re-sign two objects: the record of the active revision, and the target (the message that tells servers which
+    revision to run). The new target gets the next serial number.
     """
     record = ctx.state.content.record
     assert record is not None

@@ -15,8 +15,8 @@ DIRECTLY = "connected directly to the coordinator"
 
 
 def admissions(ctx: context.RequestContext) -> tuple[objects.Admission, ...]:
-    """Return the membership records of the unassigned servers, sorted by name. A server that still runs an older
-    revision is not included.
+    """Return the membership records of the unassigned servers, sorted by name. A server that was removed from the
+    document is not included while it still runs an older revision.
     """
     targets = ctx.master.convergence.asked
     parked = [

@@ -1,7 +1,7 @@
 """Limits the coordinator's calls to the identity provider, so that a slow provider delays nothing else.
 
-Every call has a timeout. Only a few calls may run at the same time, because a web role can have only a limited
-number of requests in progress, and each call blocks one of them. Callers must not hold the write lock.
+Every call has a timeout. Only a few calls may run at the same time, because each call occupies one of a web role's
+limited request slots. Callers must not hold the write lock.
 """
 
 import contextlib
@@ -96,6 +96,6 @@ async def client_secret(ctx: context.RequestContext, settings: sso.Settings) -> 
 def missing_secret() -> errors.NotFoundError:
     """Return the error for a client secret that is not stored."""
     return errors.NotFoundError(
-        "no secret is stored under the name that was given for the client secret",
+        "the client secret is missing: no secret is stored under the configured name",
         hint="store the value with `tiercast secret put sso/client`, and use --secret-name sso/client",
     )

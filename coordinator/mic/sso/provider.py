@@ -125,7 +125,7 @@ class Provider:
         claims = _decode(response, dict[str, Any], "user information")
         if claims.get("sub") != subject:
             raise errors.UnauthenticatedError(
-                "the identity provider sent information about another user, not about the user in the ID token",
+                "the identity provider's user information and its ID token belong to different users",
                 hint="log in again",
             )
         return claims

@@ -168,7 +168,7 @@ def _check_documents(items: Sequence[port.KeyValue], problems: list[str]) -> fro
 def _groups(
     items: Sequence[port.KeyValue], start: bytes
 ) -> Iterable[tuple[bytes, tuple[port.KeyValue, ...]]]:
-    """Return the keys under `start`, grouped by the key without its last path segment."""
+    """Return the keys with the prefix `start`, grouped by their parent path."""
     groups: dict[bytes, list[port.KeyValue]] = {}
     for item in items:
         if item.key.startswith(start):

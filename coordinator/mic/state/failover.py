@@ -38,8 +38,10 @@ class Board(msgspec.Struct):
     """The standby groups whose failed handover to another instance is to be retried."""
 
     def dependent_groups(self, sites: Container[str] | None) -> dict[str, str]:
-        """Return the standby groups whose active instance stops if the coordinator becomes unreachable, each with
-        the reason. Only groups at `sites` are included, unless `sites` is None.
+        """Return the standby groups that depend on the coordinator, each with the reason. The active instance of
+        such a group stops if the coordinator becomes unreachable.
+
+        If `sites` is not None, only the groups at those sites are included.
         """
         return {
             standby.title(name): reason
@@ -48,9 +50,7 @@ class Board(msgspec.Struct):
         }
 
     def retry_failed_moves(self) -> None:
-        """Request another attempt for every standby group that failed to hand over from its active instance to
-        another instance.
-        """
+        """Request another attempt for every standby group whose last handover to another instance failed."""
         self.retries |= {name for name, (record, _view) in self.sets.items() if record.failure}
 
     def failure(self, name: str) -> str:

@@ -47,8 +47,10 @@ class Staging(Protocol):
 
 
 class HighWater:
-    """The file that holds the high-water mark. The class is thread-safe, because the coordinator may record that
-    it needs recovery while it is preparing a change.
+    """The file that holds the high-water mark.
+
+    The class is thread-safe, because two writes can overlap. While the coordinator prepares the mark for a change,
+    it may also have to record that the store needs recovery.
     """
 
     def __init__(self, disk: effects.Disk) -> None:
@@ -94,11 +96,11 @@ class HighWater:
         return True
 
     def is_prepared(self, mark: Mark) -> bool:
-        """Return whether `prepare` has nothing to do, for example because this mark is already in the staging
-        file.
+        """Return whether a call of `prepare` is unnecessary, for example because this mark is already in the
+        staging file.
 
-        The staging file must still exist and be writable, because the disk may have become read-only since the
-        file was written.
+        The method also checks that the staging file still exists and is writable. The disk may have become
+        read-only since the file was written.
         """
         mark = self._merge_with_current(mark)
         if mark == self.mark or not isinstance(self._disk, Staging):
@@ -139,16 +141,16 @@ def mark_of(content: mirror.Content) -> Mark:
 
 
 def outdated(content: mirror.Content, version: names.Version, reason: str) -> Mark:
-    """Return a high-water mark that is higher than the store's configuration, `content`. Once that mark is saved,
-    the store counts as outdated and needs recovery.
+    """Return a high-water mark that makes the store count as outdated. The mark is higher than the store's
+    configuration, `content`. Once the mark is saved, the store needs recovery.
     """
     serial = content.numbers.target
     return Mark(version, names.Serial(serial.generation, serial.seq + 1), reason)
 
 
 class TakeSeed(msgspec.Struct, frozen=True):
-    """The verdict that no revision was ever issued from this store, so it starts with the initial configuration
-    (the seed).
+    """The verdict that the store must be initialised with the initial configuration (the seed), because no revision
+    was ever issued.
     """
 
 

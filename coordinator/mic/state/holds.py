@@ -31,8 +31,8 @@ def maintained(
 
 
 def over(held: Iterable[records.Hold], item: convergence.Asked, wall: float) -> records.Hold | None:
-    """Return the maintenance period that covers a server. The server's own period takes precedence over its
-    site's.
+    """Return the maintenance period that covers a server. If both the server and its site are in maintenance,
+    return the server's period.
     """
     current = in_force(held, wall, MAINTENANCE)
     own = (one for one in current if one.server == item.name)

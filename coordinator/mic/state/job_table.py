@@ -76,8 +76,10 @@ class Table:
         )
 
     def is_due(self, server: names.ServerName, connection: object, now: float) -> bool:
-        """Return whether a server should be polled for its job report now. `connection` is any value that changes
-        when the server reconnects or its ack changes; such a change makes the poll due immediately.
+        """Return whether a server should be polled for its job report now.
+
+        If `connection` differs from its value at the last poll, the next poll is due immediately. The caller passes
+        a value that changes whenever the server reconnects or sends a different ack.
         """
         due, asked_over = self._due.get(server, (now, None))
         return now >= due or asked_over != connection
@@ -113,7 +115,9 @@ def _brief(status: job_messages.Status) -> job_messages.Status:
 
 
 def _pause_s(status: job_messages.Status, server_now: float) -> float:
-    """Return the seconds to wait before polling a job again, based on its current run or its next scheduled run."""
+    """Return the seconds to wait before a job is polled again. The wait depends on the age of the job's current
+    run, or else on the time of its next scheduled run.
+    """
     shortest_s, longest_s = RUNNING_POLL_S
     if status.runs and status.runs[-1].result == job_messages.RUNNING:
         return min(max(server_now - status.runs[-1].started, shortest_s), longest_s)

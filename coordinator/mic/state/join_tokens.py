@@ -1,7 +1,10 @@
-"""Stores join tokens: who created each one, the name that it is bound to, its expiry, and the key that used it.
+"""Stores join tokens. Each record holds the token's creator, the server name, the expiry time, and the public key
+of the machine that used the token.
 
-A stolen copy of the store does not reveal a token's secret, because the secret is derived from the certificate
-authority's key, which is not in the store. Only one key can use a token; any other attempt is rejected with the
+A stolen copy of the store does not reveal a token's secret. The secret is derived from the certificate authority's
+key, and that key is not in the store.
+
+A token can be used with only one public key. An attempt with any other key is rejected, and the error gives the
 reason.
 """
 

@@ -156,7 +156,9 @@ class Log:
     def _of_sites(
         self, now: event_log.Look, moved: Mapping[names.ServerId, event_log.Server]
     ) -> Iterator[records.Event]:
-        """Summarise many simultaneous changes by site. The state of each server is still remembered."""
+        """Yield one summary event per site, for use when many servers change their state simultaneously. The log
+        still remembers the state of each server.
+        """
         counts: dict[names.SiteName, Counter[str]] = {}
         for one in moved.values():
             counts.setdefault(one.site, Counter())[one.sync] += 1

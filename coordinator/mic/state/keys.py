@@ -117,8 +117,8 @@ def draft_text(draft_id: str) -> bytes:
 
 
 def kv_lease(lease: int) -> bytes:
-    """Return the key that identifies a lease as a user's lease. The key is deleted when the lease ends, and users
-    can revoke only leases that have such a key.
+    """Return the store key that marks a lease as created by a user. Users can revoke only leases that have such a
+    key. The key is deleted when the lease ends.
     """
     return KV_LEASES + _number(lease)
 
@@ -136,7 +136,9 @@ def draft_body(draft_id: str) -> bytes:
 
 
 def migration_document(kind: str, digest: str) -> bytes:
-    """Return the key prefix for the chunks of a document (`body`) or of its uploaded files (`text`)."""
+    """Return the key prefix under which a migration stores the chunks of a document. `kind` is `body` for the
+    document itself, and `text` for its uploaded files.
+    """
     return MIGRATION_DOCUMENTS + f"{kind}-{digest}/".encode()
 
 
@@ -152,7 +154,9 @@ def public_key(server: names.ServerId) -> bytes:
 
 
 def sealed(server: names.ServerId) -> bytes:
-    """Return the store key for one coordinator server's encrypted copy of the certificate authority's private keys."""
+    """Return the store key for an encrypted copy of the certificate authority's private keys. Each coordinator
+    server has its own copy.
+    """
     return b"/private/authority/" + server.encode()
 
 

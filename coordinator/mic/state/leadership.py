@@ -40,7 +40,9 @@ class DeposedError(errors.NoCoordinatorError):
 
 
 class MovedError(DeposedError):
-    """The store is moving to other members, one of which will become the leader."""
+    """The coordinator must step down, because the store is moving to other members. A coordinator on one of those
+    members will become the leader.
+    """
 
 
 class HeldError(errors.ConflictError):
@@ -48,11 +50,11 @@ class HeldError(errors.ConflictError):
 
 
 async def holder(store: port.Store, server: names.ServerId) -> names.ServerId | None:
-    """Return the other server that holds the leadership, or None if the leadership is free. Raises `NoQuorumError`
-    if the store has no quorum.
+    """Return the id of the leader's server, or None if no other server holds the leadership lease. Raises
+    `NoQuorumError` if the store has no quorum.
 
-    A lease that this server holds counts as free. Only one process at a time can open this server's store, so the
-    process that acquired that lease must have exited.
+    If this server itself holds the lease, the lease counts as free. Only one process at a time can open this
+    server's store, so the process that acquired the lease must have exited.
     """
     item = await store.get(keys.LEASE)
     if item is None:
@@ -136,16 +138,16 @@ class Office:
 
     @functools.cached_property
     def guard(self) -> commands.Compare:
-        """Return the condition that the term is unchanged, which every transaction of this coordinator includes
-        (invariant I7).
+        """Return a store condition that holds only while the leadership term is unchanged. Every transaction of
+        this coordinator includes the condition (invariant I7).
         """
         return commands.compare_value(keys.TERM, self._value)
 
     def check_term(self) -> None:
         """Raise `DeposedError` if this server's store member knows of a later leadership term.
 
-        If the check passes after a read from the store, the state in this coordinator's memory was up to date at
-        the time of that read.
+        A caller can read from the store and then call this method. If no error is raised, the state in this
+        coordinator's memory was up to date at the time of the read.
         """
         item = None if self._replica is None else self._replica.local(keys.TERM)
         if item is not None and item.value != self._value:
@@ -170,9 +172,10 @@ class Office:
         self._until = begun + ACTS_S
 
     async def _reacquire_lease(self) -> None:
-        """Reacquire a leadership lease that expired while this process was suspended. This is safe only if the
-        store has a single member, because no other coordinator can then have become the leader. Raises
-        `DeposedError` if the store has other members.
+        """Reacquire a leadership lease that expired while this process was suspended.
+
+        Raises `DeposedError` if the store has other members, because another coordinator may then have become the
+        leader in the meantime.
         """
         if not self.is_alone:
             self.over = True

@@ -1,9 +1,11 @@
-"""Derives from a document the servers that must acknowledge it, and their membership records (admissions). This
-module does no I/O.
+"""Determines which servers must acknowledge a document, and derives the membership records (admissions) of those
+servers. This module does no I/O.
 
-A server that the document lists but that has not joined yet gets a placeholder id and is shown as `unknown`. A
-server that the active document no longer places is `leaving` until it acknowledges `released`, and only then
-becomes unassigned. A membership record that says "placed" therefore means that roles may still run on the server.
+If the document lists a server that has not joined yet, the server gets a placeholder id and is shown as `unknown`.
+
+If a server is removed from the active document, its state is `leaving` until it acknowledges `released`. Only then
+does the server become unassigned. As long as a membership record says "placed", roles may therefore still run on
+the server.
 """
 
 from collections.abc import Mapping
@@ -105,7 +107,9 @@ def seated(content: mirror.Content, expanded: expansion.Expanded) -> tuple[objec
 
 
 def parked(content: mirror.Content, server: names.ServerId) -> tuple[objects.Admission, ...]:
-    """Return the membership record that makes a server unassigned once nothing runs on it."""
+    """Return a server's membership record, changed to the unassigned state (parked). Use this function once nothing
+    runs on the server.
+    """
     admission = content.admissions[server].content
     state, nowhere = objects.AdmissionState.PARKED, names.SiteName("")
     return numbered(content, (msgspec.structs.replace(admission, state=state, site=nowhere),))

@@ -1,4 +1,4 @@
-"""Stores the document from which a migration in progress started, and the document that the migration leads to.
+"""Stores the start document and the goal document of the migration in progress.
 
 The documents of the intermediate steps are never stored, because `config.migration` derives each one from the
 active document.
@@ -17,7 +17,7 @@ _BODY, _TEXT = "body", "text"
 
 
 class Documents(msgspec.Struct, frozen=True):
-    """The goal of a migration, and the document that an abort returns to."""
+    """The two documents that define a migration: its goal, and the start document that an abort restores."""
 
     goal: model.Document
     base: model.Document
@@ -41,7 +41,7 @@ class Documents(msgspec.Struct, frozen=True):
         return (self.goal, self.base) if migration.back else (self.base, self.goal)
 
     def named_in(self, record: rollout_record.Record) -> rollout_record.Record:
-        """Return a copy of a rollout record whose migration refers to these two documents by their digests."""
+        """Return a copy of a migration's rollout record, updated with the digests of the start and goal documents."""
         goal, before = (model.digest(model.canonical(document)) for document in (self.goal, self.base))
         return rollout_record.with_migration(record, goal=goal, before=before)
 

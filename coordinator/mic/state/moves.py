@@ -33,8 +33,8 @@ class Move(msgspec.Struct, frozen=True, array_like=True):
         return membership.seats(self.members)
 
     def begun(self, members: tuple[str, ...]) -> bool:
-        """Return whether the store already runs with the members that this move leads to. `members` lists the
-        store's current member ids.
+        """Return whether the store is already running with the new members of this move. `members` lists the ids of
+        the store's current members.
         """
         return set(members) == set(self.members)
 
@@ -62,7 +62,7 @@ class Progress(Protocol):
 
 
 class Copies(Protocol):
-    """The interface to the transfers that copy the store from this coordinator to its future members."""
+    """The interface through which this coordinator sends copies of the store to the store's future members."""
 
     def taking(self, server: names.ServerId) -> Progress | None:
         """Return a server's progress in copying the store, or None if the server has not reported recently."""

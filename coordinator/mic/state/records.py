@@ -13,7 +13,9 @@ from coordinator.propagation import convergence
 
 
 class Rollout(msgspec.Struct, frozen=True, array_like=True):
-    """One activation of a revision: its request, and its result once it has ended."""
+    """The history entry for one activation of a revision. The entry identifies the request, and gets the result
+    when the rollout ends.
+    """
 
     id: names.RolloutId
     version: names.Version
@@ -69,7 +71,9 @@ class Preparation(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Hold(msgspec.Struct, frozen=True, array_like=True):
-    """A maintenance period of a server or site, or a change freeze of a site or of the whole system."""
+    """A maintenance period or a change freeze. A maintenance period covers a server or a site. A freeze covers a
+    site or the whole system.
+    """
 
     kind: str
     """The kind of hold: `maintenance` or `freeze`."""
@@ -105,7 +109,7 @@ class Holder(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def following(self) -> standby.Instance | None:
-        """Return the instance that takes over next, or None."""
+        """Return the instance that will become active next, or None if no successor has been chosen."""
         if not self.next_server:
             return None
         return standby.Instance(names.ServerName(self.next_server), names.RoleName(self.next_role))

@@ -72,8 +72,8 @@ class Policy(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Step(msgspec.Struct, frozen=True, array_like=True):
-    """One step of a rollout, which releases a revision to a set of servers. The last step makes the revision
-    active everywhere.
+    """One step of a rollout. In each step, a set of servers is told to run the revision. The last step makes the
+    revision active everywhere.
     """
 
     version: names.Version
@@ -188,9 +188,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_staged(self) -> bool:
-        """Whether the rollout first distributes its revision to the servers, and activates the revision in a later
-        step.
-        """
+        """Whether the rollout distributes its revision in advance and activates it only in a later step."""
         return any(step.preconditions for step in self.steps)
 
     @property
@@ -207,8 +205,8 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_replaceable(self) -> bool:
-        """Whether a new change may take over from this rollout, because its revision is already active and the
-        servers are only waiting for their maintenance windows.
+        """Whether a new change may replace this rollout. For that, the rollout's revision must already be active,
+        and the servers must only be waiting for their maintenance windows.
         """
         is_guarded = self.policy.auto_revert or self.awaits_confirmation or self.migration is not None
         return self.state is State.RUNNING and self.activated and not (is_guarded or self.restarts_together)

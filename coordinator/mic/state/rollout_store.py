@@ -57,8 +57,10 @@ STORED = msgspec.msgpack.Decoder(Stored)
 
 
 async def load(store: port.Store, target: objects.Target) -> Latest:
-    """Load the most recent rollout from the store. If an older coordinator has changed the rollout since the record
-    was written, update the record to match.
+    """Load the most recent rollout from the store.
+
+    A coordinator of an older release may have changed the rollout without updating the rollout record. The returned
+    record includes such changes.
     """
     staged = await _read(store, keys.STAGED, records.STAGED)
     trial = await _read(store, keys.TRIAL, records.TRIAL)
@@ -81,9 +83,10 @@ async def _read(store: port.Store, key: bytes, decoder: msgspec.msgpack.Decoder[
 
 
 def _reconciled(record: rollout_record.Record, target: objects.Target) -> rollout_record.Record:
-    """Update a stored rollout record to match the revisions that are really active and prepared (`target`). An
-    older coordinator that did not know about the rollout may have activated, replaced or withdrawn the rollout's
-    revision.
+    """Correct a stored rollout record, using `target`, which says which revisions are really active and prepared.
+
+    The record can be wrong because a coordinator of an older release does not know about the rollout. Such a
+    coordinator may have activated, replaced or withdrawn the rollout's revision.
     """
     is_prepared = target.prepared is not None and target.prepared.revision == record.version.revision
     if is_prepared or not record.steps or (record.current is None and not record.awaits_confirmation):

@@ -34,8 +34,10 @@ class Summaries(msgspec.Struct, frozen=True, array_like=True):
 
 
 def updated(summaries: Summaries, record: Record) -> Summaries:
-    """Return the summaries for 0.2.0 coordinators, updated from a rollout record. There is one summary each for
-    stages, confirmations and migrations, and a summary is replaced only if the rollout uses that feature.
+    """Update the summaries that 0.2.0 coordinators read, so that they match a rollout record.
+
+    There are three summaries: one for stages, one for confirmations and one for migrations. If the rollout does not
+    use a feature, the summary for that feature stays unchanged.
     """
     return Summaries(
         _staged(record) if record.is_staged else summaries.staged,
@@ -127,8 +129,8 @@ def imported(summaries: Summaries, active: names.Digest) -> Record | None:
 
 
 def from_staged(summaries: Summaries) -> Record | None:
-    """Rebuild the record of the most recent staged rollout from the summary that is stored for 0.2.0 coordinators.
-    Return None if there has been no staged rollout.
+    """Rebuild the record of the most recent staged rollout from its summary in the format of release 0.2.0. Return
+    None if there has been no staged rollout.
     """
     staged = summaries.staged
     if staged is None:
@@ -167,8 +169,8 @@ def from_staged(summaries: Summaries) -> Record | None:
 
 
 def from_trial(summaries: Summaries, digest: names.Digest) -> Record | None:
-    """Rebuild the record of the most recent rollout that used `--confirm`, from the summary that is stored for
-    0.2.0 coordinators. `digest` is the digest of the rollout's document, which the summary does not contain.
+    """Rebuild the record of the most recent rollout with `--confirm` from its summary in the format of release
+    0.2.0. The summary lacks the digest of the rollout's document, so the caller passes it as `digest`.
     """
     trial = summaries.trial
     if trial is None:
@@ -191,8 +193,8 @@ def from_trial(summaries: Summaries, digest: names.Digest) -> Record | None:
 
 
 def from_migration(summaries: Summaries) -> Record | None:
-    """Rebuild the rollout record of the most recent migration from the summary that is stored for 0.2.0
-    coordinators. Return None if there has been no migration.
+    """Rebuild the rollout record of the most recent migration from its summary in the format of release 0.2.0.
+    Return None if there has been no migration.
     """
     summary = summaries.migration
     if summary is None:

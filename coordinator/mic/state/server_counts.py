@@ -54,8 +54,8 @@ class Totals:
     def take(
         self, server: names.ServerId, epoch: names.Epoch, counts: measurements.Counts, now: float
     ) -> None:
-        """Add the restarts that a server has counted since its previous report to the totals. `epoch` is the
-        boot counter and sequence number of the server's latest ack at the time of the poll.
+        """Update the totals with the restarts that a server has counted since its previous report. `epoch`
+        identifies the server's latest ack at the time of the poll, by boot counter and sequence number.
         """
         known = self._known.get(server)
         self._known[server] = _Known(epoch, now, counts)

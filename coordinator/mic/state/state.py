@@ -186,8 +186,10 @@ async def _seen(store: port.Store) -> dict[str, state_records.SiteSeen]:
 
 
 def prune(past: State, held: frozenset[int]) -> tuple[tuple[commands.Operation, ...], State]:
-    """Return the operations that remove old revisions, and the state without those revisions. The last
-    `REVISIONS_KEPT` revisions are kept, and so are the revisions in `held`, which some server still has.
+    """Remove old revisions from the history. Return the store operations and the resulting state.
+
+    The last `REVISIONS_KEPT` revisions are kept. The revisions in `held` are also kept, because some server still
+    has them.
     """
     newest = sorted(past.records)[-limits.REVISIONS_KEPT :]
     retained = held.union(newest)
@@ -195,10 +197,10 @@ def prune(past: State, held: frozenset[int]) -> tuple[tuple[commands.Operation, 
 
 
 def forget_unused(after: State, active: int, new: int) -> tuple[tuple[commands.Operation, ...], State]:
-    """Return the operations that delete the revisions that were prepared and then withdrawn, and the resulting
-    state. Call this function when revision `new` is issued. Only revisions newer than `active` are deleted.
+    """Delete the prepared revisions that were withdrawn. Return the store operations and the resulting state. Call
+    this function when revision `new` is issued.
 
-    An aborted revision is kept, because servers may have run it.
+    Only revisions newer than `active` are deleted. An aborted revision is kept, because servers may have run it.
     """
     retained = {new, *(rollout.version.revision for rollout in after.rollouts.values())}
     return _without(

@@ -42,10 +42,10 @@ async def _refresh_journal(ctx: context.RequestContext) -> event_log.Journal:
 def observe(
     ctx: context.RequestContext, unwell: AbstractSet[str] | None = None
 ) -> tuple[event_log.Look, dict[names.ServerId, str]]:
-    """Return a snapshot of the active revision, its rollout and the servers' states, together with the reason why
-    each unconverged server has not converged.
+    """Take a snapshot of the active revision, its rollout and the servers' states. Return the snapshot, and the
+    reasons why servers have not converged.
 
-    If `unwell` is given, a converged server is included only if its name is in `unwell`.
+    If `unwell` is given, the snapshot omits the converged servers, except those that `unwell` names.
     """
     observed, current = ctx.master.convergence, ctx.state
     rollout_entry, record = (

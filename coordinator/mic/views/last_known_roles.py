@@ -11,7 +11,9 @@ from coordinator.propagation.protocol import messages
 
 
 async def of(ctx: context.RequestContext, name: names.ServerName) -> tuple[base.RoleView, ...]:
-    """Return the roles of the revision that the server last reported, or nothing if that revision is unknown."""
+    """Return the roles of a server, according to the last revision that the server reported. The result is empty if
+    that revision is unknown.
+    """
     observed = ctx.master.convergence
     ack = next(
         (observed.facts[server].ack for server, target in observed.asked.items() if target.name == name), None

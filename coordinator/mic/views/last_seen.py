@@ -51,8 +51,8 @@ def _age(seen: convergence.Seen) -> tuple[names.Epoch, float, names.Version]:
 class Places:
     """The known servers, grouped by the store key of their site.
 
-    The grouping is cached while the membership records are unchanged, because recomputing the grouping would double
-    the time that `picture` takes to collect the servers' state.
+    The grouping is cached until the membership records change. Without the cache, the function `picture` would take
+    twice as long to collect the servers' state.
     """
 
     def __init__(self) -> None:
@@ -74,7 +74,7 @@ class Places:
 
 
 def picture(ctx: context.RequestContext, places: Places | None = None) -> dict[str, records.SiteSeen]:
-    """Return the current state of all servers, by the key of their site."""
+    """Return the current state of all servers, grouped by the store key of their site."""
     wall, now = ctx.clock.wall(), ctx.clock.monotonic()
     # the next MIC may run an older program, until the store has risen to a level that it cannot open
     protocol = versions.OLDEST if ctx.store.level <= commands.RELEASED else messages.PROTOCOL
@@ -106,8 +106,8 @@ def picture(ctx: context.RequestContext, places: Places | None = None) -> dict[s
 
 
 def _fit_into_value(whole: records.SiteSeen) -> tuple[records.SiteSeen, bytes]:
-    """Return as many servers of a site as fit into one store value, and the encoded value. The remaining servers
-    are only counted.
+    """Shorten the record of a site's servers so that it fits into one store value. Return the shortened record and
+    its encoding. The record counts the servers that were left out.
     """
     encoded, rows = records.encode(whole), whole.servers
     if len(encoded) <= SITE_BYTES:

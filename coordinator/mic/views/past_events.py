@@ -52,7 +52,9 @@ async def past(
 async def _matching(
     ctx: context.RequestContext, request: views.PastEvents, event: records.Event
 ) -> records.Event | None:
-    """Return the part of the event that matches the request, or None if nothing matches."""
+    """Return the event if it matches the request, and None otherwise. If the request names a server, a revision
+    event lists only the changes on that server.
+    """
     if event.kind == "hold":
         return event if _concerns(ctx, request, event) else None
     if event.kind in {"server", "site", "failover", "job"}:
@@ -68,8 +70,8 @@ async def _matching(
 
 
 def _concerns(ctx: context.RequestContext, request: views.PastEvents, event: records.Event) -> bool:
-    """Return whether a maintenance or freeze event applies to the requested server and site, or to the whole
-    system.
+    """Return whether a maintenance or freeze event is relevant to the requested server and site. An event for the
+    whole system is always relevant.
     """
     if request.site and event.site not in {"", request.site}:
         return False

@@ -126,8 +126,8 @@ def _missing(
     """Return the servers that a rollout is waiting for, as two lists: the reachable servers that are not ready, and
     the offline servers. Each list is ordered by severity.
 
-    If `ahead` is set, the lists cover the servers that a staged rollout has already told to run its revision.
-    Otherwise, they cover all other servers.
+    A staged rollout tells some servers to run its revision early. If `ahead` is set, the lists cover only those
+    servers. Otherwise, the lists cover all other servers.
     """
     observed = ctx.master.convergence
     reachable: dict[convergence.Sync, list[names.ServerId]] = {}
@@ -155,8 +155,8 @@ def _worst_servers(
 
 
 def since_s(ctx: context.RequestContext, server: names.ServerId) -> float:
-    """Return the seconds for which a server has been in its current state. For a connected server, the time is
-    counted from the activation of the current revision at the earliest.
+    """Return for how many seconds a server has been in its current state. For a connected server, the count
+    restarts when a revision is activated.
     """
     observed = ctx.master.convergence
     facts = observed.facts[server]

@@ -34,7 +34,7 @@ def _check_writable(path: pathlib.Path) -> None:
     "--master-domain",
     default="main",
     show_default=True,
-    help="Name of the master domain. It cannot be changed later.",
+    help="Name of the master domain. The name cannot be changed later.",
 )
 @click.option(
     "--fqdn", default=None, help="Fully qualified name of the master domain [default: DOMAIN.example]."
@@ -54,7 +54,7 @@ def _check_writable(path: pathlib.Path) -> None:
 @click.option(
     "--store-ca",
     type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False),
-    help="PEM file with the CA of etcd's certificates. Enables TLS for all etcd connections.",
+    help="PEM file with the CA of etcd's certificates. This option enables TLS for all etcd connections.",
 )
 @click.option(
     "--store-user-file",
@@ -88,8 +88,8 @@ def init(  # noqa: PLR0913 one parameter per option
 ) -> None:
     """Create the first server of a new system.
 
-    This creates the certificate authority, the server's identity, an initial configuration, and a one-time secret
-    for the first login.
+    The command creates the certificate authority, the server's identity, an initial configuration, and a one-time
+    secret for the first login.
     """
     from coordinator import limits  # noqa: PLC0415 heavy from here on, and only this command needs it
     from coordinator.host import clock, contexts, staging  # noqa: PLC0415

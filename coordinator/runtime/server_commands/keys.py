@@ -96,11 +96,11 @@ def export_keys(output: pathlib.Path, passphrase_file: str | None, directory: st
 def import_keys(file: pathlib.Path, passphrase_file: str | None, directory: str | None) -> None:
     """Restore a backup made by `export-keys` into an empty directory.
 
-    Run this on a machine that has the address of the lost server. Then fetch the configuration from the running
-    servers with `tiercast store recover --ask ADDRESS`. If you have a snapshot, add --snapshot to restore the
-    history and tokens too.
+    Run this command on a machine that has the address of the lost server. Then fetch the configuration from the
+    running servers with `tiercast store recover --ask ADDRESS`. If you have a snapshot, add --snapshot to restore
+    the history and tokens too.
 
-    The old machine must stay off, or two servers would share one identity.
+    Keep the old machine switched off, because two servers must not share one identity.
     """
     from coordinator.runtime.server_commands import key_backup  # noqa: PLC0415 as above
 

@@ -28,9 +28,9 @@ from coordinator.support import decoding
 def reset_admin(name: str, directory: str | None, *, from_stdin: bool) -> None:
     """Reset an administrator's password when nobody can log in.
 
-    The account given by --name becomes an administrator of the master domain. All its tokens are revoked, as is
-    the one-time secret from `server init`, and the reset is recorded in the audit log. The active coordinator
-    must be running on this machine.
+    The account given by --name becomes an administrator of the master domain. The command revokes all tokens of the
+    account and the one-time secret from `server init`. The audit log records the reset. The active coordinator must
+    be running on this machine.
     """
     from coordinator.runtime.store import control_socket  # noqa: PLC0415 heavy, and only this command needs it
 

@@ -38,7 +38,7 @@ class Level(enum.StrEnum):
 @click.option(
     "--local",
     is_flag=True,
-    help="Use the active coordinator on this machine (required; otherwise use `tiercast rollback`).",
+    help="Use the active coordinator on this machine. This option is required. To roll back through the API, use `tiercast rollback`.",
 )
 @click.option(
     "--to",

@@ -36,7 +36,7 @@ _CA = click.option(
     "--store-ca",
     "ca_file",
     type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False),
-    help="PEM file with the CA of etcd's certificates. Enables TLS for all etcd connections.",
+    help="PEM file with the CA of etcd's certificates. This option enables TLS for all etcd connections.",
 )
 _USER = click.option(
     "--store-user-file",
@@ -74,7 +74,8 @@ def _store(directory: str | None) -> "inspect.StoreAt":
 def status(directory: str | None) -> None:
     """Show the store's members, leader, revision, size and replication lag.
 
-    The command queries the running coordinator, or reads the files if the coordinator is stopped.
+    The command queries the running coordinator. If the coordinator is stopped, the command reads the store's files
+    instead.
     """
     for line in _store(directory).status():
         click.echo(line)
@@ -107,10 +108,10 @@ def snapshot(output: pathlib.Path, directory: str | None) -> None:
 def upgrade(directory: str | None) -> None:
     """Raise the store to the newest feature level.
 
-    All coordinators must already run a version that supports that level. Older versions cannot open the store
-    afterwards, so a copy that they can read is kept next to it.
+    All coordinators must already run a version that supports the newest feature level. Older Tiercast versions
+    cannot open the upgraded store. The command therefore keeps a copy in the old format next to the store.
 
-    The level is also raised automatically one day after the last coordinator was upgraded.
+    The store's feature level is also raised automatically one day after the last coordinator was upgraded.
     """
     for line in _store(directory).upgrade():
         click.echo(line)
@@ -147,11 +148,11 @@ def restore(file: pathlib.Path, directory: str | None) -> None:
 def members(wanted: str, output: pathlib.Path | None, directory: str | None) -> None:
     """Hand the store over to a new set of members.
 
-    The coordinator on this server must be stopped. If the store has several members, enough of the other members
-    must be running to form a majority together with this server's member.
+    The coordinator on this server must be stopped. If the store has several members, a majority of them is needed.
+    This server's member counts towards the majority, and the rest of the majority must be running.
 
-    If the store is in etcd, no data is moved. The command then only allows the listed servers to run the
-    coordinator, and this server's coordinator can keep running.
+    If the store is in etcd, no data is moved, and this server's coordinator can keep running. With etcd, the
+    command just gives the listed servers permission to run the coordinator.
     """
     from coordinator.runtime.store import etcd, handover  # noqa: PLC0415 as above
     from coordinator.store import membership  # noqa: PLC0415
@@ -185,8 +186,8 @@ def members(wanted: str, output: pathlib.Path | None, directory: str | None) -> 
 def join(file: pathlib.Path, directory: str | None) -> None:
     """Make this server a member of the store.
 
-    FILE is the file that `tiercast store members -o` wrote. The command runs the member until a revision assigns
-    the mic role to this server.
+    FILE is the file that `tiercast store members -o` wrote. The command keeps running as a store member until a
+    revision places the coordinator (role type mic) on this server.
     """
     import anyio  # noqa: PLC0415 as above
 
@@ -215,8 +216,9 @@ def join(file: pathlib.Path, directory: str | None) -> None:
 def rejoin(file: pathlib.Path | None, directory: str | None) -> None:
     """Rebuild this store member from the other members.
 
-    Use this after the member's disk was damaged, lost or restored from a backup. The server must be stopped. If
-    nothing is left of the store on this server, pass the FILE that `tiercast store members -o` wrote.
+    Use this command after the member's disk was damaged, lost or restored from a backup. The server must be
+    stopped. If this server has lost all of the store's files, pass the handover file from `tiercast store members
+    -o` as FILE.
     """
     from coordinator.runtime.store import etcd, rejoin  # noqa: PLC0415 as above
 
@@ -245,7 +247,7 @@ def _store_env(directory: str | None) -> "handover.StoreEnv":
     "--snapshot",
     "file",
     type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False),
-    help="Take history, drafts and tokens from this snapshot instead of the store.",
+    help="Read the history, drafts and tokens from this snapshot instead of from the store.",
 )
 @click.option(
     "--ask",
@@ -280,8 +282,8 @@ def recover(  # noqa: PLR0913 one parameter per option
 ) -> None:
     """Rebuild the store from the newest configuration on the running servers.
 
-    The coordinator must be stopped. With --into, the configuration and the history are written to a different
-    backend, as a new generation.
+    The coordinator must be stopped. With --into, the command writes the configuration and the history to a
+    different storage backend. This starts a new generation of the configuration.
     """
     import sys  # noqa: PLC0415 as above
 

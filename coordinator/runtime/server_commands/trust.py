@@ -29,7 +29,8 @@ _DIR = click.option(
 def rotate_ca(directory: str | None) -> None:
     """Start a rotation of the certificate authority.
 
-    Every server receives a certificate from the new CA. The old CA is removed once all servers have one.
+    Every server receives a certificate from the new CA. The old CA is removed once all servers have a new
+    certificate.
     """
     _show(_ask(directory, "rotate-ca"))
 
@@ -39,7 +40,8 @@ def rotate_ca(directory: str | None) -> None:
 def rotate_keys(directory: str | None) -> None:
     """Start a rotation of the signing key.
 
-    All objects are signed again with the new key. The old key is removed once all servers have received them.
+    Everything that the old key signed is signed again with the new key. The old key is removed once all servers
+    have received the new signatures.
     """
     _show(_ask(directory, "rotate-keys"))
 

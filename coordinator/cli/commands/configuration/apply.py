@@ -49,8 +49,9 @@ from coordinator.host import revision_number
 def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: ANN401 click's options, each typed where it is declared
     """Make a document the active revision, and wait until all reachable servers run it.
 
-    FILES are one or more files, a directory, or - for standard input. PLAN is a file from `tiercast plan --out`, whose
-    changes are made exactly or not at all. ID is a draft (d-7f3a) or an earlier revision (42).
+    FILES are one or more files, a directory, or - for standard input. PLAN is a file that `tiercast plan --out`
+    wrote. If the planned changes cannot be made exactly, nothing is changed. ID is a draft (d-7f3a) or an earlier
+    revision (42).
     """
     console = session.current()
     modes = {mode: bool(given.pop(mode)) for mode in ("prepare", "prepared", "withdrawn")}

@@ -313,8 +313,10 @@ class Change:
 
 
 class Rollback(Change):
-    """Sends a rollback and waits for its rollout. A rollback changes nothing if only secrets have been rotated
-    since the revision that it restores.
+    """Sends a rollback and waits for its rollout.
+
+    A rollback does not restore earlier secrets. If the two revisions differ only in their secrets, the rollback
+    therefore changes nothing.
     """
 
     def _unchanged(self, answer: api_client.Answer, applied: base.Applied) -> int:

@@ -36,9 +36,10 @@ ACTIVE = "active"
 def diff(words: tuple[str, ...], form: str, *, full: bool, detailed_exitcode: bool) -> int:
     """Show the differences from A to B by site, server, worker process and role.
 
-    A and B can each be a revision (42), a draft (d-7f3a), files, or `active`. If only A is given, it is compared
-    with the active revision. Without arguments, the active revision is compared with the previous one. Several
-    files are read as one document, except that two complete documents are compared with each other.
+    A and B can each be a revision (42), a draft (d-7f3a), files, or `active`. If you give only A, the command
+    compares A with the active revision. Without arguments, the active revision is compared with the previous one.
+    Several files are normally read as one document. If you give two files and each is a complete document, the
+    command compares the two files.
     """
     console = session.current()
     client = console.client()

@@ -65,7 +65,9 @@ def _report(result: reading.Reading) -> str:
 )
 @printing.output("yaml", "json")
 def fmt(files: tuple[str, ...], upgrading: bool, form: str) -> int:
-    """Print a document with its keys in the standard order. Several files are joined, and comments are not kept."""
+    """Print a document with its keys in the standard order. The command combines several files into one document
+    and removes all comments.
+    """
     console = session.current()
     traced = reading.traced(sources.read(files), console.catalogue() if upgrading else None)
     if not traced.reading.valid or traced.written is None:

@@ -37,9 +37,9 @@ _MUST_WAIT = "if your editor opens its own window, make it wait until the file i
 def edit(**given: Any) -> int:  # noqa: ANN401 click's options, each typed where it is declared
     """Edit the active document and apply the result.
 
-    The document opens in $VISUAL or $EDITOR, as it was written. If it is invalid, the editor opens again with
-    each error as a comment above its line. The change is applied only if no other revision has become active
-    since the document was opened.
+    The command opens the document's original text in $VISUAL or $EDITOR. If the edited document is invalid, the
+    editor opens again, with a comment above each line that has an error. The change is applied only if no other
+    revision has become active since the document was opened.
     """
     console = session.current()
     rollout = rollout_options.fields(given)

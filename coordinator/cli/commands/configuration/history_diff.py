@@ -29,10 +29,11 @@ def say(console: session.Session, client: api_client.Client, answer: api_client.
 
 
 def _with_parents(revisions: Sequence[base.RevisionView]) -> Sequence[base.RevisionView]:
-    """Fill in the parent of each revision (the revision that it replaced), because release 0.1.0 does not report
-    parents.
+    """Fill in the parent of each revision, because release 0.1.0 does not report parents. A revision's parent is
+    the revision that it replaced.
 
-    The parent is taken to be the nearest earlier revision in the list that was not merely prepared.
+    The function assumes that the parent is the nearest earlier revision in the list. Revisions that were only
+    prepared are skipped.
     """
     if any(item.parent for item in revisions):
         return revisions

@@ -31,7 +31,7 @@ options = shared_options.together(
         "--strand",
         multiple=True,
         metavar="SERVER",
-        help="Do not wait for this offline server. It may need a new address to reconnect (repeatable).",
+        help="Do not wait for this offline server. The skipped server may need a new address to reconnect. Can be repeated.",
         shell_complete=completion.servers,
     ),
 )

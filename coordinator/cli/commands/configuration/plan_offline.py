@@ -22,9 +22,10 @@ STEPS = "steps"
 def show(
     shown: session.Session, documents: tuple[Sequence[str], Sequence[str]], form: str, again: str
 ) -> str:
-    """Print the plan from the first document to the second, and return the verdict.
+    """Print the plan for changing from the first of `documents` to the second, and return the plan's verdict.
 
-    `again` is the command that prints the full plan, or an empty string if the full plan was requested.
+    `again` is the command that the output suggests for printing the full plan. If `again` is empty, the full plan
+    is printed now.
     """
     catalogue, (base, source) = shown.catalogue(), documents
     old = _document(reading.read(sources.read(tuple(base))))

@@ -33,8 +33,10 @@ class Choice(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def removing(self) -> int:
-        """Return the value of the request's `allow_removals` field. If the user gave no number, the value forbids
-        removing a whole site, except in the compatibility mode.
+        """Return the limit on removals, for the request's field `allow_removals`.
+
+        If the user gave no number, the limit forbids removing a whole site. In the compatibility mode, there is no
+        such default limit.
         """
         if self.allow_removals is not None:
             return self.allow_removals

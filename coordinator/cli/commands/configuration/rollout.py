@@ -91,7 +91,7 @@ def _action_command(action: apitypes_stages.Action, text: str) -> click.Command:
 _ACTIONS: tuple[tuple[apitypes_stages.Action, str], ...] = (
     ("pause", "Pause the rollout. Servers that already run the new revision keep it."),
     ("resume", "Continue a paused rollout."),
-    ("retry", "Continue a rollout that stopped. Failed servers get one minute to recover."),
+    ("retry", "Continue a rollout that stopped. The rollout gives failed servers one minute to recover."),
     ("skip", "Stop waiting for whatever currently delays the rollout."),
     ("abort", "Undo the rollout, and restore the document that it started from."),
 )
@@ -156,7 +156,7 @@ def _in_progress(client: api_client.Client) -> api_client.Answer | None:
 @options.system
 @printing.output("table", "json", "yaml", "otlp")
 def trace(which: str, form: str) -> int:
-    """Show where the time of a rollout went, and which server was the slowest.
+    """Show how long each part of a rollout took, and which server was the slowest.
 
     REVISION is a number or the id of a rollout. The default is the active revision. `-o otlp` prints the spans for an
     OpenTelemetry collector.

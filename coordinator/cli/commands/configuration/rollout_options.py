@@ -19,14 +19,14 @@ given = options.together(
                  help=f"Roll out in stages, and stop at the first failure ({VARIABLE}). "
                       "A stage is a number, a percentage, site:NAME, server:NAME, label:KEY=VALUE or rest."),
     click.option("--by", type=click.Choice(["server", "site"]), default=None,
-                 help="Fill the stages with single servers or with whole sites [default: server]."),
+                 help="Choose whether servers join a stage individually or as whole sites [default: server]."),
     click.option("--stage-time", "stage_s", type=options.Duration(), default=None,
                  help="Set how long a stage must stay healthy before the next one starts [default: 30s]."),
     click.option("--keep", type=click.IntRange(min=0), default=None, metavar="N",
                  help="Keep N replicas of each template up while the others restart [default: 1]."),
     click.option("--keep-per", type=click.Choice(["system", "site"]), default=None,
-                 help="Apply --keep to the whole system or to each site [default: keep N in the system "
-                      "and 1 at each site; with --by site, keep N at each site]."),
+                 help="Choose whether --keep counts replicas in the whole system or at each site. By default, N replicas stay up "
+                      "in the system and 1 at each site. With --by site, the default is N replicas at each site."),
     click.option("--auto-revert", is_flag=True, help="Revert the change automatically if a server fails."),
     click.option("--confirm", "confirm_s", type=options.Duration(), default=None, metavar="TIME",
                  help="Revert the change unless `tiercast rollout confirm` is run within this time."),
@@ -65,7 +65,7 @@ def fields(values: dict[str, Any], *, runs: bool = True) -> dict[str, Any]:
 def _check(request: dict[str, Any], *, runs: bool) -> None:
     if not runs and request.keys() - {"replace"}:
         raise errors.UsageError(
-            "rollout options cannot be used here, because no server runs a revision that is only prepared",
+            "rollout options cannot be used here, because preparing or withdrawing a revision does not roll it out",
             hint="pass the options when you activate the revision with `tiercast apply --prepared`",
         )
     if request.get("confirm_s") == 0:  # the request could not tell this from no confirmation

@@ -237,8 +237,8 @@ def txn(source: str, form: str, *, detailed_exitcode: bool) -> int:
 
     The input is JSON of the form {"compare": [], "success": [], "failure": []}. If all conditions in `compare` are
     true, the operations in `success` run. If any condition is false, the operations in `failure` run. All
-    operations of a transaction take effect at the same store revision. The exit code is 0 whichever list of
-    operations runs, unless you give --detailed-exitcode.
+    operations of a transaction take effect at the same store revision. By default, the exit code is 0 even if the
+    `failure` operations run. To tell the two cases apart, give --detailed-exitcode.
 
     The following transaction creates the key `lock` if the key does not exist, and reads the key otherwise:
     {"compare": [{"key": "lock", "target": "version", "relation": "=", "number": 0}], "success": [{"op": "put",
@@ -284,9 +284,7 @@ def _branch(done: apitypes_kv.Done) -> Iterator[str]:
 @kv.command(cls=kv_programs.Command)
 @click.argument("key", default="")
 @_PREFIX
-@click.option(
-    "--rev", type=click.IntRange(min=0), default=0, help="Report the changes from this store revision on."
-)
+@click.option("--rev", type=click.IntRange(min=0), default=0, help="Start the watch at this store revision.")
 @kv_published.local
 @options.system
 @printing.output("plain", "json")

@@ -130,7 +130,7 @@ class _Deadline:
     type=options.Duration(),
     default="30s",
     show_default=True,
-    help="Set the time to live of the lock, which is how long the lock stays taken if this process is killed. The minimum is 5s.",
+    help="Set the lock's time to live. If this process is killed, the lock stays taken for that long. The minimum is 5s.",
 )
 @click.option(
     "--timeout",
@@ -144,13 +144,13 @@ def lock(key: str, ttl: float, timeout: float | None) -> int:
 
     If the lock is taken, the callers wait and get the lock in the order in which they requested it. `tiercast kv
     lock` exits with the exit code of COMMAND. The lock is released only after COMMAND and the processes that it
-    started have stopped. However, if COMMAND exits on its own, a daemon that COMMAND started in a separate session
-    keeps running after the lock is released.
+    started have stopped. There is one exception: COMMAND may start a daemon in a separate session. If COMMAND then
+    exits on its own, the daemon keeps running without the lock.
 
-    If the lock cannot be renewed, COMMAND is stopped (SIGTERM, then SIGKILL) before another caller can get the
-    lock, and the exit code is 4. The environment of COMMAND contains TIERCAST_LOCK_KEY and TIERCAST_LOCK_REVISION.
-    TIERCAST_LOCK_REVISION is greater for each new holder of the lock. `tiercast kv lock` and `etcdctl lock` share
-    the same locks.
+    If the lock cannot be renewed, COMMAND is stopped before another caller can get the lock. COMMAND receives
+    SIGTERM and then SIGKILL, and `tiercast kv lock` exits with code 4. The environment of COMMAND contains
+    TIERCAST_LOCK_KEY and TIERCAST_LOCK_REVISION. TIERCAST_LOCK_REVISION is greater for each new holder of the lock.
+    `tiercast kv lock` and `etcdctl lock` share the same locks.
     """
     console, words = session.current(), kv_programs.program()
     if not key.strip("/"):

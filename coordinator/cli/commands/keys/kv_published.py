@@ -120,8 +120,8 @@ def events(
 
 
 def _missed(known: dict[bytes, kv.Item], reset: kv.LocalChanges) -> list[kv.Event]:
-    """Return the key changes that a local watch missed while the server agent was restarting, by comparing the
-    `known` keys with the complete list in `reset`.
+    """Return the key changes that a local watch missed while the server agent was restarting. `known` holds the
+    keys from before the restart, and `reset` lists all current keys.
     """
     current = {key_requests.key_bytes(event.item): event for event in reset.events}
     deleted = (

@@ -64,7 +64,7 @@ def test_the_system_shows_a_certificate_of_its_newest_ca_to_old_and_new_contexts
     foreign = authority.create_authority(CLUSTER, WALL)
     for ca in (shop.old, shop.new):
         assert https.shows([shop.url], ca.ca_pem.decode()) == shop.url
-    with pytest.raises(errors.IdentityError, match="not be verified as the system"):
+    with pytest.raises(errors.IdentityError, match="not be verified for this context"):
         https.shows([shop.url], foreign.ca_pem.decode())
     with pytest.raises(errors.UnreachableError, match="no answer from"):
         https.shows(["https://127.0.0.1:1"], shop.new.ca_pem.decode())

@@ -89,7 +89,10 @@ def test_a_token_that_is_none_is_not_sent_and_not_shown(token: str) -> None:
     from coordinator.cli.http import https  # noqa: PLC0415 as the command line has it
     from coordinator.host import contexts  # noqa: PLC0415
 
-    with pytest.raises(errors.UsageError, match=r"the token cannot be used: character \d+ of \d+") as told:
+    with pytest.raises(
+        errors.UsageError,
+        match=r"the token cannot be used: it has an invalid character at position \d+ of \d+",
+    ) as told:
         https.HttpsClient(contexts.Context("https://127.0.0.1:1", "PEM", token))
     assert SECRET not in told.value.message + told.value.hint
 
