@@ -2,8 +2,8 @@
 
 `MODULES` maps each old name to the current name. If a module moves again, update its line; never remove a line.
 
-The old and the new name refer to the same module object, so classes and state are shared. The exception is the old
-modules listed in `NAMES`, which are separate objects that contain only types.
+The old and the new name refer to the same module object, so classes and state are shared. The old modules in
+`NAMES` are an exception: each is a separate module object that contains only types.
 """
 
 import importlib

@@ -1,4 +1,4 @@
-"""Defines the requests and responses for bundles, which are files that carry a revision to a site without a
+"""Defines the requests and responses for bundles. A bundle is a file that carries a revision to a site that has no
 network connection. The conventions of `coordinator.apitypes.base` apply.
 """
 
@@ -12,8 +12,8 @@ class CreateBundle(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class BundleView(msgspec.Struct, frozen=True):
-    """The content for a new bundle: the part that the coordinator has signed, and the names of the artifacts that
-    the bundle file must also include.
+    """The content for a new bundle. `signed` is the part that the coordinator has signed. `artifacts` names the
+    artifacts that must be added to the bundle file.
     """
 
     site: str

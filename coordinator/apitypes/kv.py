@@ -181,8 +181,8 @@ class LeaseAsked(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
 
 
 class Lease(msgspec.Struct, frozen=True, kw_only=True):
-    """A lease and its remaining time. `left_s` is counted from the last renewal that the current leader saw, and
-    the lease does not expire before that time has passed.
+    """A lease and its remaining time. The lease lasts at least `left_s` more seconds. The current leader computes
+    this time from the last renewal that it saw.
     """
 
     lease: int
@@ -216,7 +216,7 @@ class Usage(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AwaitDelivery(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Asks which servers have stored the change that was made to a published key at `revision`. The response is
+    """Asks which servers have stored a change to a published key. `revision` identifies the change. The response is
     sent as soon as every reachable server has stored the change, or after `wait_s` seconds.
     """
 

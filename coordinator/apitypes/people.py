@@ -320,8 +320,8 @@ class ImportDomain(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
 
 
 class Imported(msgspec.Struct, frozen=True):
-    """The result of an import. `conflicts` lists existing accounts that differ from the file; if there are any,
-    nothing is imported unless `replace` is set.
+    """The result of an import. `conflicts` lists the existing accounts that differ from the file. If there is a
+    conflict and the request did not set `replace`, nothing is imported.
     """
 
     domain: str
@@ -333,9 +333,10 @@ class Imported(msgspec.Struct, frozen=True):
 
 
 class ListAudit(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Lists entries of the audit log. By default, the list has the entries with a lower number than `before`,
-    newest first. With `oldest_first`, the list has the entries with a higher number than `after`, oldest first.
-    Fields such as `who` and `outcome` filter the list.
+    """Lists entries of the audit log. Fields such as `who` and `outcome` filter the list.
+
+    By default, the list is sorted newest first and contains only entries numbered below `before`. With
+    `oldest_first`, the list is sorted oldest first and contains only entries numbered above `after`.
     """
 
     oldest_first: bool = False

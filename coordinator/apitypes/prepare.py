@@ -68,9 +68,12 @@ class Checked(msgspec.Struct, frozen=True):
 
 
 class Relayed(msgspec.Struct, frozen=True):
-    """A site relay that does not have the prepared revision, so the servers of its site cannot download the
-    revision. `state` is `refused` (the relay has rejected the revision), `silent` (the relay does not respond) or
-    `coming` (the relay is downloading the revision).
+    """A site relay that lacks the prepared revision. The servers of the relay's site therefore cannot download the
+    revision. `state` is one of these values:
+
+    - `refused`: the relay has rejected the revision.
+    - `silent`: the relay does not respond.
+    - `coming`: the relay is downloading the revision.
     """
 
     role: str

@@ -1,9 +1,9 @@
-"""The table of API operations, from which the coordinator's dispatch and permissions, the HTTP routes and the
-OpenAPI document are derived.
+"""The table of API operations. The coordinator's dispatch, the permissions, the HTTP routes and the OpenAPI
+document are all derived from this table.
 
 Every HTTP endpoint is in this table, and only the coordinator checks permissions. A handler is named as
-`module:function` under `coordinator.mic` and is imported only by the coordinator, which keeps the web role and
-the command line small.
+`module:function` under `coordinator.mic`. Only the coordinator imports the handlers, so the web role and the
+command line stay small.
 """
 
 import enum
@@ -445,7 +445,7 @@ ROUTES = (
           other_domains=True),
     Route(_V.ATTACH, "POST", ADMIN + "/domains/{domain}/entities", _ADMINISTRATOR,
           people.Attach, people.Done, "people.domains:attach",
-          "Attach an entity (data of the domain) to the role that stores it. The role can then no longer move to another server (rule D7).",
+          "Attach an entity (data of the domain) to the role that stores it. While the entity is attached, the role can neither stop nor move to another server (rule D7).",
           mutates=True, body=Body.SMALL, codes=("not_found",), other_domains=True),
     Route(_V.DETACH, "DELETE", ADMIN + "/domains/{domain}/entities/{entity}", _ADMINISTRATOR,
           people.Detach, people.Done, "people.domains:detach",

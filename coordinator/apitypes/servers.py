@@ -10,8 +10,8 @@ from coordinator.apitypes import secrets as apitypes_secrets
 
 
 class CreateLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Creates a join token. If the token has no server name, the server that uses the token stays unassigned until
-    an administrator gives it a name with `servers.accept`.
+    """Creates a join token. If `server` is empty, the joining server gets no name. That server then stays
+    unassigned until an administrator names it with `servers.accept`.
     """
 
     server: str = ""

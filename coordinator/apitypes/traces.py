@@ -24,8 +24,8 @@ class Step(msgspec.Struct, frozen=True):
 
 
 class SiteTrace(msgspec.Struct, frozen=True):
-    """The timing of a rollout at one site. The times are milliseconds from the activation of the revision until the
-    coordinator learned that the site's first and last server were ready.
+    """The timing of a rollout at one site, in milliseconds since the revision was activated. `first_ms` is when the
+    coordinator learned that the site's first server was ready. `last_ms` is the same for the site's last server.
     """
 
     site: str

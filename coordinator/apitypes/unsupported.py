@@ -12,7 +12,7 @@ import msgspec
 
 
 class Code(enum.StrEnum):
-    """The kind of thing in a request that the receiver does not support: the URL path, the operation or a field."""
+    """The part of a request that the receiver does not support: the URL path, the operation or a field."""
 
     PATH = "unknown_path"
     OPERATION = "unknown_operation"

@@ -229,7 +229,7 @@ def _reuse(
     (entry, place), origin = new, source.locate(original)
     if original.size != entry.size:
         raise pack.DamagedPackError(
-            f"the file {manifest.quoted(entry.path)} does not have the size that the artifact's list of files states"
+            f"the size of the file {manifest.quoted(entry.path)} does not match the artifact's list of files"
         )
     has_same_mode = os.lstat(origin).st_mode == stat.S_IFREG | _read_only_mode(entry)
     (duplicate if has_same_mode else shutil.copyfile)(origin, place)

@@ -69,16 +69,16 @@ class DamagedPackError(errors.DamagedError):
 
 
 class DamagedBaseError(errors.DamagedError):
-    """A file of the base artifact (the previous version that a patch refers to) does not match that artifact's
-    manifest.
+    """The base artifact of a patch is damaged: one of its files does not match its manifest. The base is the
+    previous version, to which the patch applies.
     """
 
     code = "damaged_base"
 
 
 def new_files(entries: manifest.Manifest, base: manifest.Manifest) -> Iterator[Entry]:
-    """Yield the files whose content must go into a pack, because the base artifact (the receiver's previous
-    version) does not have that content. If several files are identical, only the first is yielded.
+    """Yield the files whose content must go into a pack. Content that the receiver already has in its previous
+    version (`base`) is skipped. If several files are identical, only the first is yielded.
     """
     known = {entry.content for entry in base if entry.kind is Kind.FILE}
     for entry in entries:
@@ -185,8 +185,8 @@ def _pieces(source: sources.Source, entry: Entry) -> Iterator[tuple[int, bytes]]
 
 
 class _SimilarFiles:
-    """Finds the file in the previous version of an artifact from which a new file was probably derived, so that the
-    new file can be sent as a patch.
+    """Matches each new file with a similar file in the artifact's previous version, so that the new file can be
+    sent as a patch.
     """
 
     def __init__(self, base: sources.Source | None) -> None:
@@ -198,8 +198,8 @@ class _SimilarFiles:
                 self._indexes.update(dict.fromkeys(_similarity_keys(entry.path), index))
 
     def ranges(self, entry: Entry, offset: int, length: int) -> list[_Range]:
-        """Return the byte ranges in the artifact's previous version against which a part of the new file `entry`
-        should be compressed. The list may be empty.
+        """Choose the reference data for compressing one part of the new file `entry`. Return it as a list of byte
+        ranges in the artifact's previous version. The list may be empty.
         """
         if self._base is None:
             return []
@@ -287,13 +287,11 @@ class Reader:
         self._block = memoryview(b"")
         if file.read(len(MAGIC)) != MAGIC:
             raise DamagedPackError(
-                "the transferred data is not an artifact in a format that this version of Tiercast can read"
+                "the transferred data is not in an artifact format that this version of Tiercast supports"
             )
         self.header = self._record(Header)
         if self.header.digest != digest:
-            raise DamagedPackError(
-                "the transferred data belongs to a different artifact than the one that was expected"
-            )
+            raise DamagedPackError("the transferred data does not belong to the expected artifact")
 
     def entries(self, base: sources.Source | None) -> manifest.Manifest:
         """Read, verify and return the manifest of the packed artifact. If the pack is a patch, `base` must be the
@@ -357,7 +355,5 @@ def _apply(patch: bytes, reference: bytes, size: int) -> bytes:
     except zstd.ZstdError as error:
         raise DamagedPackError("the transferred artifact cannot be decompressed") from error
     if len(data) != size:
-        raise DamagedPackError(
-            "a part of the transferred artifact does not decompress to the size that its header states"
-        )
+        raise DamagedPackError("a part of the transferred artifact has the wrong size after decompression")
     return data

@@ -17,13 +17,13 @@ _VERSION = re.compile(r"[-_.]?v?[0-9].*")
 
 
 def family(name: str) -> str:
-    """Return the part of a name that the versions of one application share: `shop` for `shop/2` and `shop-2.1`."""
+    """Return the application's name without the version: `shop` for both `shop/2` and `shop-2.1`."""
     return name.rpartition("/")[0] or _VERSION.sub("", name)
 
 
 def bases(held: Sequence[store.Held], digest: str, name: str) -> tuple[str, ...]:
-    """Return the digests of the stored artifacts against which the artifact `name` could be downloaded as a patch.
-    These are the other intact versions of the same application, in the order of `held`.
+    """Return the digests of the possible base versions for downloading the artifact `name` as a patch. These are
+    the other intact versions of the same application, in the order of `held`.
     """
     intact = (artifact for artifact in held if not artifact.is_damaged)
     others = (
@@ -51,7 +51,9 @@ def unused_at_relay(held: Sequence[store.Held], pinned: Collection[str], now: fl
 
 
 class Ran(msgspec.Struct, frozen=True):
-    """The digests of the current and the previous artifacts with which one role became ready on this server."""
+    """The artifact history of one role on this server: the digests of its current and its previous artifacts. The
+    digests change only when the role becomes ready with different artifacts.
+    """
 
     current: tuple[str, ...]
     previous: tuple[str, ...] = ()

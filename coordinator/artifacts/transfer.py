@@ -78,8 +78,8 @@ class Append(msgspec.Struct, frozen=True):
 
 
 class Install(msgspec.Struct, frozen=True):
-    """An instruction to verify and unpack a completely downloaded pack. If the pack or the version that it patches
-    is damaged, the caller deletes the pack.
+    """An instruction to verify and unpack a completely downloaded pack. If the pack or its base version is damaged,
+    the caller deletes the pack.
     """
 
     offer: messages.Offer
@@ -89,8 +89,8 @@ Output = Dial | Open | Append | Install | messages.Want | messages.Read
 
 
 class Window:
-    """The number of bytes that may be requested but not yet received. The number adapts to the network's delay,
-    as in LEDBAT (RFC 6817).
+    """The congestion window of a download: the maximum number of bytes in flight. The window adapts to the
+    network's delay, as in LEDBAT (RFC 6817).
     """
 
     def __init__(self) -> None:

@@ -66,7 +66,7 @@ async def run(artifacts: store.Store, task: Task) -> content.Summary:
     if child.returncode:
         cause = child.stderr.decode(errors="replace").strip().rpartition("\n")[2][:200]
         raise errors.TiercastError(
-            f"the child process that packs, unpacks and verifies artifacts ended with status {child.returncode}{cause and f': {cause}'}"
+            f"the child process for packing, unpacking and verifying artifacts ended with status {child.returncode}{cause and f': {cause}'}"
         )
     result = msgspec.msgpack.decode(child.stdout, type=_Result)
     if result.code:

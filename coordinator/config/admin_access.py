@@ -1,8 +1,8 @@
-"""Finds the endpoints of the administration API, and the changes that would lock administrators out (rule D12).
+"""Finds the endpoints of the administration API, and detects changes that would lock administrators out (rule D12).
 
-An endpoint is identified by its address and port, not by its role's name. A change must keep at least one
-endpoint that works now, and must keep the endpoint through which the request came. A new endpoint does not count
-until it is running.
+An endpoint is identified by its address and port, not by its role's name. A change must keep at least one working
+endpoint. It must also keep the endpoint that received the change request. A new endpoint does not count until it is
+running.
 """
 
 from collections.abc import Iterable
@@ -66,8 +66,8 @@ def port(placed: expansion.PlacedRole) -> int:
 
 
 def linked(some: tuple[Way, ...], away: frozenset[names.ServerName]) -> tuple[Way, ...]:
-    """Return the admin endpoints whose server is connected. `away` lists the offline servers. If all of the servers
-    are offline, return all endpoints.
+    """Return the admin endpoints on connected servers. If none of the endpoints is on a connected server, return
+    all of them. `away` lists the offline servers.
     """
     return tuple(endpoint for endpoint in some if endpoint.server not in away) or some
 

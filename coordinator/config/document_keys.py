@@ -1,8 +1,10 @@
 """Records the protocol version that introduced each key of the document.
 
-Tiercast rejects a document with an unknown key, so a document must not use a new key until every component that
-reads the document knows the key (rule D13). `newer(document, protocol)` is empty if `protocol` covers all keys
-that are set. A key that is missing from the table counts as newer than every protocol. The module is pure.
+Tiercast rejects a document with an unknown key. A document may therefore use a new key only when all of its readers
+know the key (rule D13).
+
+`newer(document, protocol)` is empty if `protocol` covers all keys in the document. A key that is missing from this
+module's table counts as newer than every protocol. The module is pure.
 """
 
 import functools

@@ -66,10 +66,11 @@ class Pair(msgspec.Struct, frozen=True):
 def renamed_sites(
     old: expansion.Expanded, new: expansion.Expanded, old_places: Places, new_places: Places
 ) -> Mapping[names.SiteName, names.SiteName]:
-    """Return the new name of each renamed site.
+    """Return the new name of each renamed site. An old site counts as renamed to a new site in any of these cases:
 
-    A site counts as renamed in three cases: a new site lists it in `former`; the old and the new site are both
-    the master site and share a server; or a new site has most of the old site's servers.
+    - The new site lists the old name in `former`.
+    - Both sites are the master site of their document, and they share a server.
+    - The new site has most of the old site's servers.
     """
     result: dict[names.SiteName, names.SiteName] = {}
     masters = (master_site(old), master_site(new))
@@ -89,9 +90,7 @@ def renamed_sites(
 
 
 def moved(pair: Pair) -> Iterator[tuple[expansion.PlacedRole, expansion.PlacedRole]]:
-    """For each role that moves to another server, yield the role as the old document defines it and as the new
-    document defines it.
-    """
+    """Yield the old and the new definition of each role that moves to another server."""
     for name in sorted(pair.old.roles.keys() & pair.new.roles.keys()):
         old, new = pair.old.roles[name], pair.new.roles[name]
         if old.running and new.running and old.server != new.server:
@@ -112,8 +111,8 @@ def stateful(pair: Pair, placed: expansion.PlacedRole) -> bool:
 
 
 def replaced_in_place(pair: Pair, new: expansion.PlacedRole) -> bool:
-    """Return whether a migration step moves a site relay or domain centre to a server that already runs a role of
-    the same type.
+    """Return whether a site relay or domain centre replaces another role in a migration step. This is the case if
+    the role's new server already runs a role of the same type.
     """
     if not pair.stepping or new.type not in core_params.MIRRORS or new.server is None:
         return False

@@ -180,7 +180,9 @@ def programs(expanded: Expanded) -> Iterator[PlacedRole]:
 def _resolve_references(
     roles: Mapping[names.RoleName, PlacedRole],
 ) -> Iterator[tuple[names.RoleName, PlacedRole]]:
-    """Yield the programs that refer to other roles, with the values of their references."""
+    """Resolve references such as `{address:redis1}`. Yield each program that contains such a reference, with the
+    resolved values attached.
+    """
     of_params: dict[int, frozenset[str]] = {}  # the roles of a template share their parameters
     for name, placed in roles.items():
         if placed.type not in references.PROGRAMS:

@@ -52,8 +52,8 @@ class Subject(msgspec.Struct, frozen=True):
 
 
 class SharedPath(tuple[str | int, ...]):  # noqa: SLOT001 a tuple cannot have slots
-    """The path of a value in a role template, which also records the role in whose parameters the value was being
-    validated.
+    """The path of a value in a role template. The attribute `role` names the role that inherits the value and was
+    being validated.
     """
 
     role: str

@@ -1,4 +1,4 @@
-"""Finds programs whose parameters contain a hard-coded address that a change makes outdated.
+"""Finds hard-coded addresses in programs' parameters that become outdated after a change.
 
 The search is skipped if no role changes its address.
 """
@@ -15,9 +15,7 @@ _WORD = re.compile(rb"(?<![0-9A-Za-z.:])[0-9A-Fa-f]*+[.:][0-9A-Za-z.:]++")
 
 
 class Left(msgspec.Struct, frozen=True):
-    """A role whose parameters contain an outdated address, because the role that listened there has moved. The two
-    roles may be the same.
-    """
+    """A role whose parameters contain the old address of a moved role. The moved role may be the role itself."""
 
     role: names.RoleName
     address: str
@@ -26,11 +24,10 @@ class Left(msgspec.Struct, frozen=True):
 
 
 def left(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[Left]:
-    """Yield the roles whose parameters contain a hard-coded address that the change makes outdated, because the
-    role that listened on that address has moved.
+    """Yield the roles that still use the hard-coded address of a role that has moved.
 
-    If a server still has the address, the address alone may be valid. A role is then reported only if its
-    parameters also contain the port of the role that moved.
+    If a server still has that address, the address may be correct for another purpose. In that case, a role is
+    reported only if its parameters also contain the port of the moved role.
     """
     private = networks.across(old.document, new.document)
     moved = _moved(old, new, private)

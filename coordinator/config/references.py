@@ -68,8 +68,8 @@ def role_of(reference: str) -> names.RoleName:
 
 
 def is_text(reference: str) -> bool:
-    """Return whether text that looks like a reference to an unknown role is probably the program's own syntax, such
-    as the Python format field `{port:d}`.
+    """Return whether an apparent reference to an unknown role is probably just the program's own syntax. An example
+    is the Python format field `{port:d}`.
     """
     return _OF_PROGRAMS.fullmatch(role_of(reference)) is not None
 
@@ -107,7 +107,7 @@ def texts(params: Params) -> Iterator[tuple[Path, str]]:
 
 
 def filled(params: Params, values: Mapping[str, str]) -> Params:
-    """Return the parameters with the references in `values` replaced."""
+    """Return a copy of the parameters with references replaced. `values` gives the replacement for each reference."""
     result: Any = params
     for path, text in texts(params) if values else ():
         changed = _REFERENCE.sub(
@@ -119,8 +119,11 @@ def filled(params: Params, values: Mapping[str, str]) -> Params:
 
 
 def port(kind: names.RoleTypeName, params: Params) -> int | None:
-    """Return the port on which a role listens. This is the role's `port` parameter if it is set, otherwise the port
-    of one of its probes, otherwise the default port of a core role type. Return None if there is none.
+    """Return the port on which a role listens, or None if it has no port. The port is looked up in this order:
+
+    - the role's `port` parameter
+    - the port of one of the role's probes
+    - the default port of a core role type
     """
     candidates = [params.get("port")]
     for name in PROBES:

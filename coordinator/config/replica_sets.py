@@ -1,8 +1,12 @@
 """Groups roles into the replica sets that `--keep` protects, and orders the restarts in a maintenance window.
 
-Roles are replicas of each other if they share a template. Roles without a template are replicas if they share a `group`,
-or if they have the same type and that type is not `process`, which can run any program. The module is pure, and the
-coordinator and the server agents both use it.
+Roles are replicas of each other in these cases:
+
+- They share a template.
+- They have no template and share a `group`.
+- They have no template and share a type other than `process`. That type is excluded because it can run any program.
+
+The module is pure, and the coordinator and the server agents both use it.
 """
 
 from collections import Counter
@@ -48,9 +52,10 @@ def keys(name: str, site: str, keep_per: str) -> tuple[Key, ...]:
 
 
 def to_keep(key: Key, keep: int, keep_per: str) -> int:
-    """Return how many replicas of a replica set must stay up at the site that `key` names, or in the whole system
-    if `key` names no site. If `keep_per` is empty, the whole system needs `keep` replicas, and each site needs at
-    most one.
+    """Return how many replicas of a replica set must stay up. `key` says whether the number is for one site or for
+    the whole system.
+
+    If `keep_per` is empty, the whole system needs `keep` replicas, and each site needs at most one.
     """
     return min(keep, 1) if key[1] and not keep_per else keep
 
@@ -59,12 +64,14 @@ def turns(
     expanded: expansion.Expanded, keep: int, keep_per: str, promoted: Collection[names.ServerName] = ()
 ) -> dict[names.ServerName, int]:
     """Compute the order in which servers restart during a maintenance window. Return a turn number for each server,
-    starting at 0. Servers with the same number can restart together. They share a number only if enough replicas
-    stay up (see `to_keep`). A server still gets a turn if its restart alone leaves too few replicas running.
+    starting at 0. Servers with the same number can restart together.
 
-    Standbys restart before their active instance, unless a standby's server also runs an active instance. The
-    instance that comes first by `order` is assumed to be active, unless another instance runs on one of the
-    `promoted` servers.
+    - Servers share a turn only if enough replicas stay up (see `to_keep`).
+    - Every server gets a turn, even if restarting that one server leaves too few replicas running.
+    - Standbys restart before their active instance, unless a standby's server also runs an active instance.
+
+    If an instance runs on one of the `promoted` servers, that instance is assumed to be active. Otherwise, the
+    first instance by `order` is assumed to be active.
     """
     standbys = _standbys(expanded, frozenset(promoted)) if keep else {}
     on_server = {

@@ -37,8 +37,8 @@ def check_stage_time(seconds: float) -> None:
 
 
 def check_stages(stages: Sequence[str], *, lenient: bool = False) -> None:
-    """Raise `UsageError` if a list of rollout stages is invalid. Only checks that do not depend on the system's
-    servers are made. With `lenient`, a numeric stage is allowed even if it adds no server to the earlier stages.
+    """Raise `UsageError` if a list of rollout stages is invalid. The stages are not compared with the system's
+    actual servers. With `lenient`, a numeric stage is allowed even if it adds no server to the earlier stages.
     """
     if len(stages) > limits.ROLLOUT_STAGES:
         raise errors.UsageError(

@@ -1,7 +1,7 @@
 """Builds the JSON Schema of the document, which editors use for completion and checks.
 
-The schema describes only the shape; `config.validation` checks the meaning. A document without an S00 error
-matches it.
+The schema describes only the shape; `config.validation` checks the meaning. Every document without a syntax or
+shape error (rule S00) matches the schema.
 """
 
 import copy

@@ -1,7 +1,7 @@
 """Checks whether plain data fits a msgspec type, and reports every error instead of only the first.
 
-The struct definitions remain the only definition of the format. `faults(value, kind)` is empty exactly if
-`msgspec.convert(value, kind)` succeeds. It is lazy, so a caller can stop early.
+The format is defined only by the structs; this module adds no rules. `faults(value, kind)` yields nothing if and
+only if `msgspec.convert(value, kind)` succeeds. `faults` is lazy, so a caller can stop early.
 """
 
 import contextlib
@@ -118,9 +118,9 @@ def _constraint_faults(value: Any, kind: Any, path: findings.Path) -> Iterator[F
 
 
 def _check_suggestion(fault: Fault, kind: Any) -> Fault:  # noqa: ANN401
-    """Make sure that an error's hint does not suggest an invalid value. For example, a hint to quote `10` would
-    give a string, but not a valid duration. Return the error, with such a hint replaced by examples of valid
-    values.
+    """Return the error `fault` with a hint that is safe to follow. If the hint suggests an invalid value, it is
+    replaced with examples of valid values. For example, putting `10` in quotes gives a string, but not a valid
+    duration.
     """
     try:
         msgspec.convert(fault.meant, kind)
@@ -253,8 +253,8 @@ def steps(dotted: str) -> findings.Path:
 
 
 def _reword_message(message: str, value: object) -> str:
-    """Reword a msgspec error message for users. A message that a struct's own `__post_init__` check raised keeps
-    its wording.
+    """Reword a msgspec error message for users. If the message comes from a struct's own `__post_init__` check, its
+    wording is kept.
     """
     actual = f"found {notation.shown(value)}"
     if _PATTERN in message:
@@ -275,8 +275,8 @@ def _reword_message(message: str, value: object) -> str:
 
 
 def _suggest_value(message: str, value: Any, path: findings.Path) -> tuple[object, str]:  # noqa: ANN401
-    """Given msgspec's error message for a value of the wrong type, return the value that the author probably
-    intended, and a hint on how to write that value.
+    """Guess what the author meant by a value of the wrong type. Return the intended value and a hint on how to
+    write it. `message` is msgspec's error message for the value.
     """
     match = _EXPECTED.match(message)
     wanted = match["wanted"].split(" | ")[0] if match and match["got"] else ""
@@ -300,7 +300,9 @@ def _suggest_value(message: str, value: Any, path: findings.Path) -> tuple[objec
 
 
 def _unquoted(text: str, wanted: str) -> tuple[object, str]:
-    """Return the number or boolean that a text stands for, and a hint on how to write it."""
+    """Convert a string to the number or boolean that the author probably meant. Return that value and a hint that
+    shows the correct spelling.
+    """
     plain = _TRUTH.get(text.strip().lower(), text.strip()) if wanted == "bool" else text.strip()
     kind: Any = {"int": int, "float": float, "bool": bool}[wanted]
     try:

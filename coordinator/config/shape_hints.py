@@ -76,7 +76,9 @@ def missing_key(name: str, words: Sequence[str]) -> str:
 
 
 def a_map(value: object, path: findings.Path) -> str:
-    """Return a hint that shows how to write a map, for a place at which the document has a list or scalar instead."""
+    """Return a hint that shows how to write a map. The hint is for a document that has a list or scalar in place of
+    a map.
+    """
     if path[:1] == ("structure",):
         return "list each site, its servers and their roles: {central: {c1: [mic1]}}"
     if isinstance(value, list | tuple):

@@ -65,11 +65,11 @@ def contest_of(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> Co
 
 
 def remaining(expanded: expansion.Expanded, name: str, holder: names.RoleName) -> Contest | None:
-    """Return what is left of the standby set `name` after a change has reduced it to one instance, or None if no
-    instance remains.
+    """Return the standby set `name` after a change has reduced the set to one instance. Return None if no instance
+    remains.
 
-    `holder` is the role that was active. That role counts as the remaining instance even if it no longer belongs to
-    a group.
+    `holder` is the role that was active before the change. That role counts as the remaining instance even if it no
+    longer belongs to a group.
     """
     every = [one for one in expanded.by_type.get(references.PROCESS, ()) if "standby" in one.params]
     grouped = [one for one in every if f"{GROUP}{one.group}" == name]

@@ -1,5 +1,5 @@
-"""Derives from a document the worker processes of each server, and the parents (site relays, coordinators or other
-servers) from which each server gets its configuration.
+"""Derives each server's worker processes and parents from a document. A parent is a site relay, a coordinator or
+another server from which a server gets its configuration.
 
 Every server derives the same processes, names and order of parents from the same document. A child always connects
 to its parent, never the reverse. Roles are assigned to worker processes as follows:
@@ -116,7 +116,7 @@ def instances(expanded: expansion.Expanded, kind: names.RoleTypeName) -> tuple[e
 
 
 def site_of_ic(expanded: expansion.Expanded, server: names.ServerName) -> names.SiteName | None:
-    """Return the site that a relay on this server serves, or None if the server has no relay."""
+    """Return the site of the relay that runs on this server, or None if the server has no relay."""
     return next(
         (
             role.site
@@ -151,8 +151,8 @@ def ics(expanded: expansion.Expanded, server: names.ServerName) -> tuple[Parent,
 
 
 def services(expanded: expansion.Expanded, kind: names.RoleTypeName) -> tuple[Parent, ...]:
-    """Return the addresses on which the coordinators (if `kind` is `mic`) or the site relays (if `kind` is `ic`)
-    listen for the components that get their configuration from them.
+    """Return the addresses from which coordinators or site relays serve the configuration. `kind` is `mic` for the
+    coordinators, and `ic` for the site relays.
     """
     return tuple(_service(role) for role in instances(expanded, kind))
 

@@ -1,8 +1,9 @@
-"""Tracks which parts of a document are uncertain because of an error, so that validation can suppress follow-up
-errors and one mistake produces only one error.
+"""Tracks which parts of a document are uncertain because of an error. Validation skips follow-up errors in those
+parts, so one mistake produces only one error.
 
-For example, if the name of a site relay is misspelt in `structure`, the unknown name is reported, but the site's
-missing relay is not. If every value was read and every reference resolves, no part is uncertain.
+For example, suppose that the name of a site relay is misspelt in `structure`. Validation reports the unknown name,
+but does not also report that the site has no relay. If every value was read and every reference resolves, no part
+is uncertain.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -36,8 +37,8 @@ class Doubt(msgspec.Struct, frozen=True):
         return (section,) in self.lost
 
     def fields(self, section: str, field: str) -> bool:
-        """Return whether an earlier error has left the value of `field` unknown for at least one entry of the
-        document's section `section`.
+        """Return whether an earlier error makes `field` uncertain in at least one entry of a section, such as
+        `domains` in `sites`.
         """
         return any(path[0] == section and (len(path) < 3 or path[2] == field) for path in self.lost if path)
 

@@ -1,11 +1,12 @@
 """Defines the stored records of accounts and tokens, and finds the account that a token belongs to.
 
-Accounts are stored under `/domains/people/<domain>/<name>`, and tokens under `/domains/tokens/<id>`. Only the
-hash of a token is stored. A token never has more rights than its account currently has. Changing or removing an
-account updates its tokens in the same transaction, so one read is enough to authenticate a request.
+Accounts are stored under `/domains/people/<domain>/<name>`, and tokens under `/domains/tokens/<id>`. Only the hash
+of a token is stored. A token never has more rights than its account currently has. Changing or removing an account
+updates its tokens in the same transaction, so one read is enough to authenticate a request.
 
-The tokens of single sign-on sessions have their own prefix. Released coordinators, which would ignore a session's
-site limit, do not read that prefix and therefore reject such a token.
+The tokens of single sign-on sessions are stored under a separate prefix, because coordinators of earlier releases
+would ignore a session's site limit. Those coordinators do not read the separate prefix, so they reject such a
+token.
 """
 
 import enum
@@ -52,8 +53,8 @@ def rank(word: str) -> Rank:
 
 
 class Sites(msgspec.Struct, frozen=True, array_like=True):
-    """The sites to which an account is limited. A site must match both `names` and `labels`, or one of the pairs
-    in `others`. An empty field matches every site.
+    """The sites to which an account is limited. A site is allowed if it matches both `names` and `labels`. A site
+    is also allowed if it matches one of the pairs in `others`. An empty field matches every site.
     """
 
     names: str = ""
@@ -187,8 +188,8 @@ class TokenRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class EntityRecord(msgspec.Struct, frozen=True, array_like=True):
-    """The stored record of an entity, which is domain data that a role holds, such as users or printers. While the
-    entity is attached to the role, the role must not move to another server.
+    """The stored record of an entity. An entity is domain data that a role holds, such as users or printers. While
+    the entity is attached to the role, the role must not stop or move to another server.
     """
 
     domain: str
@@ -250,8 +251,8 @@ async def authenticate(
 
 
 async def of_certificate(store: port.Store, identifier: str, wall: float) -> Person:
-    """Return the account of the token that a client certificate represents. Raises `UnauthenticatedError` if that
-    token is unknown or expired.
+    """Authenticate a client certificate, and return its account. The certificate stands for the token with the id
+    `identifier`. Raises `UnauthenticatedError` if that token is unknown or expired.
     """
     record = await _token(store, identifier, None)
     if record is None:

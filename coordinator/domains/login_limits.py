@@ -1,5 +1,5 @@
-"""Rate-limits password attempts per source address, per account and source address, and per account across all
-addresses.
+"""Rate-limits password attempts. There are three limits: one per source address, one per pair of account and source
+address, and one per account.
 
 The limits are token buckets, and the module does no I/O.
 
@@ -70,7 +70,7 @@ class Tries:
 
     def entered(self, account: str, source: str, now: float) -> None:
         """Record a successful login. The attempt no longer counts against the rate limits, and the source address
-        is remembered as one from which the account has logged in.
+        becomes a known address of the account.
         """
         source_key = place(source)
         self.marks -= (account, source_key) in self._entered

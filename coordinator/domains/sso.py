@@ -63,10 +63,11 @@ class Settings(msgspec.Struct, frozen=True):
 
 
 def _combined(first: Grant, second: Grant) -> Grant:
-    """Combine the rights that two groups with the same access role grant to a user.
+    """Combine the rights of two groups that have the same access role.
 
-    A token has only one site limit and one list of scopes. If the groups differ in both, a combined token would get
-    the scopes of one group at the sites of the other. In that case, only the rights of the first group apply.
+    A token has only one site limit and one list of scopes. If the groups differ in both, a combined token would
+    grant too much: one group's scopes would apply at the other group's sites. In that case, only the rights of the
+    first group apply.
     """
     if _covers(first, second):
         return first

@@ -1,5 +1,4 @@
-"""Makes a streaming command exit as soon as the process that reads its output closes the pipe, as in
-`tail -f | head -1`.
+"""Makes a streaming command exit as soon as the reader of its output closes the pipe, as in `tail -f | head -1`.
 
 Otherwise the command would notice the closed pipe only at its next write, which may never come.
 """

@@ -1,10 +1,13 @@
-"""Implements the compatibility mode, in which Tiercast keeps the behaviour of release 0.1.0 in the cases that
-release 0.2.0 changed. docs/compatibility.md lists those cases.
+"""Implements the compatibility mode, which keeps the behaviour of release 0.1.0 wherever release 0.2.0 changed it.
+docs/compatibility.md lists the differences.
 
-The mode is a system-wide setting. The coordinator publishes it in the signed object that names the active revision
-(the target). Each server agent records the mode in a file in the server's directory, where the worker processes
-read it. The web role passes the mode to commands in a response header. `TIERCAST_COMPAT=0.1` turns the mode on for
-one command or one server.
+The mode is a system-wide setting, and reaches each component as follows:
+
+- The coordinator publishes the mode in the target, which is the signed object that names the active revision.
+- Each server agent records the mode in a file in the server's directory. The worker processes read that file.
+- The web role passes the mode to commands in a response header.
+
+`TIERCAST_COMPAT=0.1` turns the mode on for one command or one server.
 """
 
 import pathlib
@@ -47,8 +50,8 @@ def requested(environment: Mapping[str, str]) -> bool:
 
 
 def recorded(directory: str | pathlib.Path) -> bool | None:
-    """Return whether the compatibility mode is on according to the file in a server's directory, or None if the
-    server agent has not written that file.
+    """Return the compatibility mode (on or off) that is recorded in a server's directory. Return None if the server
+    agent has not recorded a mode.
     """
     try:
         return pathlib.Path(directory, MARKER).read_bytes() == MODE.encode()
@@ -105,8 +108,8 @@ def fill(text: str, values: Mapping[str, str]) -> str:
 
 
 def sharing(node: Sequence["expansion.PlacedRole"]) -> list["expansion.PlacedRole"]:
-    """Return the programs of a worker process that, in the compatibility mode, share the folder of that process
-    as their working directory.
+    """Return the programs that share one working directory in the compatibility mode. `node` lists the roles of one
+    worker process, and the shared directory is the folder of that process.
     """
     programs = [role for role in node if role.type == "process" and not role.params.get("user")]
     return programs if len(programs) > 1 else []
@@ -125,6 +128,6 @@ def differing_placeholders(role: "expansion.PlacedRole") -> list[str]:
 
 def affected(node: Sequence["expansion.PlacedRole"]) -> Sequence["expansion.PlacedRole"]:
     """Return the roles that restart when the compatibility mode is switched on or off. `node` lists the roles of
-    one worker process, and either all of them restart or none does.
+    one worker process. These roles restart together or not at all.
     """
     return node if sharing(node) or any(map(differing_placeholders, node)) else ()

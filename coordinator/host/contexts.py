@@ -155,8 +155,8 @@ def change(place: pathlib.Path, edit: Callable[[Contexts], Contexts]) -> None:
 
 
 def _render(real: pathlib.Path, known: Contexts, wanted: Contexts) -> bytes:
-    """Return the new content of the contexts file. The content is JSON, unless a user wrote the file in YAML. In
-    that case only the changed values are replaced in the user's text.
+    """Return the new content of the contexts file, normally as JSON. If a user wrote the file in YAML, the user's
+    text is kept and only the changed values are replaced.
     """
     data = real.read_bytes()
     if data.strip():
@@ -186,8 +186,8 @@ def _edit_yaml(real: pathlib.Path, text: str, wanted: Contexts) -> bytes:
 def _file_lock(real: pathlib.Path) -> Iterator[None]:
     """Lock the contexts file, creating it if necessary.
 
-    Every write replaces the file. After taking the lock, the function therefore checks that the locked file is
-    still the file at the path `real`.
+    Every write replaces the file, so another command may replace it while this function takes the lock. The
+    function therefore checks afterwards that the path `real` still refers to the locked file.
     """
     end = time.monotonic() + WAIT_S
     while True:

@@ -6,8 +6,8 @@ RESERVED = 2048  # for the store, the site relays and the logs, which clients mu
 
 
 def available(wanted: int) -> int:
-    """Raise the soft limit on open files to allow `wanted` connections, if the hard limit permits. Return how
-    many connections the resulting limit allows, up to `wanted`.
+    """Increase the soft limit on open files to allow `wanted` connections, as far as the hard limit permits. Return
+    how many connections the resulting limit allows, up to `wanted`.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     limit = max(soft, min(hard, wanted + RESERVED))

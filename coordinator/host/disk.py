@@ -215,5 +215,5 @@ def _parts(name: str) -> list[str]:
     """
     parts = name.split("/")
     if any(part in {"", ".", ".."} or "\0" in part or part.endswith(_TEMPORARY_SUFFIX) for part in parts):
-        raise ValueError(f"{name[:200]!r} is not a valid file name inside the directory")
+        raise ValueError(f"{name[:200]!r} is not a valid file name below the root directory")
     return parts

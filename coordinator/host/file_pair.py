@@ -66,8 +66,9 @@ class FilePair:
         self.close()
 
     def _former_size(self) -> int | None:
-        """Return the size of the file's previous version, or None if that version must not be overwritten because
-        it has been replaced, is read-only or is accessible to other users.
+        """Return the size of the file's previous version, or None if that version must not be overwritten.
+        Overwriting is not allowed if the previous version has been replaced, is read-only or is accessible to other
+        users.
         """
         try:
             status = os.lstat(self._former_path)

@@ -1,8 +1,8 @@
-"""Gives one process exclusive use of a directory, with an advisory lock that the kernel releases however the
-process exits.
+"""Gives one process exclusive use of a directory. The lock is advisory, and the kernel releases it when the process
+exits for any reason.
 
-Both a lock file and the directory itself are locked. systemd-tmpfiles skips a locked directory, so it does not
-delete old files in it (see "Age" in tmpfiles.d(5)).
+Both a lock file and the directory itself are locked. The lock on the directory keeps systemd-tmpfiles from deleting
+old files there (see "Age" in tmpfiles.d(5)).
 """
 
 import contextlib

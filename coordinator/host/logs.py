@@ -72,8 +72,8 @@ class Log:
 
 
 class Flood(logging.Filter):
-    """A log filter that limits how often each message is written per time window. When the message is next written
-    in a later window, the line reports how many repetitions were dropped.
+    """A log filter that limits how often each message is written per time window. If repetitions of a message were
+    dropped, the next line with that message reports their number.
     """
 
     def __init__(self) -> None:

@@ -87,8 +87,8 @@ def _decoding_error(source: str, error: decoding.NotTextError) -> errors.UsageEr
 
 
 def _line(stream: BinaryIO) -> bytes:
-    """Read the first line of a stream. If the input appears to use two bytes per character, read the rest of the
-    input too, because a line feed byte does not mark the end of a line in such an encoding.
+    """Read the first line of a stream. If the input appears to use two bytes per character, read beyond the first
+    line feed byte. In such an encoding, that byte does not mark the end of a line.
     """
     line = stream.readline(LINE_BYTES)
     return line + stream.read(LINE_BYTES) if _is_wide(line) else line

@@ -108,7 +108,7 @@ class Layout:
                 return path
         size = f"{len(paths[-1].encode())} bytes (limit {limits.UNIX_PATH_BYTES})"
         raise errors.UsageError(
-            f"the path {self.root} is too long: a Unix socket in this directory would have a path of {size}",
+            f"the path {self.root} is too long for the Unix sockets in this directory: a socket's path would be {size}",
             hint="pass a shorter path with --dir",
         )
 

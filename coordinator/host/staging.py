@@ -65,7 +65,7 @@ def emptied(root: pathlib.Path, *, existed: bool) -> None:
 
 
 def _leftovers(root: pathlib.Path) -> set[str]:
-    """Return the names of the files that a crashed attempt to create a server has left in `root`. None of these
+    """Return the names of the files in `root` that are left over from a crash during server creation. None of these
     files is in use, because the server has no identity yet.
     """
     if not (root / _STAGE).is_dir():

@@ -1,9 +1,7 @@
-"""Serves and connects to Unix sockets whose files a temporary-file cleaner may remove while the server is
-running.
+"""Serves and connects to Unix sockets, and recovers if a temporary-file cleaner deletes a socket's file.
 
-The listener checks once per second that its file exists, and recreates it if not; open connections are
-unaffected. A client waits briefly for the file to come back, provided that the listening process is still
-running.
+The listener checks its file once per second, and recreates a missing file. Open connections are unaffected. If the
+listening process is still running, a client waits briefly for the file to reappear.
 """
 
 import contextlib

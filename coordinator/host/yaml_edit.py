@@ -14,11 +14,11 @@ _Edit = tuple[int, int, str]
 
 
 def changed(text: str, wanted: Mapping[str, Any]) -> str:
-    """Return the YAML `text`, edited so that its top-level map has the values of `wanted`, which is plain JSON
+    """Edit the YAML `text` so that it parses to `wanted`, and return the new text. `wanted` is a map of plain JSON
     data.
 
-    If a key with a string value is missing from `wanted`, its value becomes an empty string. Raises `ValueError`
-    if the text cannot be edited in place, for example because of a reused anchor or a duplicate key.
+    If `wanted` lacks a key that has a string value in the text, that value becomes an empty string. Raises
+    `ValueError` if the text cannot be edited in place, for example because of a reused anchor or a duplicate key.
     """
     try:
         root = yaml.compose(text, Loader=yaml.SafeLoader)
@@ -120,8 +120,8 @@ def _plain(node: yaml.Node) -> object:
 
 
 def _without_empty(value: object) -> object:
-    """Return parsed YAML without the keys whose value is null or an empty string, so that such keys compare equal
-    to missing keys.
+    """Remove the keys whose value is null or an empty string from parsed YAML, and return the result. An empty key
+    then compares equal to a missing key.
     """
     if isinstance(value, Mapping):
         return {key: _without_empty(item) for key, item in value.items() if item not in ("", None)}

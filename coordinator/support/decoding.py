@@ -1,8 +1,13 @@
 """Decodes bytes into text: users' files, piped input and secrets.
 
-A byte-order mark determines a file's encoding. Without one, the file is UTF-8, or UTF-16 if every other byte at
-its start is zero, as the YAML and JSON specifications prescribe. The same text therefore gives the same result
-regardless of the editor or system that saved it. The module does no I/O and imports nothing heavy.
+The encoding is detected as the YAML and JSON specifications prescribe:
+
+- If the file has a byte-order mark, the mark determines the encoding.
+- If every second byte at the start of the file is zero, the file is UTF-16.
+- Otherwise, the file is UTF-8.
+
+The result therefore does not depend on the editor or system that saved the text. The module does no I/O and imports
+nothing heavy.
 """
 
 import codecs

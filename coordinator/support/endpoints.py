@@ -1,8 +1,8 @@
 """Parses addresses and URLs as users type them: `10.1.0.11:7401`, `[fd00::11]:7401`,
 `https://tiercast.example:8443`.
 
-This module replaces `urlsplit`, which raises in some Python releases for input that others accept. No function
-here raises: an invalid address yields None, and the caller reports it.
+This module replaces `urlsplit`, because Python releases differ in which input makes `urlsplit` raise an exception.
+No function here raises: an invalid address yields None, and the caller reports it.
 """
 
 import ipaddress

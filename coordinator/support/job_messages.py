@@ -93,8 +93,8 @@ class ResultRequest(msgspec.Struct, frozen=True):
 
 
 class Result(msgspec.Struct, frozen=True):
-    """The response to a request for a run's result (`RESULT`). `run` is null while the requested run is waiting
-    for an earlier run to finish.
+    """The response to a `RESULT` request, which asks for the result of a job run. `run` is null while the requested
+    run is waiting for an earlier run to finish.
     """
 
     run: Run | None = None

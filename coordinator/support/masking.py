@@ -62,8 +62,8 @@ class Masker:
 
 @functools.cache
 def of(log_path: str) -> Masker:
-    """Return the object that masks secrets in the output of the role with this log file. Each process has one such
-    object per log file.
+    """Return the `Masker` for a role's output. The path of the role's log file identifies the role. Each process
+    has one `Masker` per log file.
     """
     del log_path  # it is only the key of the cache
     return Masker()

@@ -12,7 +12,9 @@ KEPT = 4096  # the least recently used bucket is removed first; by then it is fu
 
 
 class Pace(NamedTuple):
-    """A rate limit: the size of the burst, and the interval in seconds between later requests."""
+    """A rate limit. Up to `burst` requests are admitted immediately, and after that one request every `every_s`
+    seconds.
+    """
 
     burst: float
     every_s: float
@@ -65,7 +67,7 @@ class Buckets:
 
     def spend(self, key: Hashable, pace: Pace, cost: float, now: float) -> None:
         """Take `cost` tokens from the key's bucket, or give tokens back if `cost` is negative. A bucket can be
-        overdrawn, but its spent amount never exceeds twice its `burst`.
+        overdrawn by at most `burst` tokens.
         """
         self._charge(key, self.look(key, pace, now), pace, cost)
 

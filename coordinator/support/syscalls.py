@@ -1,8 +1,8 @@
-"""Provides the Linux system calls that Python lacks if it was built for an old C library, as conda-forge's Python
-is.
+"""Provides Linux system calls that are missing from some Python builds. A build lacks them if it targets an old C
+library, as conda-forge's Python does.
 
-If `os` or `signal` defines a function of the same name, the function here behaves like that one, and calls it if
-this Python build has it. Every function raises `OSError` on failure.
+Some functions here have a counterpart of the same name in `os` or `signal`. They behave like that counterpart, and
+call it if it is available. Every function raises `OSError` on failure.
 """
 
 import ctypes

@@ -1,11 +1,10 @@
 """Opens and accepts TCP connections.
 
-`connect` notices within a second when a network outage ends. The kernel retransmits a lost SYN after 1 s, but then
-only after 3 s and 7 s, so `connect` starts a second connection attempt to cover the time between those
-retransmissions.
+`connect` notices within a second when a network outage ends. The kernel alone would be slower: it retransmits a
+lost SYN after 1 s, and then only after 3 s and 7 s. `connect` covers these gaps with a second connection attempt.
 
-`Accepting` replaces asyncio's `sock_accept`, which loses a connection that arrives while the call is being
-cancelled.
+`Accepting` replaces asyncio's `sock_accept`. That function loses a connection if the connection arrives while the
+call is being cancelled.
 """
 
 import asyncio  # noqa: TID251 the sockets of hop, api and store are asyncio's
@@ -55,7 +54,7 @@ async def _first(addresses: Sequence[tuple[Any, ...]], local_address: str | None
 
 
 async def peeked(connected: socket.socket, size: int) -> bytes:
-    """Wait until `size` bytes have arrived (SO_RCVLOWAT) or the connection ends, and return them without
+    """Wait until `size` bytes have arrived (SO_RCVLOWAT) or the connection ends. Return the received bytes without
     consuming them.
     """
     loop, ready = asyncio.get_running_loop(), asyncio.Event()

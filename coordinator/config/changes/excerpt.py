@@ -112,8 +112,8 @@ class _SizeBudget:
         return tuple(items)
 
     def groups(self, summaries: Iterable[group_summary.Summary]) -> tuple[group_summary.Summary, ...]:
-        """Return the first `summaries`, stopping when the response has no more space for summaries of identical
-        changes.
+        """Return as many group summaries as fit into their share of the response. Each summary describes a group of
+        identical changes.
         """
         share = _SizeBudget(self._room // GROUPS_SHARE)
         fitting = share.first("groups", list(itertools.islice(summaries, GROUPS)))
@@ -121,8 +121,8 @@ class _SizeBudget:
         return fitting
 
     def texts(self, changes: Sequence[text_changes.Shared]) -> tuple[text_changes.TextChange, ...]:
-        """Return the line diffs of the first `changes`, stopping when the response has no more space for line
-        diffs.
+        """Return the line diffs for `changes`, in order. Stop when the diffs have filled their share of the
+        response.
         """
         fitting, share = list[text_changes.TextChange](), self._room // TEXTS_SHARE
         for change in changes:

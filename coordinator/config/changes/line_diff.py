@@ -1,8 +1,13 @@
 """Computes the unified diff of two lists of lines, as `diff -u` prints it.
 
-`difflib` takes quadratic time, so a large text is first split into small regions at lines that occur exactly once
-on both sides. Within the hunks, the lines marked ` ` and `-` reproduce the old text, and those marked ` ` and `+`
-the new text. Equal texts have no hunks.
+`difflib` takes quadratic time, so a large text is first split into small regions. The split points are the lines
+that occur exactly once in each text.
+
+Invariants:
+
+- In each hunk, the context lines and the `-` lines together reproduce the old text.
+- In each hunk, the context lines and the `+` lines together reproduce the new text.
+- Equal texts have no hunks.
 """
 
 import bisect

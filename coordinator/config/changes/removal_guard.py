@@ -1,8 +1,13 @@
-"""Counts what a change removes, as one number that the user can state in advance with `--allow-removals`.
+"""Counts what a change removes. The result is one number, which the user can confirm with `--allow-removals`.
 
-A removed server counts as one, including all its roles. A role that stops on a remaining server counts as one,
-and so does a removed site that has no servers. The count is 0 for a change that removes nothing, and at least the
-number of servers for a change that removes the whole system.
+Each of the following counts as one removal:
+
+- a removed server, including all its roles
+- a role that stops on a remaining server
+- a removed site that has no servers
+
+If a change removes nothing, the count is 0. If a change removes the whole system, the count is at least the number
+of servers.
 """
 
 from collections.abc import Mapping

@@ -1,5 +1,5 @@
-"""Warns about program instances that a change makes active or turns into standbys, even if their own roles do not
-change. The module is pure.
+"""Warns if a change makes a program instance active or turns it into a standby. This can happen even if the
+instance's own role does not change. The module is pure.
 """
 
 from collections.abc import Iterator
@@ -9,8 +9,8 @@ from coordinator.support import wording
 
 
 def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
-    """Yield warnings about changes to standby sets: one for each instance that leaves its set, and one for each set
-    that would combine instances which used to be independent.
+    """Yield warnings about changes to standby sets. There is one warning for each instance that leaves its set, and
+    one for each set that combines previously independent instances.
     """
     before, after = standby.contests(old), standby.contests(new)
     if not before and not after:

@@ -95,8 +95,8 @@ def _key(value: object) -> bytes | str:
 
 
 def is_text(change: diff.Change) -> bool:
-    """Return whether a changed value is too long or has too many lines to be shown within one line of the plan, so
-    that it needs a line diff.
+    """Return whether a changed value needs a line diff. That is the case if the value is too long for one line of
+    the plan, or has several lines.
     """
     return _long(_key(change.old)) or _long(_key(change.new))
 
@@ -121,8 +121,8 @@ def found(difference: diff.Difference) -> tuple[Shared, ...]:
 
 
 def _of_roles(difference: diff.Difference) -> dict[Hashable, Shared]:
-    """Group the roles by text change. Roles share a change if the same lines change, even if the surrounding
-    lines differ between sites.
+    """Group the roles that have the same change to a text. Only the changed lines are compared, so the surrounding
+    lines may differ between sites.
     """
     shared: dict[Hashable, Shared] = {}
     for role in difference.roles:
@@ -153,9 +153,9 @@ def difference(old: object, new: object) -> tuple[str, ...]:
 
 
 def _aligned(value: object, other: object) -> object:
-    """Return one version of a file (`value`) in the same form as the other version, so that the two can be
-    compared. If `other` is a map that has the text together with a mode or owner, a plain `value` is wrapped in
-    such a map too.
+    """Make two versions of a file comparable, and return the adjusted `value`. A file is either a plain string or a
+    map with `text` and settings such as the mode. If `value` is a string and `other` is such a map, `value` is
+    wrapped in a map too.
     """
     if isinstance(value, str) and isinstance(other, Mapping) and isinstance(other.get("text"), str):
         return {"text": value}

@@ -1,8 +1,8 @@
 """Computes the plan for a change to a new document (the target). The user sees the plan before applying the change.
 
 The target is compared with every *live* document: the active document, and every older document that a server still
-has. The plan's verdict is the worst result of these comparisons. Each violation of a change rule either causes the
-change to be rejected or, if the rule is overridden, is reported as a warning.
+has. The plan's verdict is the worst result of these comparisons. If the change violates a change rule, the change
+is rejected. If that rule is overridden, the violation is only a warning.
 """
 
 import datetime as dt
@@ -336,9 +336,10 @@ def _describe_dead_endpoints(parent_endpoints: _Endpoints) -> str:
 
 
 def _listening_endpoints(inputs: _PlanInput) -> _Endpoints:
-    """Return every endpoint that servers will be able to connect to once the new document is active. The
-    coordinator counts even if its server is reported as offline, because the coordinator itself is running this
-    code.
+    """Return every endpoint that will accept connections from servers once the new document is active.
+
+    The coordinator's endpoints are included even if its server is reported as offline. This code runs in the
+    coordinator, so the coordinator must be up.
     """
     expanded = inputs.target
     online = [server for server in topology.places(expanded.document) if server not in inputs.absent]

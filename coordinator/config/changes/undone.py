@@ -40,9 +40,9 @@ def told(place: Place) -> str:
 
 
 def places(before: bytes, after: bytes, active: bytes, target: bytes) -> Found:
-    """Find the values of an earlier change that a new document would revert or overwrite. The earlier change went
-    from `before` to `after`, and `target` is the new document. Only values that the `active` document still has are
-    reported.
+    """Check whether a new document (`target`) would revert or overwrite an earlier change, and return the affected
+    paths. `before` and `after` are the documents before and after the earlier change. A path is reported only if
+    the `active` document still has the value from that change.
     """
     bodies = tuple(_SECTIONS.decode(body) for body in (before, after, active, target))
     conflicts = [one for name in _names(bodies) for one in _in_section(name, bodies)]
@@ -53,11 +53,11 @@ def places(before: bytes, after: bytes, active: bytes, target: bytes) -> Found:
 
 
 def holding(older: bytes, active: bytes, target: bytes, wanted: Iterable[Place]) -> frozenset[Place]:
-    """Return the paths in `wanted` at which the new document `target` goes back to the value that the earlier
-    revision `older` had.
+    """Find the values that the new document `target` resets to an earlier revision (`older`), and return their
+    paths. Only the paths in `wanted` are examined.
 
-    For a multi-line text, it is enough that `target` restores the lines from `older`; other lines of the text may
-    have been edited since.
+    A multi-line text counts as reset if `target` restores the lines from `older`, even if other lines have been
+    edited since.
     """
     bodies = tuple(_SECTIONS.decode(body) for body in (older, active, target))
     paths = set[Place]()
@@ -88,8 +88,9 @@ _Bodies = tuple[Mapping[str, Any], ...]
 
 
 def _names(bodies: _Bodies) -> list[str]:
-    """Return the keys of a map that both an earlier change and the new document modify. `bodies` holds the map
-    before that change, after that change, in the active document and in the new document.
+    """Return the keys of a map that are modified twice: by an earlier change and again by the new document.
+    `bodies` holds four versions of the map: before the earlier change, after it, in the active document and in the
+    new document.
     """
     before, after, active, target = bodies
     keys = before.keys() | after.keys()
@@ -99,8 +100,8 @@ def _names(bodies: _Bodies) -> list[str]:
 
 
 def _in_section(name: str, bodies: _Bodies) -> Iterator[tuple[Place, bool]]:
-    """Yield each path in one section at which the new document reverts (True) or overwrites (False) the earlier
-    change.
+    """Yield `(path, is_reverted)` for each conflict between the new document and an earlier change, in the section
+    `name`. `is_reverted` is True if the new document reverts the change, and False if it overwrites the change.
 
     A map is compared entry by entry, because most entries of a large map are unchanged and need not be decoded.
     """
@@ -118,8 +119,9 @@ def _plain(raw: msgspec.Raw | None) -> object:
 
 
 def _reverted_paths(place: Place, values: list[Any]) -> Iterator[tuple[Place, bool]]:
-    """Yield each path at or below `place` at which the new document reverts (True) or overwrites (False) the
-    earlier change.
+    """Yield `(path, is_reverted)` for each conflict between the new document and an earlier change, at or below the
+    path `place`. `is_reverted` is True if the new document reverts the change, and False if it overwrites the
+    change.
     """
     before, after, active, target = values
     if before == after or active == target:
@@ -135,8 +137,8 @@ def _reverted_paths(place: Place, values: list[Any]) -> Iterator[tuple[Place, bo
 
 
 def _reverts_lines(values: list[Any]) -> bool:
-    """Return whether the new document reverts the lines that the earlier change added to or removed from a text
-    or list. Other lines may have been edited since that change.
+    """Return whether the new document undoes an earlier change to a text or list. The comparison covers only the
+    lines that the earlier change added or removed, so other lines may have been edited since.
     """
     if not (all(isinstance(one, str) for one in values) or all(isinstance(one, list) for one in values)):
         return False

@@ -1,7 +1,8 @@
 """Renders the files of a role that are written as Jinja templates.
 
-The address of a role is rendered as a reference such as `{address:b001-pg}`, not as an IP address. The server resolves
-the reference, so the file follows the active instance of a standby group and a role that moves.
+The address of a role is rendered as a reference such as `{address:b001-pg}`, not as an IP address. The server
+resolves the reference later. The file therefore stays correct when the role moves, or when another instance of a
+standby group becomes active.
 """
 
 import functools
@@ -190,8 +191,8 @@ def _roles(context: values.Context, like: str | None = None, **criteria: Any) ->
 
 @functools.lru_cache(256)
 def _compiled(text: str) -> tuple[jinja2.Template, frozenset[str]]:
-    """Compile a file template. Also return the words inside its Jinja tags, so that only the variables that the
-    template may use have to be evaluated.
+    """Compile a file template, and return it together with the words inside its Jinja tags. The caller uses those
+    words to skip the evaluation of variables that the template never mentions.
     """
     return sandbox.compiled(text), frozenset(
         re.findall(r"\w+", " ".join(re.findall(r"(?s)\{[{%].*?[%}]\}", text)))

@@ -1,8 +1,8 @@
 """Builds the flat document (the expanded form that servers receive) from a `tiercast/2` source document.
 
 Each role keeps its reference to its template (`like`). If most roles of a template get the same value for a
-parameter, that value stays in the template, and the other roles override it. A large file is therefore stored and
-validated only once.
+parameter, that value stays in the template. Only the roles with a different value override it. A large file is
+therefore stored and validated only once.
 """
 
 import collections
@@ -123,8 +123,8 @@ class _Flattener:
         return Compiled(msgspec.structs.replace(document, schema=schema), self._origins, self._variables)
 
     def _implied_templates(self) -> Iterator[tuple[Path, str]]:
-        """Create role templates automatically, so that the roles generated from one definition share a single copy
-        of their parameters. Yield the source path and the name of each new template.
+        """Create role templates automatically, and yield the source path and the name of each. All roles from one
+        definition then share a single copy of their parameters.
 
         A definition gets a template if it can generate many roles, has parameters, and does not already use a
         template (`like`).

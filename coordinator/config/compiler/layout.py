@@ -266,7 +266,7 @@ class _Builder:
         if depth > limits.NESTING:
             raise LimitError(
                 path,
-                f"the chain of site templates that inherit from each other is too long (limit {limits.NESTING})",
+                f"the inheritance chain of site templates is too long (limit {limits.NESTING})",
             )
 
     def _blueprint(self, path: Path, layer: source.SiteTemplate, chain: tuple[str, ...]) -> Blueprint | None:
@@ -503,7 +503,9 @@ def _merged_server(layers: Sequence[source.SiteServer]) -> source.SiteServer:
 
 
 class _LabelIndex:
-    """Finds servers by their labels and those of their sites, without a scan of all servers for each role."""
+    """An index that finds servers by server labels and site labels. The index avoids scanning all servers for each
+    role.
+    """
 
     def __init__(self, servers: Sequence[Server]) -> None:
         self._servers = servers

@@ -64,11 +64,10 @@ class Origins:
         return (*server.paths[0], *below)
 
     def _of_site(self, site: layout.Site, below: Path) -> Path:
-        """Return the path in the source document at which one of a site's values is written. `below` is the value's
-        path within the site.
+        """Return the source path of one of a site's values. `below` is the value's path within the site.
 
-        If `below` is empty, the error being located concerns the site's roles as a whole. The result is then the
-        place that defines those roles: the site itself, or else its nearest site template with roles.
+        An empty `below` stands for the site's roles as a whole. If the site defines roles itself, the result is
+        then the site's path. Otherwise, the result is the path of the nearest site template that defines roles.
         """
         layers = site.blueprint.layers
         if not below:

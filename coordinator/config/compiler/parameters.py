@@ -30,8 +30,8 @@ class FileTemplate(str):
 
 
 class Leaf(msgspec.Struct, frozen=True, gc=False):
-    """A string or list in a role's parameters that must be evaluated separately for each generated role. The value
-    contains placeholders, is a file template, or may name other roles or a server by short name.
+    """A parameter value (a string or list) that must be evaluated separately for each generated role. The value
+    contains placeholders, is a file template, or may contain the short names of roles or servers.
     """
 
     keys: Keys
@@ -42,8 +42,11 @@ class Leaf(msgspec.Struct, frozen=True, gc=False):
 
 
 def with_file_templates(params: Params) -> Params:
-    """Return a role's parameters with each file's `template` key replaced by a `text` key of type `FileTemplate`.
-    With a common key, a role's `text` can override an inherited `template`, and the reverse.
+    """Rename the `template` key of each file to `text`, and mark its value as a `FileTemplate`. Return the role's
+    updated parameters.
+
+    Plain files and Jinja files then use the same key. A role's `text` can therefore override an inherited
+    `template`, and the reverse.
     """
     files = params.get("files")
     if not isinstance(files, dict) or not any(map(_is_template, files.values())):
@@ -146,9 +149,12 @@ class Scanner:
         return parsed
 
     def leaves(self, kind: str, template: Params, own: Params) -> tuple[Leaf, ...]:
-        """Merge a role's own parameters with those of its template, and return the values that must be
-        evaluated separately for each generated role. These are the values with placeholders, the file templates,
-        and a program's `start_after` and `standby_on`.
+        """Return the parameter values that must be evaluated separately for each generated role. The role's own
+        parameters (`own`) are merged with those of its template first. The result contains:
+
+        - values with placeholders
+        - file templates
+        - a program's `start_after` and `standby_on`
         """
         return tuple(
             Leaf(keys, value, filler, inherited=contains(own, keys) < len(keys))

@@ -1,8 +1,9 @@
 """Runs Jinja templates with limits on the work and the memory that they may use.
 
-Jinja's sandbox blocks access to Python's internals but does not limit resources. This module adds a meter: every loop
-iteration, call and intermediate value costs steps. Steps are counted instead of seconds so that a document is valid or
-invalid on every machine alike. Operations whose result can be far larger than their input are checked before they run.
+Jinja's sandbox blocks access to Python's internals but does not limit resources. This module adds a meter: every
+loop iteration, call and intermediate value costs steps. The meter counts steps instead of seconds, so the validity
+of a document does not depend on the machine's speed. If an operation's result can be far larger than its input, the
+operation is checked before it runs.
 """
 
 import contextvars

@@ -52,12 +52,12 @@ class Shared:
         return result
 
     def count(self, values: int, path: Callable[[], Path]) -> None:
-        """Add `values` to the running total of placeholders and items that the compiler processes. Call this method
-        before processing them. Raises `LimitError` if the total exceeds the limit.
+        """Count `values` more placeholders or items against the compiler's limit. Call this method before
+        processing them. Raises `LimitError` if the total exceeds the limit.
         """
         self._values += values
         if self._values > VALUES:
-            message = f"the document's roles together contain too many placeholders and list or map items to expand (limit {VALUES:,})"
+            message = f"the document's roles contain too many placeholders, list items and map entries in total (limit {VALUES:,})"
             raise layout.LimitError(
                 path(),
                 message,
@@ -185,7 +185,7 @@ class Context:
             return ""
         if len(self._evaluating) >= limits.NESTING:
             raise layout.LimitError(
-                path, f"the chain of variables that refer to each other is too long (limit {limits.NESTING})"
+                path, f"the chain of references between variables is too long (limit {limits.NESTING})"
             )
         outer, self.path = self.path, lambda: path
         self._evaluating.append(name)
@@ -349,8 +349,8 @@ class Context:
 
 
 def subject_of(role: layout.Role) -> findings.Subject:
-    """Return the names of a role, its server and its site, to attach to a validation error. With these names, the
-    same error in several similar roles can be reported only once.
+    """Return the names of a role, its server and its site, for use in a validation error. The names allow identical
+    errors in several roles to be merged into one.
     """
     return findings.Subject(
         role.site.name if role.site else "", role.server.name if role.server else "", role.name

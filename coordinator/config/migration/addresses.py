@@ -21,8 +21,8 @@ _Former = Mapping[str, tuple[str, ...]]
 
 
 def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
-    """Propose the migration step that changes the addresses of the next batch of servers. Each old address is kept
-    in `former` until no server has a document that uses the address.
+    """Propose the migration step that changes the addresses of the next batch of servers. Each old address stays in
+    the server's `former` field as long as any server's document uses that address.
     """
     active = turn.active.document.servers
     old = {
@@ -72,10 +72,11 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
 
 
 def _is_in_use(active: model.Server, goal: model.Server, old: Iterable[tuple[str, str]]) -> bool:
-    """Return whether a server has yet to switch away from one of the addresses in `old`. `active` and `goal` are
-    the server's definitions in the active document and in the migration's goal.
+    """Return whether a server still uses one of its old addresses (`old`). `active` and `goal` are the server's
+    definitions in the active document and in the migration's goal.
 
-    An address that the server keeps in the goal counts only while the server agent listens on that address.
+    If the server keeps an address in the goal, that address counts as used only while the server agent listens on
+    it.
     """
     used = {*active.interfaces.values()} - {*goal.interfaces.values()} | {expansion.control_address(active)}
     return any(address in used for _, address in old)
@@ -133,8 +134,8 @@ def _old(active: model.Server, goal: model.Server) -> Iterator[tuple[str, str]]:
 def _addresses_in_use(
     turn: kinds.Turn, name: names.ServerName, old: Iterable[tuple[str, str]]
 ) -> Iterator[tuple[str, str]]:
-    """Yield the old addresses of the server `name` that other servers may still use to reach it, for example
-    because they still have an older document. `old` and the result consist of `(interface, address)` pairs.
+    """Yield the old addresses of the server `name` that other servers may still connect to. For example, another
+    server may still have an older document. `old` and the result consist of `(interface, address)` pairs.
     """
     known = {
         address
@@ -155,8 +156,8 @@ def _contact_addresses(before: model.Server, active: model.Server) -> Iterator[s
 
 
 def _of_store(observed: kinds.Observed, name: names.ServerName) -> Iterator[str]:
-    """Yield the address at which the other members of the coordinator's store connect to the server `name`. Changes
-    to that address are planned by the module `mic`.
+    """If the server `name` is a member of the coordinator's store, yield the address that the other members connect
+    to. The module `mic` plans changes to that address.
     """
     members = [item.partition("=")[::2] for item in observed.facts.get(mic.FACT, "").split(",")]
     if len(members) > 1:

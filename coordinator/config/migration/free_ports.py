@@ -1,8 +1,8 @@
 """Checks that a role's ports are free before a migration step starts the role on another server. The module is
 pure.
 
-A port that a Tiercast role already uses on that server is not checked. Otherwise, a role could wait for a port that
-is held by the very role that it replaces.
+If a Tiercast role already uses a port on that server, the port is not checked. Otherwise, a new role could wait for
+a port that its own predecessor holds.
 """
 
 from collections.abc import Iterator, Mapping
@@ -18,7 +18,9 @@ Places = Mapping[names.ServerName, frozenset[endpoints.Endpoint]]
 
 
 def fact(server: names.ServerName, place: endpoints.Endpoint) -> str:
-    """Return the key in `Observed.facts` whose value explains why this endpoint is unavailable."""
+    """Return a key for `Observed.facts`. The value under this key explains why the server cannot listen on the
+    address and port `place`.
+    """
     return f"ports.{server}={place}"
 
 
@@ -57,8 +59,8 @@ def _listens(placed: expansion.PlacedRole, catalogue: role.Catalogue) -> Iterato
 
 
 def gates(places: Places, observed: kinds.Observed) -> tuple[kinds.Gate, ...]:
-    """Return an unmet precondition of the migration step for each required port that was in use when the servers
-    were last checked.
+    """Return an unmet precondition for each port that a migration step needs but that is in use. The result
+    reflects the last check of the servers.
     """
     observations = (
         (server, place, observed.facts.get(fact(server, place), ""))

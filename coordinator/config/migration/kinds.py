@@ -114,8 +114,8 @@ class Turn(msgspec.Struct, frozen=True):
 
 
 class Proposal(msgspec.Struct, frozen=True):
-    """The document edits, preconditions and actions that one kind of change, such as an address change, contributes
-    to the next migration step.
+    """The contribution of one kind of change, such as an address change, to the next migration step. A proposal
+    consists of document edits, preconditions and actions.
     """
 
     document: model.Document

@@ -1,9 +1,10 @@
 """Merges an ordinary change into a migration that is in progress. The change is applied both to the active document
 and to the migration's goal document. The module does no I/O.
 
-A value that the migration does not change is taken from the new document. A value that the migration changes stays
-as it is in the active document and in the goal. This holds whether the new document was edited from the active
-document or from the goal.
+- If the migration does not change a value, the value is taken from the new document.
+- If the migration changes a value, the active document and the goal each keep their own version of the value.
+
+The user may have based the new document on either the active document or the goal.
 """
 
 from collections.abc import Mapping

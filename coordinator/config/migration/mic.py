@@ -66,8 +66,8 @@ def places(expanded: expansion.Expanded) -> dict[names.ServerName, str]:
 
 
 def told(members: Places) -> str:
-    """Format the store's members as `server=address` pairs separated by commas, which is the format of the entry
-    `FACT` in `Observed.facts`.
+    """Format the store's members as comma-separated `server=address` pairs. The entry `FACT` in `Observed.facts`
+    uses this format.
     """
     return ",".join(
         sorted(f"{server}={address}" if address else server for server, address in members.items())
@@ -86,8 +86,8 @@ def _has_members(observed: kinds.Observed, wanted: Places) -> bool:
 
 
 def _keep_coordinator(turn: kinds.Turn, draft: model.Document) -> model.Document:
-    """Return the draft of the next migration step with the coordinator on the same servers as in the active
-    document. If the goal has another master site, the current master site and its `dc` and `ws` roles are kept too.
+    """Keep the coordinator on its current servers, and return the updated draft of the next migration step. If the
+    goal document has another master site, the current master site and its `dc` and `ws` roles are kept too.
     """
     active, goal = turn.active, turn.goal
     sites, before = topology.places(draft), topology.places(active.document)
@@ -115,11 +115,11 @@ def _keep_coordinator(turn: kinds.Turn, draft: model.Document) -> model.Document
 
 
 def _is_spare(placed: expansion.PlacedRole, active: expansion.Expanded, sites: Places) -> bool:
-    """Return whether the master site can do without the role `placed` while the role's server moves to another
-    site.
+    """Return whether the master site can temporarily run without the role `placed`. This matters when the role's
+    server moves to another site.
 
-    A domain centre (`dc`) can be spared if the site has another one. A web server (`ws`) can always be spared,
-    because the module `ways_in` ensures that an admin endpoint remains.
+    A domain centre (`dc`) can be spared if the master site has another domain centre. A web server (`ws`) can
+    always be spared, because the module `ways_in` ensures that an admin endpoint remains.
     """
     if placed.type != core_params.DC:
         return placed.type == core_params.WS
@@ -128,8 +128,8 @@ def _is_spare(placed: expansion.PlacedRole, active: expansion.Expanded, sites: P
 
 
 def _resolve_order_conflicts(draft: model.Document, active: expansion.Expanded) -> model.Document:
-    """Give a new `dc` or `ws` role a higher `order` if an existing role on its site and in its group has the same
-    `order`.
+    """Raise the `order` of each new `dc` or `ws` role that conflicts with an existing role. Two roles conflict if
+    they have the same type, site, group and `order`.
     """
     expanded = expansion.expand(draft)
     for kind in (core_params.DC, core_params.WS):
@@ -149,8 +149,8 @@ def _master(document: model.Document) -> names.SiteName:
 def _sites(
     draft: model.Document, active: model.Document, renamed: Mapping[names.SiteName, names.SiteName]
 ) -> model.Document:
-    """Return the draft of the next migration step with the current master site still in place. Each site gets the
-    type and the domains that it has in the active document.
+    """Keep the current master site in the next migration step, and return the updated draft of that step. Each site
+    gets its type and its domains from the active document.
     """
     master_domain = active.general.master_domain
     sites = {

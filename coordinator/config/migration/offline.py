@@ -32,7 +32,7 @@ def way(old: model.Document, new: model.Document, catalogue: role.Catalogue, tod
 
 
 def refused(made: transition.Plan, found: steps.Way) -> transition.Plan:
-    """Return the plan `made` without the rule violations that making the change as a migration would resolve.
-    `found` is the planned migration.
+    """Update the rule violations in the plan `made` for a change that runs as a migration. Violations that the
+    migration resolves are dropped. `found` is the planned migration.
     """
     return msgspec.structs.replace(made, refusals=steps.standing(found, made.refusals))

@@ -1,4 +1,4 @@
-"""Finds the CLI contexts and join tokens that contain an address which a change removes.
+"""Finds the CLI contexts and join tokens whose addresses become outdated after a change.
 
 Users store contexts and join tokens outside the system. The module is pure.
 """
@@ -31,8 +31,9 @@ def contexts(old: model.Document, new: model.Document) -> Iterator[str]:
 
 
 def join_address(old: model.Document, new: model.Document) -> str:
-    """Return the coordinator address that a new server needs if the change from `old` to `new` invalidates every
-    address in its join token. Return an empty string if join tokens that were created under `old` still work.
+    """Return a new coordinator address if the change from `old` to `new` invalidates every address in the existing
+    join tokens. A joining server must then use the new address. Return an empty string if the existing join tokens
+    still work.
     """
     before = [_written(parent) for parent in topology.coordinator_parents(_bare(old))]
     after = [_written(parent) for parent in topology.coordinator_parents(_bare(new))]

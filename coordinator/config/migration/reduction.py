@@ -1,12 +1,14 @@
-"""Speeds up the planning of a migration by leaving out the roles and servers that the migration does not affect.
-The cost of planning then depends on the size of the change, not of the system. The module does no I/O.
+"""Speeds up the planning of a migration by leaving out the unaffected roles and servers. The cost of planning then
+depends on the size of the change, not of the system. The module does no I/O.
 
-A server that is the same in all documents is reduced to its core roles or omitted. The following are always kept:
-programs that refer to other roles, the roles and servers that they refer to, and roles of the types listed in
-`requirements`.
+If a server is the same in all documents, it is omitted or reduced to its core roles. These parts are always kept:
 
-Invariant: planning a step on the reduced documents and then restoring the omitted parts gives the same step as
-planning on the full documents.
+- programs that refer to other roles
+- the roles and servers that those programs refer to
+- roles of the types listed in `requirements`
+
+Invariant: the reduction does not change the result. After the omitted parts are restored, a planned step is the
+same as if it had been planned on the full documents.
 """
 
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
@@ -21,9 +23,7 @@ _REFERS = (b"{address:", b"{port:", b'"start_after"', b'"standby_on"', b'"standb
 
 
 class _References(msgspec.Struct):
-    """The roles and servers that the parameters of other roles refer to, and the roles that contain those
-    references.
-    """
+    """The references between roles: which roles contain a reference, and which roles and servers are referenced."""
 
     by: set[names.RoleName] = msgspec.field(default_factory=set)
     """The roles and templates whose parameters contain a reference."""
@@ -68,7 +68,7 @@ class Reduction(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(document, roles=roles, servers=servers, structure=structure)
 
     def restored(self, document: model.Document) -> model.Document:
-        """Return the document with the unaffected roles and servers, which `reduced` removed, added again."""
+        """Add the unaffected roles and servers back to a document, and return the result. This reverses `reduced`."""
         if not self.lists:
             return document
         structure = _lists(document, self._whole)
@@ -185,8 +185,8 @@ def _omittable_roles(
     needed: frozenset[str],
     referenced: _References,
 ) -> Iterator[tuple[names.RoleName, model.Role]]:
-    """Yield the roles in `placed` that the migration planner can leave out to save time, because no document-wide
-    rule depends on them.
+    """Yield the roles in `placed` that no document-wide rule depends on. The migration planner leaves these roles
+    out to save time.
     """
     for name in placed:
         role = document.roles.get(name)

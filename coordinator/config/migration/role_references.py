@@ -15,8 +15,10 @@ from coordinator.config.migration import kinds
 
 
 def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
-    """Adjust the draft of the next migration step for servers that temporarily belong to no site. A reference that
-    the draft cannot resolve is replaced with its value, and `standby_on` is removed if its server is not placed.
+    """Adjust the next migration step for servers that temporarily belong to no site.
+
+    - If a reference does not resolve in the step's draft, the reference is replaced with a fixed value.
+    - If `standby_on` names a server without a site, `standby_on` is removed.
     """
     goal = turn.goal.roles.values()
     if not any(placed.references or "standby_on" in placed.params for placed in goal):

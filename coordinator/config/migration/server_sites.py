@@ -43,8 +43,8 @@ def _sites_with_relay(draft: model.Document) -> frozenset[names.SiteName]:
 
 
 def _with_old_ics(turn: kinds.Turn, draft: model.Document) -> model.Document:
-    """If a site would have no site relay in the draft of the next migration step, put its current relays back, and
-    return the draft.
+    """Keep a site's current relays in the next migration step if the site would otherwise have no relay. Return the
+    updated draft of that step.
     """
     sites_with_relay = _sites_with_relay(draft)
     for placed in topology.instances(turn.active, core_params.IC):
@@ -57,9 +57,7 @@ def _with_old_ics(turn: kinds.Turn, draft: model.Document) -> model.Document:
 
 
 def _drop_sites_without_relay(turn: kinds.Turn, draft: model.Document) -> model.Document:
-    """Remove each new site that has no site relay yet from the draft of the next migration step. A later step adds
-    the site.
-    """
+    """Leave a new site out of the next migration step if the site has no relay yet. A later step adds the site."""
     existing_sites = turn.active.document.sites.keys() | set(turn.renamed.values())
     for site in sorted(draft.sites.keys() - existing_sites - _sites_with_relay(draft)):
         for server in draft.structure.get(site, {}):

@@ -9,7 +9,9 @@ from coordinator.config.migration import kinds
 
 
 def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
-    """Keep a site's old name in `former` until no server has a document that uses the old name."""
+    """Propose the next step of renaming a site. The old name stays in the site's `former` field as long as any
+    server's document uses that name.
+    """
     active = turn.active.document
     known = {site for live in turn.observed.live for site in live.document.sites}
     sites, notes, in_progress = dict(draft.sites), [], False

@@ -17,22 +17,22 @@ ACTIVE, SYNCED = "active", "synced"
 
 
 def fact(role: names.RoleName, server: names.ServerName) -> str:
-    """Return the key in `Observed.facts` that holds the state of a role's instance on a server, such as `active` or
-    `synced`.
+    """Return the key for looking up the state of a role's instance in `Observed.facts`. The state is a word such as
+    `active` or `synced`.
     """
     return f"stateful.{role}@{server}"
 
 
 def reason(contest: str) -> str:
-    """Return the key in `Observed.facts` whose value explains why a handover in the standby set `contest` has not
-    completed yet.
+    """Return a key for `Observed.facts`. The value under this key explains why a handover in the standby set
+    `contest` has not completed yet.
     """
     return f"stateful.{contest}"
 
 
 def failure(contest: str) -> str:
-    """Return the key in `Observed.facts` whose value explains why the last handover in a standby set was
-    abandoned.
+    """Return a key for `Observed.facts`. The value under this key explains why the last handover in the standby set
+    `contest` was abandoned.
     """
     return f"stateful.{contest}!"
 
@@ -71,7 +71,7 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
 
 
 def _others(turn: kinds.Turn, placed: expansion.PlacedRole) -> list[standby.Instance]:
-    """Return the instances of the other roles in the role's group."""
+    """Return the instances in the standby set of the role `placed`, except for that role's own instances."""
     contest = standby.contest_of(turn.active, placed)
     return [] if contest is None else [one for one in contest.instances if one.role != placed.name]
 
@@ -108,9 +108,11 @@ def _handover_note(turn: kinds.Turn, old: expansion.PlacedRole, server: names.Se
 
 
 def _has_taken_over(turn: kinds.Turn, placed: expansion.PlacedRole) -> kinds.Gate:
-    """Return the precondition for removing a role's instance from the server that `standby_on` names, for example
-    in the last step of a move. The instance on the role's own server must be active. If another role of the standby
-    group is active, it is enough that the instance on the role's own server is synced.
+    """Return the precondition for removing a role's second instance, which runs on the `standby_on` server. The
+    last step of a move is one such removal.
+
+    The role's first instance, on the role's own server, must be active. If another role of the standby group is
+    active, the first instance only needs to be synced.
     """
     assert placed.server is not None
     if not _others(turn, placed):
@@ -155,16 +157,16 @@ def _gate(
 def _at_old_place(
     turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole, other: names.ServerName
 ) -> model.Document:
-    """Return the draft of the next migration step with the role on its old server, and with a standby of the role
-    on the new server `other`.
+    """Keep a moving role on its old server, and give the role a standby on the new server `other`. Return the
+    updated draft of the next migration step.
     """
     document = _restore_placement(turn, draft, old)
     return edits.with_role(document, old.name, _with_standby_on(document.roles[old.name], other))
 
 
 def _restore_placement(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole) -> model.Document:
-    """Return the draft of the next migration step with the role placed back on its old server. That server's site
-    is added if the draft lacks it.
+    """Put a moving role back on its old server, and return the updated draft of the next migration step. If the
+    draft lacks that server's site, the site is added.
     """
     assert old.server is not None
     home = _old_site(turn, draft, old)
@@ -173,8 +175,8 @@ def _restore_placement(turn: kinds.Turn, draft: model.Document, old: expansion.P
 
 
 def _with_server(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole) -> model.Document:
-    """Return the draft of the next migration step with the role's old server included, even if the goal document
-    removes that server.
+    """Keep a moving role's old server in the next migration step, even if the goal document removes that server.
+    Return the updated draft of the step.
     """
     assert old.server is not None
     if any(old.server in servers for servers in draft.structure.values()):
@@ -185,7 +187,7 @@ def _with_server(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedR
 
 
 def _old_site(turn: kinds.Turn, draft: model.Document, old: expansion.PlacedRole) -> names.SiteName:
-    """Return the site to which a moving role's old server belongs in the draft of the next migration step."""
+    """Return the site of a moving role's old server, according to the draft of the next migration step."""
     assert old.server is not None
     assert old.site is not None
     placed = (site for site, servers in draft.structure.items() if old.server in servers)

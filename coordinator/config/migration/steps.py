@@ -131,8 +131,8 @@ def way(
 def _reduced(
     active: model.Document, goal: model.Document, observed: kinds.Observed
 ) -> tuple[reduction.Reduction, kinds.Observed]:
-    """Leave out the roles and servers that are the same in all documents of the migration, to speed up planning.
-    Return the omitted parts, and the observed state with those parts removed from its documents.
+    """Speed up planning by leaving out the roles and servers that are the same in all documents of the migration.
+    Return the omitted parts, and a copy of the observed state without those parts.
     """
     document_lists = (observed.live, observed.abandoned)
     documents = (active, goal, *(live.document for some in document_lists for live in some))
@@ -191,14 +191,14 @@ def _plan_steps(
 
 
 def _settled(observed: kinds.Observed) -> kinds.Observed:
-    """Return the system state that will hold once every server has reconnected and applied the active document. It
-    is used to plan the steps after a wait.
+    """Predict the system state after every server has reconnected and applied the active document. The planner uses
+    this prediction for the steps that follow a wait.
     """
     return msgspec.structs.replace(observed, live=observed.live[:1], unready={}, absent=frozenset())
 
 
 def _add_wait_gates(outcome: Outcome, wait: Wait) -> Outcome:
-    """Copy the unmet preconditions from `wait` to the next step (`outcome`), so that the migration plan shows what
+    """Copy the unmet preconditions from `wait` to the next migration step (`outcome`). The plan can then show what
     that step is waiting for. If `outcome` is not a step, return it unchanged.
     """
     if not isinstance(outcome, Step):
@@ -214,8 +214,8 @@ class _Pair(msgspec.Struct, frozen=True):
 
 
 def _after(step: Step, observed: kinds.Observed) -> kinds.Observed:
-    """Return the system state that will hold once every connected server has applied `step`. It is used to plan the
-    following steps.
+    """Predict the system state after every connected server has applied `step`. The planner uses this prediction
+    for the following steps.
     """
     if step.action is not None:
         return msgspec.structs.replace(observed, **step.action.effects)
@@ -307,8 +307,8 @@ def _findings(
 
 
 def _address_conflicts(draft: model.Document, goal: model.Document) -> Iterator[transition.Refusal]:
-    """Yield a rejection if a server would take the address of a server that is being removed. The removed server
-    needs its address until its roles have moved.
+    """Yield a rule violation if one server would take the address of another server that the migration removes. The
+    removed server needs its address until its roles have moved.
     """
     private = networks.private_servers(draft)
     leaving = {
@@ -342,8 +342,8 @@ def _invalid(finding: findings.Finding) -> transition.Refusal:
 
 
 def _replace_advice(refusal: transition.Refusal) -> transition.Refusal:
-    """Replace the advice of a rule violation that occurs within a migration step. The usual advice, to make the
-    change as a migration, does not help in this case.
+    """Replace the advice in a rule violation if a migration step causes the violation. The usual advice is to use a
+    migration, which does not help in this case.
     """
     advice = tuple(step for step in refusal.steps if step not in change_rules.IN_STEPS)
     if not advice and refusal.rule == "D4":

@@ -1,6 +1,7 @@
 """Plans how a server takes over the address of another server (rule D3).
 
-The address is assigned only after every server has learned that the previous owner no longer uses the address.
+The previous owner gives up the address first. The new owner gets the address only after every server has learned of
+that change.
 """
 
 import msgspec

@@ -2,8 +2,10 @@
 role) keeps running until an administrator has reached the new one.
 
 If the next step would remove every current admin endpoint, the old web servers stay, and a temporary web server
-starts at the new endpoint first. Before a web server stops listening on a former address, clients that are watching
-the migration through that address are told the new address.
+starts at the new endpoint first.
+
+Clients may be watching the migration through a web server's former address. They are told the new address before
+the web server stops listening on the former one.
 """
 
 from collections.abc import Iterable
@@ -28,7 +30,9 @@ Ways = tuple[admin_access.Way, ...]
 
 
 def fact(place: tuple[str, int]) -> str:
-    """Return the key in `Observed.facts` that records that an administrator has reached this address and port."""
+    """Return a key for `Observed.facts`. The value under this key shows whether an administrator has reached the
+    API at the address and port `place`.
+    """
     return f"ways_in.{place[0]}:{place[1]}"
 
 
@@ -46,7 +50,7 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
 
 
 def is_waited_for(gates: Iterable[kinds.Gate]) -> bool:
-    """Return whether the migration is waiting for the clients that watch it to learn the new API address. The
+    """Return whether the migration is waiting until its watching clients know the new API address. The
     coordinator's next response to such a client satisfies this precondition.
     """
     return any(gate.text.startswith(_KNOWN) for gate in gates)
@@ -119,8 +123,8 @@ def _add_endpoint(turn: kinds.Turn, after: expansion.Expanded, old: Ways, new: W
 def _restore_web_role(
     turn: kinds.Turn, draft: model.Document, after: expansion.Expanded, old: expansion.PlacedRole
 ) -> model.Document:
-    """Put the web role `old` back into the draft as it currently runs, and make sure that it serves the admin
-    API. `after` is the expanded draft before this edit.
+    """Put the web role `old` back into the draft of the next migration step, with its current settings. The
+    restored role always serves the admin API. `after` is the expanded draft before this edit.
     """
     assert old.server is not None
     assert old.site is not None
@@ -146,7 +150,7 @@ def _urls(endpoints: Ways) -> str:
 
 def place(expanded: expansion.Expanded, through: document_pair.Through) -> tuple[str, int] | None:
     """Return the address and port of the web role that forwarded a request (`through`). Return None if the document
-    does not have that web role on the server from which the request came.
+    does not place that web role on the forwarding server.
     """
     placed = expanded.roles.get(through.role)
     if placed is None or placed.server != through.server or placed.type != core_params.WS:

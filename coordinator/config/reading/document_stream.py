@@ -25,8 +25,8 @@ class Lost(msgspec.Struct):
 
     @property
     def places(self) -> tuple[findings.Path, ...]:
-        """Return all paths at which the parsed data is incomplete, because an invalid value was replaced or a map
-        entry was rejected.
+        """Return the paths at which the parsed data is incomplete. At each of these paths, the parser has replaced
+        an invalid value or rejected a map entry.
         """
         return (*self.stand_ins, *self.parts)
 
@@ -53,9 +53,7 @@ class Text:
         return Text(self.file, self.text, lines_before=self.lines_before)
 
     def take(self, other: "Text") -> None:
-        """Adopt the errors and warnings that were recorded in `other`, which is a separate attempt to parse the
-        same text.
-        """
+        """Copy the errors and warnings from `other`, which is another attempt to parse the same text."""
         for finding in other.findings.result():
             self.findings.add(finding)
         self.lost.stand_ins += other.lost.stand_ins

@@ -18,8 +18,8 @@ NEEDED = frozenset(("sites", "servers", "roles", "structure"))
 
 
 def filled(document: Mapping[str, Any], kind: type[model.Document] = model.Document) -> dict[str, Any]:
-    """Return the document with an empty map or list for each key that has no value, wherever the format expects a
-    map or list.
+    """Fill in the keys that have no value, and return the updated document. Such a key gets an empty map or list if
+    the format expects one.
     """
     needed = {name: document[name] for name in NEEDED & document.keys() if document[name] is None}
     return {**_filled(document, kind), **needed}

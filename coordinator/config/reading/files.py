@@ -1,8 +1,7 @@
 """Reads the files that a command's arguments refer to: single files, the files of a folder, or standard input.
 
-In a folder, files are selected by their suffix, including those in subfolders and behind links. The caller is
-notified of every skipped file, except for names that start with a dot, which editors and mounted ConfigMaps leave
-there.
+In a folder, files are selected by their suffix. Subfolders and links are followed. The caller is notified of every
+skipped file, unless the file's name starts with a dot. Editors and mounted ConfigMaps create such files.
 """
 
 import contextlib
@@ -21,12 +20,12 @@ ENDINGS = frozenset((".yaml", ".yml", ".json"))
 def files(
     paths: Iterable[str], stdin: Callable[[], bytes], left_out: Callable[[str], None] = lambda _path: None
 ) -> list[document.Source]:
-    """Read the files at `paths`, and return the name and content of each file once. The files of a folder are
-    sorted by path. Reading stops as soon as the total size exceeds the limit for a document by one byte.
+    """Read the files at `paths`, and return their names and contents. Each file is returned only once, and the
+    files of a folder are sorted by path. Reading stops one byte past the size limit for a document.
 
-    `left_out` is called for each file in a folder that is skipped because it is not a YAML or JSON file. Names that
-    start with a dot are skipped without that call. Raises `errors.UsageError` if a folder contains no document or a
-    file cannot be read.
+    If a folder contains a file that is neither YAML nor JSON, the file is skipped and `left_out` is called for it.
+    Names that start with a dot are skipped silently. Raises `errors.UsageError` if a folder contains no document or
+    a file cannot be read.
     """
     reader = _Reader(left_out)
     for path in paths:

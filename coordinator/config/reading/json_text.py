@@ -45,7 +45,9 @@ class NotStrictError(ValueError):
 
 
 def start(text: str) -> int:
-    """Return the offset of the JSON object after any leading comments, or -1 if the text does not start with one."""
+    """Return the offset at which the JSON object starts, after any leading comments. Return -1 if no JSON object
+    starts there.
+    """
     match = _HEAD.match(text)
     return match.end() if match else -1
 

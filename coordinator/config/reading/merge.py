@@ -121,7 +121,10 @@ def _marked(text: document_stream.Text) -> positions.Mark:
 
 def _json_or_yaml(text: document_stream.Text, begin: int) -> Part | None:
     """Parse a text that starts with `{` but is not strict JSON. The text is either faulty JSON or flow-style YAML,
-    such as JSON with comments. If it is not valid YAML either and its keys are quoted, the JSON error is reported.
+    such as JSON with comments.
+
+    If both parsers fail and the text has quoted keys, the author probably meant JSON, so the JSON error is
+    reported.
     """
     of_json, of_yaml = text.again(), text.again()
     try:

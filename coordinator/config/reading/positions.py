@@ -64,8 +64,8 @@ def locate(file: str, root: Mark, path: findings.Path, *, key: bool = False) -> 
 
 
 def following(root: Mark, path: findings.Path) -> tuple[int, int] | None:
-    """Return the line and column at which the next value starts after the value at `path`, or None if no value
-    follows in the text.
+    """Find the value that follows the value at `path` in the text, and return its line and column. Return None if
+    no value follows.
     """
     result, mark = None, root
     for part in path:

@@ -34,8 +34,8 @@ _ROUNDS = 4  # a replaced value may have faults below it
 
 
 class Mended(msgspec.Struct, frozen=True):
-    """A document in which invalid values have been replaced so that validation can continue, together with the
-    errors in the original values.
+    """A repaired document and the errors that were found in it. The repair replaces invalid values, so that
+    validation can continue.
     """
 
     document: model.Document | None

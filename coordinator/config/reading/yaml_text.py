@@ -62,8 +62,8 @@ def parse(source: Text) -> tuple[Any, positions.Mark] | None:
 
 
 def _without_blank_tabs(text: str, error: yaml.YAMLError) -> tuple[str, yaml.YAMLError | None]:
-    """Remove tabs on empty lines and before comments, which YAML allows and libyaml rejects. Return the new text
-    and the remaining error.
+    """Remove the tabs on empty lines and before comments, because libyaml rejects them although YAML allows them.
+    Return the new text, and the parser's error for that text if there still is one.
     """
     remaining_error: yaml.YAMLError | None = error
     for _ in range(_BLANK_TABS):

@@ -1,5 +1,5 @@
-"""Implements the change rules D1 to D13, which find the reasons why it would be unsafe to replace a running
-document with a new one in a single step. Each reason is an `Obstacle`.
+"""Implements the change rules D1 to D13. The rules check whether a new document can safely replace a running
+document in a single step. Each reason against the change is an `Obstacle`.
 
 Each rule is a function of a `document_pair.Pair`, so its result depends only on the two documents and the given
 state of the system. The module `transition` applies overrides and decides whether the change is allowed.
@@ -331,11 +331,11 @@ def _way_in(between: document_pair.Pair) -> Iterator[Obstacle]:
 def unreadable(
     target: expansion.Expanded, catalogue: role.Catalogue, older: Mapping[names.ServerName, int]
 ) -> Iterator[Obstacle]:
-    """Yield an obstacle for each part of the document that a connected server with an older version of Tiercast
-    cannot read (rule D13).
+    """Check that connected servers with an older version of Tiercast can read the document (rule D13). Yield an
+    obstacle for each part that they cannot read.
 
-    `older` maps each server whose agent or site relay is older to its protocol version. Such a server must be able
-    to read all keys of the document, and the parameters of its own roles.
+    `older` gives the protocol version of each server that runs an older agent or site relay. Such a server must be
+    able to read all keys of the document, and the parameters of its own roles.
     """
     for protocol in sorted(set(older.values())):
         holders = [name for name, server_protocol in older.items() if server_protocol == protocol]
@@ -363,8 +363,8 @@ def unreadable(
 def _relays_too_old_for_secrets(
     target: expansion.Expanded, older: Mapping[names.ServerName, int]
 ) -> list[names.ServerName]:
-    """Return the servers that run a site relay which is too old to forward requests for secrets. Only sites on
-    which a role uses a secret are considered.
+    """Return the servers whose site relay is too old to forward requests for secrets. A site is checked only if one
+    of its roles uses a secret.
     """
     relays = [
         (placed.site, placed.server)

@@ -124,9 +124,10 @@ def _placed(
 
 
 def unused(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """Warn about roles, servers, sites and templates that are defined but not used (rule S06). The warning is
-    suppressed if the document refers to an undefined name of the same kind, which may be a misspelling of the
-    unused name.
+    """Warn about roles, servers, sites and templates that are defined but not used (rule S06).
+
+    A misspelt reference can make a name look unused. If the document refers to an undefined name, the warnings for
+    that kind of name are therefore suppressed.
     """
     document, misnamed = judged.document, judged.doubt.misnamed
     for name, placed in judged.expanded.roles.items():

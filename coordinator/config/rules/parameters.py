@@ -76,8 +76,8 @@ def aliases(judged: rule_input.Scope, collector: findings.Findings) -> None:
 
 
 def nested_references(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """Warn about a nested reference such as `{address:pg-{site}}`, which only the `tiercast/2` compiler resolves
-    (rule S08).
+    """Warn about a nested reference such as `{address:pg-{site}}` (rule S08). Such references are resolved only in
+    a `tiercast/2` document.
     """
     if not references.in_body(judged.body) or not _NESTED.search(judged.body.decode()):
         return

@@ -50,7 +50,7 @@ def interfaces(judged: rule_input.Scope, collector: findings.Findings) -> None:
             collector.error(
                 "S07",
                 ("servers", name),
-                f"the server {name} has several interfaces ({interface_names}), so `control` must name the interface on which the server agent listens",
+                f"the server {name} has several interfaces ({interface_names}), but does not set `control` to choose one for the server agent",
                 hint,
             )
         elif server.control is not None and server.control not in server.interfaces:
@@ -156,8 +156,8 @@ def _or_misspelt(
     missing: findings.Finding,
     site: names.SiteName | None = None,
 ) -> findings.Finding:
-    """Return the error for a required role type that is missing. If some role has a type that looks like a
-    misspelling of the required type, the error points to that role.
+    """Return the error that reports a missing role of the required type `kind`. If a role's type looks like a
+    misspelling of `kind`, the error points to that role.
     """
     for placed in scope.doubt.misspelt.get(kind, ()):
         if site in {None, placed.site}:
@@ -182,8 +182,8 @@ def orders(judged: rule_input.Scope, collector: findings.Findings) -> None:
 
 
 def addresses(judged: rule_input.Scope, collector: findings.Findings) -> None:
-    """Check that each address is valid and belongs to only one server, and that either all servers or none use
-    loopback addresses (rule S14).
+    """Check that each address is valid and belongs to only one server (rule S14). Also check that loopback
+    addresses are not mixed with other addresses.
     """
     owner: dict[tuple[str, _Address], str] = {}
     private = networks.private_servers(judged.document)

@@ -1,7 +1,8 @@
-"""Warns about each `{address:ROLE}` and `{port:ROLE}` reference that has no value and therefore stays as text
-(rule S08).
+"""Warns about each `{address:ROLE}` and `{port:ROLE}` reference that does not resolve (rule S08). Such a reference
+stays in the parameters as plain text.
 
-These are not errors, because release 0.1.0 accepted any text in braces and its revisions must remain valid.
+An unresolved reference is not an error, because release 0.1.0 accepted any text in braces. The revisions of that
+release must remain valid.
 """
 
 from coordinator.config import expansion, findings, references

@@ -1,4 +1,4 @@
-"""The rule for the bandwidth limits of sites."""
+"""Validates the bandwidth limits of sites."""
 
 from coordinator import limits
 from coordinator.config import bandwidth, findings

@@ -1,4 +1,4 @@
-"""The rule for the heartbeat intervals of sites."""
+"""Validates the heartbeat intervals of sites."""
 
 from coordinator import limits
 from coordinator.config import findings, site_heartbeat

@@ -67,8 +67,8 @@ def _check_dependency(
 
 
 def _is_ready_while_running(params: Mapping[str, object]) -> bool:
-    """Return whether a program that is meant to run to completion would count as ready before it has finished. This
-    is the case if the program has no readiness probe, or only a timer.
+    """Return whether a run-to-completion program would count as ready before it has finished. This is the case if
+    the program has no readiness probe, or if its probe is only a timer.
     """
     ready = params.get("ready")
     timed = ready is None or (isinstance(ready, Mapping) and ready.get("after") is not None)
