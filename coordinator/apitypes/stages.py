@@ -52,6 +52,8 @@ class Steering(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     """Act on the current rollout of any kind, including a plain apply, instead of the most recent staged one."""
     now: bool = False
     """Ignore the maintenance window for the rest of the rollout."""
+    server: str = ""
+    """With the action `skip`, the name of a server that may restart although too few replicas of its site are up."""
 
 
 class Steer(Steering, frozen=True, forbid_unknown_fields=True, kw_only=True):

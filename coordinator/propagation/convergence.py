@@ -80,6 +80,8 @@ class Convergence:
         """For each connection, the servers that are reported as connected through it."""
         self.expected = expected.Expected()
         self._has_window = False
+        self._failed: set[names.ServerId] = set()
+        """The servers whose state was `failed` when it was last computed."""
 
     # --- the target ------------------------------------------------------------------------------------------------
 
@@ -364,6 +366,10 @@ class Convergence:
             self._grace[server] = now + limits.SILENT_S
         request = self.asked.get(server)
         sync = facts.sync = Sync.PARKED if request is None else self._sync(server, facts, request, now)
+        if sync is Sync.FAILED:
+            self._failed.add(server)
+        elif before is Sync.FAILED:
+            self._failed.discard(server)
         if self._grace and (facts.links or sync not in sync_words.MOVING):
             self._grace.pop(server, None)
         self._update_since(facts, before, now)
@@ -474,8 +480,24 @@ class Convergence:
 
     @property
     def summary(self) -> Summary:
-        """Return the current counts for the active revision's rollout, in constant time."""
-        return self.expected.others(self._counts, self._reachable, len(self.asked))
+        """Return the current counts for the active revision's rollout, without visiting every server.
+
+        A server that has failed on an earlier revision and waits for its maintenance window counts as `held`, because
+        that server has not tried the active revision yet.
+        """
+        counts = self._counts
+        if self._has_window and counts[Sync.FAILED]:
+            waiting = sum(
+                self.facts[server].sync is Sync.FAILED
+                and self.defers(server)
+                and not self.expected.is_ahead(server)
+                for server in self._failed & self.asked.keys()
+            )
+            counts = counts | {
+                Sync.FAILED: counts[Sync.FAILED] - waiting,
+                Sync.HELD: counts[Sync.HELD] + waiting,
+            }
+        return self.expected.others(counts, self._reachable, len(self.asked))
 
     def defers(self, server: names.ServerId) -> bool:
         """Return whether the server is waiting for its maintenance window, according to its last ack. Such a server
@@ -541,7 +563,7 @@ class Convergence:
             case Sync.UNKNOWN:
                 return "has not reported yet"
             case Sync.PENDING if self.defers(server):
-                return "not connected; it has the revision and starts it in its maintenance window"
+                return "not connected; it has the revision and was still waiting to start it"
             case Sync.PENDING:
                 return "not connected"
             case _ if ack is not None and self.defers(server):

@@ -42,8 +42,8 @@ def checked(password: str, name: str) -> bytes:
     plain = unicodedata.normalize("NFKC", password)
     if not limits.PASSWORD_CHARACTERS_MIN <= len(plain) <= limits.PASSWORD_CHARACTERS:
         raise errors.UsageError(
-            f"the password is too {'short' if len(plain) < limits.PASSWORD_CHARACTERS_MIN else 'long'}: "
-            f"it must have {limits.PASSWORD_CHARACTERS_MIN} to {limits.PASSWORD_CHARACTERS} characters",
+            f"the password has too {'few' if len(plain) < limits.PASSWORD_CHARACTERS_MIN else 'many'} characters: "
+            f"it must have {limits.PASSWORD_CHARACTERS_MIN} to {limits.PASSWORD_CHARACTERS}",
             hint="use a phrase of a few words, which is easy to remember and hard to guess",
         )
     if any(unicodedata.category(item) in {"Cc", "Cs"} for item in plain):

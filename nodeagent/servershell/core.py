@@ -384,6 +384,16 @@ class Shell:
             self.subscriber.follow(parents, now, unplaced=not self.placed), now
         )
 
+    def _check_window(self, wall: float, now: float) -> list[Output]:
+        """Check whether a revision that waits for the maintenance window may start now."""
+        is_cut_off = self.subscriber.stale_since(now) is not None
+        outputs: list[Output] = []
+        if is_cut_off != self.running.is_cut_off:
+            self.running.is_cut_off = is_cut_off
+            outputs += self._changed(now)
+        self.running.deferral.read(wall, now)
+        return outputs + (self._changed(now) if self.running.deferral.is_due else self._ask_for_permit(now))
+
     def _ask_for_permit(self, now: float) -> list[Output]:
         """When it is this server's turn in a maintenance window, ask the site relay for permission to restart the
         server's replicas.
@@ -421,8 +431,7 @@ class Shell:
                 self._downloads = event
                 return []
             case events.WallClock(wall):
-                self.running.deferral.read(wall, now)
-                return self._changed(now) if self.running.deferral.is_due else self._ask_for_permit(now)
+                return self._check_window(wall, now)
             case events.StopNodes():
                 self.crew.stop()
                 return []

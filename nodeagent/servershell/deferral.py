@@ -37,6 +37,7 @@ class Schedule(msgspec.Struct, frozen=True):
     is_held: bool = False
     permit: restart_permits.Request | None = None
     """The request that the site relay must grant before the restart, or None if no permit is needed."""
+    server: str = ""
 
 
 def schedule(
@@ -45,21 +46,28 @@ def schedule(
     pointer: objects.Pointer,
     current: expansion.Expanded,
     wanted: expansion.Expanded,
+    *,
+    is_cut_off: bool = False,
 ) -> Schedule | None:
     """Return the conditions under which this server may switch from the `current` to the `wanted` document. Return
     None if the server may switch immediately, because it runs no role or none of its roles changes.
+
+    `is_cut_off` means that the server has lost contact with the coordinator.
     """
     nodes = topology.nodes(current, own.name)
     if not nodes or nodes == topology.nodes(wanted, own.name):
         return None
     document = wanted.document if own.site in wanted.document.sites else current.document
+    turns = replica_sets.turns(wanted, window.keep, window.keep_per, window.promoted)
+    is_hold_outdated = is_cut_off and window.hold.for_replicas and topology.ics(current, own.name)
     return Schedule(
         pointer.revision,
         window.period,
         rollout_settings.zone_name(document, names.SiteName(own.site)),
-        replica_sets.turns(wanted, window.keep, window.keep_per, window.promoted).get(own.name, 0),
-        window.hold.everyone or own.server_id in window.hold.servers,
+        0 if own.server_id in window.exempt else turns.get(own.name, 0),
+        (window.hold.everyone or own.server_id in window.hold.servers) and not is_hold_outdated,
         _permit(window, own, pointer, current, wanted),
+        own.name,
     )
 
 
@@ -194,10 +202,8 @@ class Deferral:
         if replicas_down is None:
             self.is_due = not self._replicas_down and now >= self._turn_at + TURN_S
         else:
-            self._replicas_down, self.is_due = (
-                replicas_down[: limits.DETAIL_CHARACTERS // 2],
-                not replicas_down,
-            )
+            self._replicas_down = replicas_down[: limits.DETAIL_CHARACTERS // 2]
+            self.is_due = not replicas_down
 
     @property
     def remark(self) -> tuple[str, str]:
@@ -206,15 +212,15 @@ class Deferral:
         """
         if self.schedule is None or self._is_open is None:
             return "", ""
-        revision, period, zone, turn, is_held, _ = msgspec.structs.astuple(self.schedule)
+        revision, period, zone, turn, is_held, _, server = msgspec.structs.astuple(self.schedule)
         if self._is_open and self._replicas_down:
             return messages.REPLICAS_DOWN, (
                 f"revision {revision} cannot start until {self._replicas_down} is ready (--keep); "
-                "`tiercast rollout skip` overrides this"
+                f"to override this, run `tiercast rollout skip --on {server}` while the site is online"
             )
         if self._is_open:
             cause = (
-                "the rollout is holding this server back"
+                "the coordinator holds this server back; see `tiercast rollout`"
                 if is_held
                 else f"{turn * TURN_S:.0f} s after the first replicas"
             )

@@ -34,6 +34,8 @@ class Running:
         self._intake = accepted
         self.trial = trial.Trial(accepted.content.target)
         self.deferral = deferral.Deferral()
+        self.is_cut_off = False
+        """Whether the coordinator's heartbeats had stopped when the wall clock was last read for `deferral`."""
         self._kept: effective.Kept | None = None
         self.content: mirror.Content = accepted.content
         """The signed objects that the server has accepted. Their `version` and `digest` identify the revision that
@@ -156,7 +158,12 @@ class Running:
         if old is None or new is None:
             return None
         return deferral.schedule(
-            window, own, objects.Pointer(wanted.version.revision, wanted.digest), old, new
+            window,
+            own,
+            objects.Pointer(wanted.version.revision, wanted.digest),
+            old,
+            new,
+            is_cut_off=self.is_cut_off,
         )
 
     def _refusal(

@@ -371,7 +371,7 @@ async def test_a_client_that_speaks_plain_http_is_told_to_speak_https() -> None:
             b"HELO me\r\n",
         ):
             answer = await served.say(said)
-            assert (status(answer), b"this port speaks HTTPS" in answer) == (400, True)
+            assert (status(answer), b"this port accepts only HTTPS" in answer) == (400, True)
         assert await served.say(b"\x00\x01 no TLS either") == b""
         assert served.mic.calls == []
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from coordinator import limits
 from coordinator.propagation.protocol import objects
 from nodeagent.servershell import deferral, running
 from tests.simulation import documents, world
@@ -120,6 +121,21 @@ def test_without_its_line_a_branch_keeps_a_replica_when_the_first_one_fails():
     stage.apply()
     stage.settle(90.0)
     assert programs(stage) == wanted_programs(stage)
+
+
+@pytest.mark.parametrize("for_replicas", [True, False], ids=["keep", "pause"])
+def test_only_a_hold_for_replicas_ends_when_the_branch_loses_its_line(for_replicas):
+    stage, design = branch(0)
+    before = programs(stage)
+    set_time(stage, NIGHT)
+    stage.office.window = objects.Window("22:00-05:00", keep=1, hold=objects.Hold(True, (), for_replicas))
+    design.turn(1)
+    stage.apply()
+    stage.run(2 * deferral.TURN_S)
+    assert programs(stage) == before
+    stage.network.cut(list(BRANCH), [documents.MASTER])
+    stage.run(limits.STALE_S + 2 * deferral.TURN_S)
+    assert programs(stage) == (wanted_programs(stage) if for_replicas else before)
 
 
 def test_a_branch_restarts_although_its_relay_is_down():

@@ -213,7 +213,9 @@ class Chain:
         if agent.target.window and pointer.revision > agent.pointer.revision:
             own = self.ctx.state.content.admissions[agent.id].content
             old, new = self.documents[agent.pointer.digest], self.documents[pointer.digest]
-            schedule = deferral.schedule(agent.target.window, own, pointer, old, new)
+            schedule = deferral.schedule(
+                agent.target.window, own, pointer, old, new, is_cut_off=not agent.line_is_up
+            )
         agent.deferral.follow(schedule, self.now)
         agent.deferral.read(self.world.clock.wall(), self.now)
         if due := agent.deferral.next_request(self.now):

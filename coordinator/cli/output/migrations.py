@@ -22,7 +22,7 @@ def line(view: migration.MigrationView, wall_s: float) -> str:
     if view.state == "cancelled":
         result = (
             f"revision {active} has the document of revision {start}"
-            if view.back
+            if view.back and active != start
             else f"revision {active} is active"
         )
         return f"cancelled: {result}{view.reason and f' ({view.reason})'}"

@@ -185,7 +185,8 @@ def _hold(record: Record, observed: Observed) -> objects.Hold:
     ]
     is_frozen = isinstance(observed.blocked, Wait) and observed.blocked.code == "freeze"
     allowed = due
-    if record.state is not State.RUNNING or is_frozen:
+    is_halted = record.state is not State.RUNNING or is_frozen
+    if is_halted:
         may_finish = record.policy.by_site and record.state is State.PAUSED and not is_frozen
         begun = {server.site for server in observed.servers.values() if server.has_started and may_finish}
         allowed = [server for server in due if server.site in begun]
@@ -196,8 +197,8 @@ def _hold(record: Record, observed: Observed) -> objects.Hold:
         together = [server for server in allowed if server.turn == turn]
         blocked_ids -= {server.id for server in _allowed_by_keep(record, observed, together)}
     if len(blocked_ids) > limits.EARLY_SERVERS:
-        return objects.Hold(everyone=True)
-    return objects.Hold(servers=tuple(sorted(blocked_ids)))
+        return objects.Hold(everyone=True, for_replicas=not is_halted)
+    return objects.Hold(servers=tuple(sorted(blocked_ids)), for_replicas=bool(blocked_ids) and not is_halted)
 
 
 def _stage(record: Record) -> tuple[names.ServerId, ...]:

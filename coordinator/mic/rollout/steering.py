@@ -18,6 +18,7 @@ from coordinator.mic.rollout import (
 from coordinator.mic.state import failover, rollout_record, rollout_summaries
 from coordinator.mic.state.rollout_record import Record, State
 from coordinator.mic.views import status
+from coordinator.support import wording
 
 _TRANSITIONS: dict[str, tuple[set[State], State | None]] = {
     "pause": ({State.RUNNING}, State.PAUSED),
@@ -52,15 +53,9 @@ async def steer(
             )
         if request.action == "abort" and request.any_kind and views.is_unfinished(ctx, record):
             record = rollout_record.with_state(record, State.RUNNING)
-        if (
-            request.action == "skip"
-            and not record.in_progress
-            and (servers := windows.short_of_replicas(ctx))
-        ):
-            txn = transaction.Transaction(ctx, caller)
-            txn.detail = f"revision {record.version.revision}: skipped the wait for replicas"
-            engine.exempt(txn, servers)
-            await txn.commit()
+        is_blocked = not record.in_progress and windows.short_of_replicas(ctx)
+        if request.action == "skip" and (request.server or is_blocked):
+            await _exempt(ctx, caller, request.server)
         elif not (request.now and record.state is State.DONE):
             await _act(ctx, caller, record, request.action)
         if request.now:
@@ -140,6 +135,29 @@ async def _skip(ctx: context.RequestContext, caller: context.Caller, record: Rec
             f"the rollout cannot skip what it is waiting for: {decision.text}", hint=decision.hint
         )
     await controller.carry_out(ctx, record, decision.override, observed, caller)
+
+
+async def _exempt(ctx: context.RequestContext, caller: context.Caller, name: str) -> None:
+    """Let one server restart although its site relay denies the restart. The operator must name the server, because
+    the restart may take the last replica of its site down.
+    """
+    blocked = {ctx.master.convergence.asked[server].name: server for server in windows.short_of_replicas(ctx)}
+    if (server := blocked.get(names.ServerName(name))) is None:
+        waiting = (
+            f"these servers are waiting for other replicas of their site: {wording.listing(sorted(blocked))}"
+        )
+        raise errors.ConflictError(
+            f"{name[:64]} is not a connected server that is waiting for other replicas" if name else waiting,
+            hint="to let one of the waiting servers restart, run `tiercast rollout skip --on SERVER`"
+            if blocked
+            else "run `tiercast status` to see what each server is waiting for",
+        )
+    txn, record = transaction.Transaction(ctx, caller), ctx.state.latest_rollout.in_progress
+    txn.detail = f"{name} may restart regardless of --keep"
+    exempt = engine.exempt(txn, (server,))
+    if record is not None:
+        txn.save(msgspec.structs.replace(record, exempt=exempt))
+    await txn.commit()
 
 
 async def confirm(

@@ -218,7 +218,13 @@ def _policy_lines(ctx: context.RequestContext, record: Record, document: model.D
         sites = {targets[server].site for server in record.servers} or document.sites.keys()
         zones = sorted({rollout_settings.zone_name(document, site) for site in sites})
         yield f"maintenance window: {policy.window} ({wording.listing(zones, LISTED)}); --now overrides it"
-    if not policy.window and (waiting := windows.left_over(ctx)):
+    facts, digests = ctx.master.convergence.facts, {step.digest for step in record.steps}
+    waiting = [
+        server
+        for server in windows.left_over(ctx)
+        if (ack := facts[server].ack) and ack.digest not in digests
+    ]
+    if waiting and not policy.window:
         listed = wording.listing(sorted(targets[server].name for server in waiting), LISTED)
         yield f"this change has no maintenance window, so the servers that are waiting for a window will restart now: {listed}"
     if policy.auto_revert:

@@ -61,7 +61,10 @@ def short_of_replicas(ctx: context.RequestContext) -> tuple[names.ServerId, ...]
     return tuple(
         server
         for server, facts in ctx.master.convergence.facts.items()
-        if facts.links and facts.ack is not None and facts.ack.code == messages.REPLICAS_DOWN
+        if facts.links
+        and facts.ack is not None
+        and facts.ack.code == messages.REPLICAS_DOWN
+        and server in ctx.master.convergence.asked
     )
 
 

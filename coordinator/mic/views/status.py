@@ -107,13 +107,15 @@ def view(ctx: context.RequestContext, held: records.Rollout) -> base.RolloutView
         absent=absent,
         index=long_poll.index(ctx),
         outcome=request_rollout.outcome(ctx, now.version.revision),
-        waiting_for_window=_waiting_for_window(ctx) if blocking and blocking[0].sync == "held" else 0,
+        waiting_for_window=_waiting_for_window(ctx)
+        if blocking and blocking[0].sync in {"held", "failed"}
+        else 0,
     )
 
 
 def _waiting_for_window(ctx: context.RequestContext) -> int:
     return sum(
-        facts.sync is convergence.Sync.HELD
+        facts.sync in {convergence.Sync.HELD, convergence.Sync.FAILED}
         and facts.ack is not None
         and facts.ack.code == messages.WINDOW_CLOSED
         for facts in ctx.master.convergence.facts.values()

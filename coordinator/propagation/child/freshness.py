@@ -41,6 +41,10 @@ class Freshness(msgspec.Struct):
     spoken: objects.Numbers = objects.Numbers()
     wall: float = 0.0
     """The coordinator's wall-clock time in its newest heartbeat, or 0 if the heartbeat contains no time."""
+    is_live: bool = False
+    """Whether the newest heartbeat arrived at the expected time after the previous one. Otherwise, the heartbeat may be
+    an old one that the parent had cached.
+    """
     seen: store_signs.Signs = msgspec.field(default_factory=store_signs.Signs)
     """The store's commit positions that this child and the processes below it have seen in coordinator heartbeats."""
 
@@ -56,6 +60,9 @@ class Freshness(msgspec.Struct):
         self.seen.take(fresh, raw)
         if fresh.order <= self.order:
             return False
+        self.is_live = (
+            self.received is not None and abs(fresh.wall - self.wall - (now - self.received)) < QUIET_S
+        )
         self.order, self.raw, self.received = fresh.order, raw, now
         self.spoken, self.wall = objects.Numbers(fresh.target, fresh.trust), fresh.wall
         return True
@@ -69,7 +76,10 @@ class Freshness(msgspec.Struct):
         """
         if self.received is None or not self.wall:
             return 0.0
-        return wall - (self.wall + now - self.received)
+        ahead_s = wall - (self.wall + now - self.received)
+        return (
+            ahead_s if self.is_live else min(ahead_s, 0.0)
+        )  # an old heartbeat makes a correct clock seem ahead
 
     def compare(self, mine: objects.Numbers, *, unserved: bool, now: float) -> None:
         """Record whether the coordinator's heartbeat announces newer signed objects than this child has received.

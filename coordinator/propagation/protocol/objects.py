@@ -73,6 +73,10 @@ class Hold(msgspec.Struct, frozen=True, array_like=True):
     """The individual servers that must not start the pending revision yet. There are at most `limits.EARLY_SERVERS`
     of them.
     """
+    for_replicas: bool = False
+    """Whether the servers only wait for other replicas. If so, a server that has lost contact with the coordinator
+    relies on its site relay's permit instead.
+    """
 
 
 class Window(msgspec.Struct, frozen=True, array_like=True):

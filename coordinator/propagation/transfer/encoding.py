@@ -272,7 +272,11 @@ class Assembly:
             return None  # repeated or out of order: the missing chunk is requested again
         if not chunk.data:
             raise errors.ProtocolError("received an empty chunk of a document")
-        if chunk.size != self._size or chunk.total > self._size + limits.CHUNK_BYTES:
+        if chunk.total > (limit := self._size + limits.CHUNK_BYTES):
+            raise errors.ProtocolError(
+                f"the announced transfer is too large: {chunk.total} bytes (limit {limit})"
+            )
+        if chunk.size != self._size:
             raise errors.ProtocolError(
                 f"the announced document size does not match the signed revision record: {chunk.size} bytes "
                 f"(expected {self._size})"

@@ -62,11 +62,12 @@ def _action_command(action: apitypes_stages.Action, text: str) -> click.Command:
     )
     @options.system
     @printing.output("table", "json", "yaml")
-    def steer(revision: int | None, form: str, *, now: bool = False) -> int:
+    def steer(revision: int | None, form: str, *, now: bool = False, on: str = "") -> int:
         console = session.current()
-        request = {"revision": revision or 0} | ({"now": True} if now else {})
+        request: dict[str, object] = {"revision": revision or 0}
+        request |= {name: value for name, value in (("now", now), ("server", on)) if value}
 
-        def send(fields: dict[str, int]) -> api_client.Answer:
+        def send(fields: dict[str, object]) -> api_client.Answer:
             body, key = msgspec.json.encode(fields), console.random.token(16)
             return console.client().call(api_client.post(f"{stages_wait.PATH}/{action}", body, key))
 
@@ -76,6 +77,8 @@ def _action_command(action: apitypes_stages.Action, text: str) -> click.Command:
             if api_client.code_of(error) != errors.UsageError.code:
                 raise
             response = send(request)  # an older coordinator only controls staged rollouts here
+        if on:
+            console.message(f"{on} may now restart, even if that leaves its site without a replica")
         return _print(console, response, form)
 
     if action == "resume":
@@ -83,6 +86,14 @@ def _action_command(action: apitypes_stages.Action, text: str) -> click.Command:
             "--now",
             is_flag=True,
             help="Let waiting servers restart their roles now, outside their maintenance window.",
+        )(steer)
+    if action == "skip":
+        steer = click.option(
+            "--on",
+            default="",
+            metavar="SERVER",
+            help="Let this server restart in its maintenance window, although too few other replicas at its site are ready.",
+            shell_complete=completion.servers,
         )(steer)
     examples = options.examples(f"tiercast rollout {action}", f"tiercast rollout {action} --revision 43")
     return click.command(action, help=text, epilog=examples)(steer)

@@ -157,7 +157,7 @@ async def test_each_site_restarts_in_its_own_night(chain):
         rollout = (await chain.ask(Verb.STATUS, base.Status()))[1]["rollout"]
         row = (rollout["blocking"] if is_up else rollout["absent"])[0]
         assert (row["sync"], rollout["state"]) == (("held", "running") if is_up else ("pending", "reached"))
-        assert ("opens at 22:00 Europe/Berlin" if is_up else "in its maintenance window") in row["reason"]
+        assert ("opens at 22:00 Europe/Berlin" if is_up else "was still waiting to start it") in row["reason"]
     assert chain.versions() == "v2 v2 v1 v1 v2 v2"
     await at_utc(chain, 21)
     assert chain.versions() == NEW
@@ -198,8 +198,28 @@ async def test_a_failed_replica_keeps_the_other_one_from_restarting_until_it_is_
         await chain.run(80)
         assert chain.waiting == "keep"
     assert (branch[1].ack.code, chain.record.in_progress) == (messages.REPLICAS_DOWN, not has_ended)
-    assert (await chain.steer("skip"))[0] == ""
-    await chain.run(80)
+    assert (await chain.steer("skip", server="b2"))[0] == "conflict"
+    if has_ended:
+        assert (await chain.steer("skip"))[0] == "conflict", "the operator must name the server"
+    assert (await chain.steer("skip", server="a2" if has_ended else ""))[0] == ""
+    await chain.run(6)
+    assert chain.versions().startswith("v2 v2")
+
+
+async def test_a_fix_that_waits_for_the_window_has_not_failed_and_reaches_a_branch_that_goes_offline(chain):
+    await at_utc(chain, 11)
+    chain.agents["a2"].failing_roles = ("shopa2",)
+    await started(chain, document("v2"), 10, window="22:00-05:00")
+    assert ((await chain.outcomes())[0][3], chain.target.window.hold.servers) == (
+        "running",
+        (chain.agents["a1"].id,),
+    )
+    for name in ("a1", "a2"):
+        chain.agents[name].line_is_up = False
+    await at_utc(chain, 21)
+    assert chain.versions().startswith("v1 v2")
+    chain.agents["a2"].failing_roles = ()
+    await chain.run(10)
     assert chain.versions().startswith("v2 v2")
 
 
