@@ -33,7 +33,7 @@ Question = dict[str, Any]
 
 
 class Line:
-    """The channel to the benchmark, which consists of this process's standard input and output."""
+    """Exchanges messages with the benchmark over this process's standard input and output."""
 
     def __init__(self, reader: asyncio.StreamReader) -> None:
         self._reader = reader

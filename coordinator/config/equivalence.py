@@ -1,4 +1,6 @@
-"""Decides whether two flat documents describe the same system, however they divide it into templates and aliases."""
+"""Decides whether two flat documents describe the same system. The documents may use different templates and
+aliases.
+"""
 
 import re
 from collections.abc import Iterable

@@ -279,7 +279,9 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
 
     @property
     def restart_policy(self) -> str:
-        """The effective value of `restart`: a program with `ready.done` is never restarted after it has succeeded."""
+        """The restart policy that applies to the program. Whatever `restart` says, a program with `ready.done` is
+        not restarted after it has succeeded.
+        """
         return "on-failure" if self.ready.done and self.restart == "always" else self.restart
 
     @property

@@ -26,8 +26,8 @@ _RECORD, _WAKE, _REQUESTS, _OUTPUT = "record.json", "wake", "requests/", "output
 
 
 class Record(msgspec.Struct, frozen=True):
-    """The state of a job that is stored across restarts: its latest runs, and the scheduled times and requests that
-    it has already handled.
+    """The saved state of a job, which survives a restart. It contains the latest runs, and records which scheduled
+    times and which requests have been handled.
     """
 
     status: job_messages.Status = job_messages.Status()

@@ -135,7 +135,7 @@ class _Page:
 
     @property
     def left_out(self) -> int:
-        """Return the number of items and lines that were omitted from the output or only included in a count."""
+        """Return how many items and lines the output does not show individually."""
         return self._left_out + self._texts.left_out
 
     def first(

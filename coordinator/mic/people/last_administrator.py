@@ -14,8 +14,8 @@ from coordinator.mic.request import context
 async def not_the_last(
     ctx: context.RequestContext, person: accounts.PersonRecord, after: accounts.PersonRecord | None
 ) -> None:
-    """Raise `RefusedError` if no administrator of the master domain could log in after an account is changed or
-    removed. `after` is the changed account, or None if the account is removed.
+    """Reject a change to an account if it would lock out all administrators of the master domain, by raising
+    `RefusedError`. `after` is the changed account, or None if the account is removed.
     """
     if not _is_admin_with_password(ctx, person) or (
         after is not None and _is_admin_with_password(ctx, after)

@@ -169,8 +169,8 @@ def from_staged(summaries: Summaries) -> Record | None:
 
 
 def from_trial(summaries: Summaries, digest: names.Digest) -> Record | None:
-    """Rebuild the record of the most recent rollout with `--confirm` from its summary in the format of release
-    0.2.0. The summary lacks the digest of the rollout's document, so the caller passes it as `digest`.
+    """Return the most recent rollout that used `--confirm`, in the form of a rollout record. The stored summary
+    lacks the digest of the document, so the caller passes it as `digest`.
     """
     trial = summaries.trial
     if trial is None:
