@@ -218,6 +218,10 @@ class Deferral:
                 f"revision {revision} cannot start until {self._replicas_down} is ready (--keep); "
                 f"to override this, run `tiercast rollout skip --on {server}` while the site is online"
             )
+        if self._is_open and self._ask_at is not None:
+            return messages.TURN_PENDING, (
+                f"waiting up to {TURN_S:.0f} s for the site relay to permit the start of revision {revision}"
+            )
         if self._is_open:
             cause = (
                 "the coordinator holds this server back; see `tiercast rollout`"

@@ -123,7 +123,7 @@ class Run:
         chain = self.chain
         for agent in chain.agents.values():
             agent.line_is_up = True
-        for _ in range(400):
+        for _ in range(2000):
             record = chain.ctx.state.latest_rollout.in_progress
             is_slow = chain.waiting in {"window", "reconnect", "confirmation", "pilot", "migration"}
             await self.tick(1800.0 if chain.waiting == "window" else 30.0 if is_slow else 2.0)

@@ -196,6 +196,7 @@ def _hold(record: Record, observed: Observed) -> objects.Hold:
     for turn in {server.turn for server in allowed}:
         together = [server for server in allowed if server.turn == turn]
         blocked_ids -= {server.id for server in _allowed_by_keep(record, observed, together)}
+    blocked_ids -= set(() if is_halted else record.exempt)
     if len(blocked_ids) > limits.EARLY_SERVERS:
         return objects.Hold(everyone=True, for_replicas=not is_halted)
     return objects.Hold(servers=tuple(sorted(blocked_ids)), for_replicas=bool(blocked_ids) and not is_halted)

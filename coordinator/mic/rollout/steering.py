@@ -138,10 +138,19 @@ async def _skip(ctx: context.RequestContext, caller: context.Caller, record: Rec
 
 
 async def _exempt(ctx: context.RequestContext, caller: context.Caller, name: str) -> None:
-    """Let one server restart although its site relay denies the restart. The operator must name the server, because
+    """Let one server restart although too few other replicas are up. The operator must name the server, because
     the restart may take the last replica of its site down.
     """
     blocked = {ctx.master.convergence.asked[server].name: server for server in windows.short_of_replicas(ctx)}
+    record = ctx.state.latest_rollout.in_progress
+    target = ctx.state.content.target
+    hold = target.content.window.hold if target and target.content.window else None
+    if hold is not None and hold.for_replicas:
+        blocked |= {
+            entry.name: server
+            for server, entry in ctx.master.convergence.asked.items()
+            if server in hold.servers
+        }
     if (server := blocked.get(names.ServerName(name))) is None:
         waiting = (
             f"these servers are waiting for other replicas of their site: {wording.listing(sorted(blocked))}"
@@ -152,7 +161,7 @@ async def _exempt(ctx: context.RequestContext, caller: context.Caller, name: str
             if blocked
             else "run `tiercast status` to see what each server is waiting for",
         )
-    txn, record = transaction.Transaction(ctx, caller), ctx.state.latest_rollout.in_progress
+    txn = transaction.Transaction(ctx, caller)
     txn.detail = f"{name} may restart regardless of --keep"
     exempt = engine.exempt(txn, (server,))
     if record is not None:

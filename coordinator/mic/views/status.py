@@ -114,6 +114,9 @@ def view(ctx: context.RequestContext, held: records.Rollout) -> base.RolloutView
 
 
 def _waiting_for_window(ctx: context.RequestContext) -> int:
+    target = ctx.state.content.target
+    if target is None or target.content.window is None or not target.content.window.period:
+        return 0  # an operator has ended the wait, although the servers may not have reported that yet
     return sum(
         facts.sync in {convergence.Sync.HELD, convergence.Sync.FAILED}
         and facts.ack is not None

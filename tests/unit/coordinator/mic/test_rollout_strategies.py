@@ -206,6 +206,19 @@ async def test_a_failed_replica_keeps_the_other_one_from_restarting_until_it_is_
     assert chain.versions().startswith("v2 v2")
 
 
+async def test_a_server_that_the_coordinator_holds_back_can_be_skipped_by_name(chain):
+    chain.start_s = (300.0, 300.0)
+    await at_utc(chain, 11)
+    await started(chain, document("v2"), 10, window="22:00-05:00")
+    await chain.steer("resume", now=True)
+    waiting = (await chain.ask(Verb.ROLLOUT, base.WaitRollout(rollout="active")))[1]["waiting_for_window"]
+    await chain.run(80)
+    assert (waiting, chain.versions()) == (0, "v2 v1 v2 v1 v1 v2")
+    assert (await chain.steer("skip", server="a2"))[0] == ""
+    await chain.run(10)
+    assert chain.versions() == "v2 v2 v2 v1 v1 v2"
+
+
 async def test_a_fix_that_waits_for_the_window_has_not_failed_and_reaches_a_branch_that_goes_offline(chain):
     await at_utc(chain, 11)
     chain.agents["a2"].failing_roles = ("shopa2",)
