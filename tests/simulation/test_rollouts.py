@@ -238,3 +238,7 @@ async def test_a_violation_of_keep_in_an_offline_site_is_found(monkeypatch):
     monkeypatch.setattr(restart_permits.Permits, "decide", lambda *_: "")
     with pytest.raises(AssertionError, match="--keep is violated within the site"):
         await test_every_server_ends_on_one_revision_and_keep_always_holds()
+
+
+async def test_an_aborted_migration_does_not_wait_for_servers_that_its_window_holds_back():
+    assert (await play(391))["aborted"]

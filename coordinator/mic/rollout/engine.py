@@ -184,7 +184,10 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
     if record.migration is None:
         return record
     if txn.state.version == ctx.state.version:
-        issued = len(await _way_back(ctx, record.migration))
+        return_steps = await _way_back(ctx, record.migration)
+        issued = len(return_steps)
+        if txn.target.window and return_steps and not all(gate.is_open for gate in return_steps[0].gates):
+            txn.retarget(window=None)  # the first step back would wait for servers that the window holds back
     txn.summarise(record)  # the stages or the confirmation of this step have ended
     record = msgspec.structs.replace(
         record, state=State.RUNNING, policy=rollout_record.Policy(), steps=(), step=0, confirmation=None
