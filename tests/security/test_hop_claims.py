@@ -470,3 +470,19 @@ def test_a_stranger_neither_fills_a_log_nor_steers_a_terminal() -> None:
     text = lines.getvalue()
     assert len(text.splitlines()) == logs.FLOOD_LINES + 1
     assert all(line.isprintable() for line in text.splitlines())
+
+
+@pytest.mark.parametrize(
+    ("data", "code"),
+    [
+        (b"\xc1", "protocol"),
+        (msgspec.msgpack.encode((5, "0" * 64, "one", ())), "protocol"),
+        (msgspec.msgpack.encode((5, "0" * 64, 1, ())), "not_found"),
+    ],
+    ids=["unreadable", "wrong type", "unknown document"],
+)
+def test_a_relay_grants_no_restart_permit_for_an_invalid_request(made, data, code):
+    served = made.ic()
+    come_as_shell(made, served, 1, "n1")
+    outputs = cluster.hear(served, 1, messages.Ask(1, requests.PERMIT, "", True, data))
+    assert [answer.code for answer in cluster.said(outputs, messages.Answer)] == [code]
