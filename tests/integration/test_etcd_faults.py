@@ -501,3 +501,25 @@ async def test_a_history_takes_the_place_of_another_in_one_moment(three: etcd_cl
             await old.keep_alive(lease)
         assert (await old.status()).sealed
         assert not (await new.status()).sealed
+
+
+@PATIENT
+async def test_a_restored_store_continues_above_a_revision_and_compacts_the_past(three) -> None:
+    above = 10**14
+    async with await three.store("/above") as store:
+        before = (await store.commit(put(b"/undone"))).revision
+        await store.take_place([port.KeyValue(b"/k", b"restored", 1, 1, 1)], above=above)
+        item = await store.get(b"/k")
+        assert above < item.create_revision == item.mod_revision <= (await store.status()).revision
+        with pytest.raises(errors.ConflictError):
+            await store.scan(b"/", revision=before)
+        with contextlib.closing(store.watch(b"/", before + 1)) as watch:
+            batch = await asyncio.wait_for(watch.next(), 60)
+            assert (batch.reset.items, batch.oldest) == ((item,), above + 1)
+            for revision, succeeds in ((before, False), (0, False), (item.mod_revision, True)):
+                txn = commands.Txn((commands.compare_mod(b"/k", revision),), (commands.delete(b"/k"),))
+                result = await store.commit(txn)
+                assert result.succeeded is succeeds
+            (event,) = (await asyncio.wait_for(watch.next(), 60)).events
+            assert event.item.mod_revision == result.revision > item.mod_revision
+        assert (await store.scan(b"/", revision=item.mod_revision)).items == (item,)

@@ -17,7 +17,7 @@ from coordinator import errors, names
 from coordinator.host import clock, disk, settings
 from coordinator.mic.state import chunks, consistency_check, high_water_mark
 from coordinator.runtime.store import control_socket, files
-from coordinator.store import port
+from coordinator.store import port, revision_jump
 from coordinator.store.backends.raft.disk import journal, recovery, snapshot
 from coordinator.support import wording
 from coordinator.trust import authority
@@ -125,8 +125,9 @@ class StoreAt(msgspec.Struct, frozen=True):
     def _restorable(
         self, file: pathlib.Path
     ) -> tuple[_Loaded, tuple[port.KeyValue, ...], consistency_check.Inspected]:
-        """Read a snapshot file and check that it can be restored. Raises `DamagedError` if the snapshot is corrupt,
-        `IdentityError` if it belongs to another cluster, and `RefusedError` if its configuration publishes keys.
+        """Read a snapshot file, check that it can be restored, and raise its revision. Raises `DamagedError` if the
+        snapshot is corrupt, `IdentityError` if it belongs to another cluster, and `RefusedError` if its
+        configuration publishes keys.
         """
         loaded = files.load_snapshot(file)
         if loaded.header.cluster != self.cluster:
@@ -143,7 +144,8 @@ class StoreAt(msgspec.Struct, frozen=True):
                 "and the servers would reject the snapshot's older values",
                 hint=f"run `tiercast store recover --snapshot {shlex.quote(str(file))}` instead",
             )
-        return loaded, items, inspected
+        state = revision_jump.jumped(loaded.state, clock.SystemClock().wall())
+        return msgspec.structs.replace(loaded, state=state), items, inspected
 
     def _older_than_issued(self, version: names.Version) -> Iterator[str]:
         """Yield a warning if the restored configuration `version` is outdated, which means that the coordinator has

@@ -30,7 +30,7 @@ from coordinator.propagation import mirror, signed_revision
 from coordinator.propagation.protocol import objects
 from coordinator.runtime import server_state
 from coordinator.runtime.store import engine, etcd, files, fleet_query, handover, member_setup
-from coordinator.store import commands, membership, mvcc
+from coordinator.store import commands, membership, mvcc, revision_jump
 from coordinator.store.backends.etcd import access
 from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import journal, snapshot
@@ -295,7 +295,7 @@ def adopt(ground: handover.StoreEnv, result: Found, into: access.Access | None =
     with lock.DirectoryLock(ground.layout.root):
         home = server_state.load(ground.layout, ground.clock)
         puts = _puts(ground, home, result)
-        state = _with(result.state, puts)
+        state = revision_jump.jumped(_with(result.state, puts), ground.clock.wall())
         if into is None:
             text = _into_raft(ground, home, result, state)
         else:

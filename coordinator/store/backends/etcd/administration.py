@@ -61,7 +61,7 @@ class Opened(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, through: gateway.Gateway, prefix: str, result: Found) -> "Opened":
-        location = transactions.Ours(prefix, result.guard.root, result.revision)
+        location = transactions.Ours(prefix, result.guard.root, result.revision, result.guard.revision_offset)
         return cls(location, location.keys, reads.Reader(through, location.keys), result.guard.level)
 
 
@@ -164,7 +164,9 @@ async def put_in_force(
     confirm the write.
     """
     guard = keys.guard(ours.prefix)
-    guard_value = msgspec.json.encode(keys.Guard(keys.format_of(level), cluster, ours.root))
+    guard_value = msgspec.json.encode(
+        keys.Guard(keys.format_of(level), cluster, ours.root, ours.revision_offset)
+    )
     unchanged = transactions.compared(
         guard, commands.Target.MOD, commands.Relation.EQUAL, ours.guard_revision
     )

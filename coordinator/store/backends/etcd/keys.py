@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from coordinator import names
+from coordinator import errors, names
 from coordinator.store import commands
 
 FORMAT: Final = 1
@@ -32,6 +32,10 @@ class Guard(msgspec.Struct, frozen=True):
     format: int
     cluster: names.ClusterId
     root: str
+    revision_offset: int = 0
+    """The number that is added to etcd's revisions to give the store's revisions. A restore sets it, because a
+    client cannot raise etcd's own revision.
+    """
 
     @property
     def level(self) -> int:
@@ -56,7 +60,8 @@ def everything(prefix: str) -> tuple[bytes, bytes]:
 class Root:
     """Builds the etcd key names for one complete set of the store's keys, which all share one root prefix."""
 
-    def __init__(self, prefix: str, token: str) -> None:
+    def __init__(self, prefix: str, token: str, revision_offset: int = 0) -> None:
+        self.revision_offset = revision_offset
         self.all = f"{prefix}/{token}/".encode()
         self._data = self.all + _DATA
         self._end = commands.prefix_end(self._data)
@@ -66,6 +71,20 @@ class Root:
 
     def key(self, full: bytes) -> bytes:
         return full[len(self._data) :]
+
+    def store_revision(self, etcd_revision: int) -> int:
+        """Translate one of etcd's revisions to the store's revision. Zero, which means "none", stays zero."""
+        return etcd_revision and etcd_revision + self.revision_offset
+
+    def etcd_revision(self, store_revision: int) -> int:
+        """Translate a revision of the store to etcd's revision. Raises `ConflictError` if the revision is from
+        before the last restore.
+        """
+        if 0 < store_revision <= self.revision_offset:
+            raise errors.ConflictError(
+                f"revision {store_revision} is compacted, because the store has been restored since"
+            )
+        return store_revision and store_revision - self.revision_offset
 
     def end(self, end: bytes) -> bytes:
         """Translate the end of a range of store keys to an etcd key. An open-ended range stops after the store's

@@ -77,7 +77,8 @@ class Reader:
             revision, count = revision or response.header.revision, count or response.count
             result += await self.items(response.kvs, revision)
             if not response.more or len(result) == wanted.limit:
-                return port.Scan(tuple(result), revision, response.more, count if wanted.counted else 0)
+                scanned_at = self._root.store_revision(revision)
+                return port.Scan(tuple(result), scanned_at, response.more, count if wanted.counted else 0)
             start = response.kvs[-1].key + b"\0"
             size = sum(len(item.value) for item in result[-len(response.kvs) :]) // len(response.kvs) + 1
             page = max(1, min(PAGE_KEYS, PAGE_BYTES // size))
@@ -95,6 +96,7 @@ class Reader:
         end = self._root.end(commands.prefix_end(prefix))
         if between is not None:
             start, end = max(start, between[0]), min(end, self._root.end(between[1]))
+        revision = self._root.etcd_revision(revision)
         return Wanted(self._root.data(start), end, limit, revision, counted=between is not None)
 
     async def items(self, items: tuple[messages.Item, ...], revision: int) -> tuple[port.KeyValue, ...]:

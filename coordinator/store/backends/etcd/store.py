@@ -186,7 +186,7 @@ class EtcdStore:
             await _response(opened.reader, operation, response, revision)
             for operation, response in zip(operations, done, strict=True)
         ]
-        return port.TxnResult(succeeded, revision, tuple(responses))
+        return port.TxnResult(succeeded, opened.root.store_revision(revision), tuple(responses))
 
     async def _open_for_write(self) -> administration.Opened:
         """Connect to etcd if necessary, and return the handle through which to write.
@@ -312,8 +312,8 @@ class EtcdStore:
         return (await self.connected()).level
 
     async def compact(self, revision: int) -> None:
-        await self._open_for_write()
-        await self._once(messages.COMPACT, {"revision": revision}, errors.ConflictError)
+        request = {"revision": (await self._open_for_write()).root.etcd_revision(revision)}
+        await self._once(messages.COMPACT, request, errors.ConflictError)
         self._compacted = max(self._compacted, revision)
 
     async def _once(self, path: str, request: messages.Message, done: type[errors.TiercastError]) -> None:
@@ -359,13 +359,18 @@ class EtcdStore:
                 backend="etcd",
                 members=(),
                 leader=None,
-                revision=self.gateway.revision,
+                revision=self._last_revision,
                 compacted=self._compacted,
                 size_bytes=0,
                 keys=0,
                 shared=True,
                 alarms=(error.message,),
             )
+
+    @property
+    def _last_revision(self) -> int:
+        revision = self.gateway.revision
+        return revision if self._opened is None else self._opened.root.store_revision(revision)
 
     async def members(self) -> tuple[port.MemberStatus, ...]:
         return (await self.status()).members
@@ -389,9 +394,12 @@ class EtcdStore:
             hint="use `etcdctl member add` to add a member to etcd",
         )
 
-    async def take_place(self, items: Iterable[port.KeyValue], level: int = commands.RELEASED) -> str:
+    async def take_place(
+        self, items: Iterable[port.KeyValue], level: int = commands.RELEASED, above: int = 0
+    ) -> str:
         """Atomically replace the store's content with `items`. The items are written under a new root prefix, which
-        then becomes the store's current root.
+        then becomes the store's current root. The store's revisions continue above the revision `above`, and all
+        revisions up to it count as compacted.
 
         Return the previous root, or an empty string if there was none. The keys under the previous root are kept,
         but further writes to them are rejected. Raises `ConflictError` if another process replaces the store at the
@@ -399,9 +407,8 @@ class EtcdStore:
         """
         prefix = self._access.address.prefix
         before = await administration.find(self.gateway, prefix, self._cluster)
-        guard = keys.Guard(
-            keys.format_of(level), self._cluster, self._random.token(administration.ROOT_BYTES)
-        )
+        root = self._random.token(administration.ROOT_BYTES)
+        guard = keys.Guard(keys.format_of(level), self._cluster, root, above)
         new_guard = administration.Found(guard, 0 if before is None else before.revision)
         self._opened = administration.Opened.of(self.gateway, prefix, new_guard)
         await administration.copied(self, items)

@@ -67,10 +67,11 @@ class Ours(msgspec.Struct, frozen=True):
     prefix: str
     root: str
     guard_revision: int
+    revision_offset: int = 0
 
     @property
     def keys(self) -> keys.Root:
-        return keys.Root(self.prefix, self.root)
+        return keys.Root(self.prefix, self.root, self.revision_offset)
 
 
 # --- requests ------------------------------------------------------------------------------------------------------------
@@ -207,10 +208,12 @@ def _compare(root: keys.Root, compare: commands.Compare) -> messages.Message:
         compare.target is commands.Target.VALUE
     ):  # a compare with a value of the wrong type never holds
         return compared(key, commands.Target.CREATE, commands.Relation.LESS, 0)
-    stored = (
-        large_values.sealed(operand) if isinstance(operand, bytes) else max(-_INT64, min(operand, _INT64))
-    )
-    return compared(key, compare.target, compare.relation, stored)
+    if isinstance(operand, bytes):
+        return compared(key, compare.target, compare.relation, large_values.sealed(operand))
+    if compare.target in {commands.Target.CREATE, commands.Target.MOD} and operand > 0:
+        # Nobody can write etcd's revision 1, so it lies between a missing key and every existing key.
+        operand = max(operand - root.revision_offset, 1)
+    return compared(key, compare.target, compare.relation, max(-_INT64, min(operand, _INT64)))
 
 
 def _delete_settled(root: keys.Root, request: commands.RequestId) -> messages.Message:
@@ -262,7 +265,8 @@ def known(answer: messages.Txn, ours: Ours) -> port.TxnResult:
     check_guard(result[0], ours)
     session, record = result[1], result[2]
     if record:
-        return port.TxnResult(record[0].value == DONE, record[0].mod_revision, repeated=True)
+        revision = ours.keys.store_revision(record[0].mod_revision)
+        return port.TxnResult(record[0].value == DONE, revision, repeated=True)
     if not session:
         raise errors.UnknownOutcomeError(
             "the outcome of the request is unknown, because the store has discarded the client's session"
@@ -297,6 +301,5 @@ def _flat(responses: Sequence[messages.Done]) -> list[messages.Done]:
 
 
 def item(root: keys.Root, item: messages.Item, value: bytes) -> port.KeyValue:
-    return port.KeyValue(
-        root.key(item.key), value, item.create_revision, item.mod_revision, item.version, item.lease
-    )
+    created, modified = root.store_revision(item.create_revision), root.store_revision(item.mod_revision)
+    return port.KeyValue(root.key(item.key), value, created, modified, item.version, item.lease)

@@ -139,19 +139,22 @@ class EtcdWatch:
         while True:
             try:
                 opened = await self._owner.connected()
+                if not self._whole and self._seen < opened.root.revision_offset:  # from before a restore
+                    self._whole, self._oldest = True, opened.root.revision_offset + 1
                 if self._whole:
                     return await self._snapshot(opened)
                 if self._stream is None:
                     self._stream = await self._open_stream(opened)
                 events = await self._stream.changes()
                 if events is None:
-                    self._oldest = self._stream.compacted
+                    self._oldest = opened.root.store_revision(self._stream.compacted)
                     self._drop()
                     self._whole = True
                 elif events:
                     return await self._batch_or_restart(opened, events)
                 else:
-                    self._seen = self._told = max(self._seen, self._stream.idle_at)
+                    idle_at = opened.root.store_revision(self._stream.idle_at)
+                    self._seen = self._told = max(self._seen, idle_at)
             except _LOST:
                 self._drop()
                 await asyncio.sleep(AGAIN_S)
@@ -181,11 +184,12 @@ class EtcdWatch:
         events = []
         for change in changes:
             if change.type == "DELETE":
-                tombstone = port.KeyValue(opened.root.key(change.kv.key), b"", 0, change.kv.mod_revision, 0)
+                deleted_at = opened.root.store_revision(change.kv.mod_revision)
+                tombstone = port.KeyValue(opened.root.key(change.kv.key), b"", 0, deleted_at, 0)
                 events.append(port.Event(tombstone, deleted=True))
             else:
                 events.append(port.Event(await opened.reader.item(change.kv, change.kv.mod_revision)))
-        self._seen = changes[-1].kv.mod_revision
+        self._seen = opened.root.store_revision(changes[-1].kv.mod_revision)
         return port.Batch(self._seen, tuple(events))
 
     async def _open_stream(self, opened: administration.Opened) -> "_Stream":
@@ -202,7 +206,7 @@ class EtcdWatch:
         request = {
             "key": root.data(self._prefix),
             "range_end": root.end(commands.prefix_end(self._prefix)),
-            "start_revision": self._seen + 1,
+            "start_revision": root.etcd_revision(self._seen + 1),
             "fragment": True,
             "progress_notify": True,
         }
