@@ -3,8 +3,7 @@
 `coordinator.runtime.types` combines them with the implementations.
 """
 
-from collections.abc import Mapping
-from typing import Annotated, Any
+from typing import Annotated
 
 import msgspec
 
@@ -97,17 +96,3 @@ class WsParams(role.Params, frozen=True):
             raise ValueError(
                 "certificate and certificate_key must be set together, and both must be absolute paths"
             )
-
-
-_SINCE: Mapping[int, Mapping[names.RoleTypeName, tuple[str, ...]]] = {
-    2: {MIC: ("etcd_certificates",), WS: ("certificate", "certificate_key")},
-    4: {IC: ("etcd_port", "etcd_tokens")},
-}
-
-
-def newer(kind: names.RoleTypeName, params: Mapping[str, Any], protocol: int) -> tuple[str, ...]:
-    """Return the names of a core role's parameters that are too new for a server with this protocol version (rule
-    D13).
-    """
-    unknown = (name for since, table in _SINCE.items() if since > protocol for name in table.get(kind, ()))
-    return tuple(name for name in unknown if name in params)

@@ -9,7 +9,7 @@ never change for `tiercast/1` documents.
 import functools
 import re
 from collections.abc import Iterator, Mapping
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 
@@ -20,8 +20,6 @@ PROCESS = names.RoleTypeName("process")
 JOB = names.RoleTypeName("job")
 PROGRAMS = (PROCESS, JOB)
 """The role types that run a program with the parameters of `process`."""
-PROTOCOL: Final = 2
-"""The first protocol version whose servers resolve references. Older servers leave them unchanged (rule D13)."""
 COMMANDS = (
     *("command", "check", "applied", "pre_start", "post_stop"),
     *("standby", "synced", "promote", "position"),

@@ -14,8 +14,6 @@ from coordinator import names, role
 from coordinator.config import expansion, model
 
 PARAMETER, SOURCE, PIN = "secrets", "from", "pin"
-PROTOCOL = 4
-"""The first protocol version in which servers fetch secrets and site relays forward their requests."""
 _PIN = re.compile(role.SECRET_PIN)
 
 

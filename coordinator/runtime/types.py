@@ -4,7 +4,6 @@ Each type's `load` function imports the implementation, so only the worker proce
 code.
 """
 
-import functools
 from collections.abc import Callable
 from typing import Any
 
@@ -58,7 +57,6 @@ MIC = role.RoleType(
     core_params.MicParams,
     _load_mic,
     ports=_mic_ports,
-    newer=functools.partial(core_params.newer, core_params.MIC),
 )
 IC = role.RoleType(
     core_params.IC,
@@ -66,7 +64,6 @@ IC = role.RoleType(
     _load_ic,
     stateful=_stateful,
     ports=_ic_ports,
-    newer=functools.partial(core_params.newer, core_params.IC),
 )
 DC = role.RoleType(core_params.DC, core_params.DcParams, _load_dc, stateful=_stateful)
 WS = role.RoleType(
@@ -74,5 +71,4 @@ WS = role.RoleType(
     core_params.WsParams,
     _load_ws,
     ports=_port,
-    newer=functools.partial(core_params.newer, core_params.WS),
 )

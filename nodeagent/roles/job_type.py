@@ -24,5 +24,4 @@ TYPE = msgspec.structs.replace(
     params=params.JobParams,
     load=_load,
     hot=params.hot,
-    newer=params.newer,
 )

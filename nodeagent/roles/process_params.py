@@ -5,7 +5,7 @@ cheap to import.
 import re
 import signal
 from collections.abc import Iterator, Mapping
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Any, Literal
 
 import msgspec
 
@@ -37,45 +37,6 @@ _WITH_UNITS = (
     *("start_timeout", "stop.timeout", "lease", "limits.memory"),
     *(f"{probe}.{key}" for probe in ("ready", "health") for key in ("after", "interval", "timeout")),
 )
-
-SINCE: Final[Mapping[int, tuple[str, ...]]] = {
-    2: (
-        "applied",
-        "check",
-        "drift",
-        "files.*.mode",
-        "files.*.owner",
-        "files.*.placeholders",
-        "files.*.text",
-        "group",
-        "health",
-        "io_priority",
-        "lease",
-        "limits",
-        "nice",
-        "post_stop",
-        "pre_start",
-        "promote",
-        "ready.failures",
-        "ready.http",
-        "ready.interval",
-        "ready.notify",
-        "ready.restart_after",
-        "ready.timeout",
-        "restart",
-        "standby",
-        "standby_on",
-        "start_after",
-        "start_timeout",
-        "synced",
-        "umask",
-        "user",
-    ),
-    4: ("keys", "artifacts", "position", "ready.done", "secrets"),
-}
-"""The parameters that each protocol version introduced. Parameters that are not listed exist since version 1.
-Rule D13 uses this table to warn about older servers.
-"""
 
 
 def size_bytes(text: str | None) -> int | None:
@@ -493,15 +454,5 @@ def _templates(params: ProcessParams) -> Iterator[tuple[tuple[str | int, ...], s
 
 
 def newer(params: Mapping[str, Any], protocol: int) -> tuple[str, ...]:
-    """Return the names of the parameters that an older server would not accept. `protocol` is that server's
-    protocol version.
-    """
-    paths = set()
-    for name, value in params.items():
-        paths.add(name)
-        for below, inner in value.items() if isinstance(value, Mapping) else ():
-            paths.add(f"{name}.{below}")
-            if name == "files" and isinstance(inner, Mapping):
-                paths |= {f"files.*.{key}" for key in inner}
-    unknown = (name for since, names in SINCE.items() if since > protocol for name in names if name in paths)
-    return (*unknown, *units.newer_spellings(params, _WITH_UNITS, protocol))
+    """Return the durations and sizes whose notation a server with this protocol version cannot read."""
+    return units.newer_spellings(params, _WITH_UNITS, protocol)

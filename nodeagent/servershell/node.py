@@ -5,8 +5,8 @@ The wanted state and the running state are stored separately. An acknowledgement
 sent it exits.
 """
 
-from coordinator import limits, names
-from coordinator.config import references, topology
+from coordinator import features, limits, names
+from coordinator.config import topology
 from coordinator.propagation.protocol import effective, messages
 from nodeagent.supervision import machine
 
@@ -113,7 +113,7 @@ class Node:
         """Return whether the worker process is too old for its roles. That is the case if a role refers to another
         role, and `ack` shows that the process's release cannot resolve references.
         """
-        if ack is None or ack.speaks >= references.PROTOCOL or self.planned is None:
+        if ack is None or ack.speaks >= features.REFERENCES.since or self.planned is None:
             return False
         return any(role.references for role in self.planned.roles)
 

@@ -22,7 +22,14 @@ from tests.released import formats, releases
 from tests.support import released_program
 
 RETIRED = releases.HERE / "retired"
-DOCUMENTED = ("coordinator.role", "coordinator.effects", "coordinator.names", "nodeagent.testing")
+DOCUMENTED = (
+    "coordinator.role",
+    "coordinator.effects",
+    "coordinator.names",
+    "nodeagent.testing",
+    "tiercast",
+    "tiercast.aio",
+)
 """The names in these modules cannot be retired, nor can those in the `documented.txt` of a release."""
 HOW_TO_KEEP = (
     "Keep a renamed or moved class or function importable: add a line to ATTRIBUTES in coordinator/renamed.py. "
@@ -36,10 +43,9 @@ def modules(release: releases.Release) -> list[str]:
 
 
 def promised() -> list[str]:
-    """Return every public class and function of 0.2.0 as `module:name`."""
-    return [
-        f"{module}:{name}" for module, names in releases.V0_2.read("names").items() for name in names.split()
-    ]
+    """Return every public class and function of the releases since 0.2.0 as `module:name`."""
+    frozen = (row for release in releases.ALL[1:] for row in release.read("names").items())
+    return sorted({f"{module}:{name}" for module, names in frozen for name in names.split()})
 
 
 def retired() -> set[str]:
@@ -104,7 +110,8 @@ def _public(file: pathlib.Path) -> Iterator[str]:
 
 def _freeze(commit: str) -> None:
     listing = ["git", "-C", str(released_program.ROOT), "ls-tree", "-r", "--name-only", commit]
-    paths = subprocess.check_output([*listing, "bench", "coordinator", "nodeagent"], text=True).split()
+    packages = ("bench", "coordinator", "nodeagent", "tiercast")
+    paths = subprocess.check_output([*listing, *packages], text=True).split()
     files = {
         path.removesuffix(".py").removesuffix("/__init__").replace("/", "."): path
         for path in paths

@@ -14,7 +14,7 @@ import msgspec
 from coordinator import limits, names, role
 from coordinator.config import core_params, document_pair, expansion, model, networks, topology
 from coordinator.config.changes import diff, removal_guard, standby_changes
-from coordinator.config.rules import change_rules
+from coordinator.config.rules import change_rules, versions
 from coordinator.support import endpoints, wording
 
 Verdict = Literal["unchanged", "direct", "refused"]
@@ -115,7 +115,7 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     members: frozenset[names.ServerName] | None = None,
     today: dt.date | None = None,
     entry: document_pair.Entry = _ANYWHERE,
-    older: Mapping[names.ServerName, int] | None = None,
+    older: versions.Older | None = None,
     stepping: bool = False,
     abandoned: Sequence[Live] = (),
 ) -> Plan:
@@ -126,7 +126,7 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     - `members` lists the servers that run a member of the store (rule D1).
     - `today` is the current date. Without it, overrides do not apply.
     - `entry` says how the request reached the coordinator (rule D12).
-    - `older` maps each connected server with an older protocol to its protocol version (rule D13).
+    - `older` has the last known versions of the servers that run an older version (rule D13).
     - `stepping` means that `target` is a step of a migration.
     - `abandoned` holds the documents of the offline servers that the user has chosen to skip. Those servers are not
       in `absent`.
@@ -140,7 +140,7 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     offline_outcomes = (*outcomes, *_outcomes_of_skipped(inputs, abandoned))
     if live and target == live[0].document:
         return Plan("unchanged", difference, absent=offline_outcomes)
-    unreadable = tuple(change_rules.unreadable(expanded, catalogue, older or {}))
+    unreadable = tuple(versions.obstacles(before, expanded, catalogue, older or {}))
     obstacles = _obstacles(inputs, catalogue, members) + _stranded(outcomes) + unreadable
     refusals, warnings = _apply_overrides(obstacles, target.overrides, today)
     warnings += data_warnings
@@ -152,12 +152,13 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
 
 
 def _warn_of_data_loss(
-    difference: diff.Difference, older: Mapping[names.ServerName, int]
+    difference: diff.Difference, older: versions.Older
 ) -> tuple[diff.Difference, tuple[Warned, ...]]:
     """Warn about servers on version 0.1.0, which delete the data of a role that is removed from them."""
     roles, lost = list[diff.RoleChange](), dict[names.ServerName, list[str]]()
     for change in difference.roles:
-        deletes_data = change.old is not None and older.get(change.old.server, KEEPS_DATA) < KEEPS_DATA
+        installed = None if change.old is None else older.get(change.old.server)
+        deletes_data = installed is not None and installed.agent < KEEPS_DATA
         if change.keeps and change.old is not None and deletes_data:
             lost.setdefault(change.old.server, []).append(change.role)
         roles.append(msgspec.structs.replace(change, keeps="") if deletes_data else change)

@@ -19,6 +19,7 @@ import msgspec
 from coordinator import names, role
 from coordinator.config import document_pair, expansion, model
 from coordinator.config.changes import transition
+from coordinator.config.rules import versions
 
 Servers = frozenset[names.ServerName]
 
@@ -48,8 +49,8 @@ class Observed(msgspec.Struct, frozen=True):
     """Further observations. Each key starts with the kind of change that uses the observation. For example, the
     key `stateful.redis1` may have the value `synced`.
     """
-    older: Mapping[names.ServerName, int] = {}
-    """The connected servers that use an older protocol."""
+    older: versions.Older = {}
+    """The servers that use an older protocol."""
     today: dt.date | None = None
     entry: document_pair.Entry = document_pair.Entry()
     """How the request for the migration reached the coordinator."""

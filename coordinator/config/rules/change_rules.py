@@ -1,25 +1,25 @@
-"""Implements the change rules D1 to D13. The rules check whether a new document can safely replace a running
-document in a single step. Each reason against the change is an `Obstacle`.
+"""Implements the change rules D1 to D12; the module `versions` has rule D13.
+
+The rules check whether a new document can safely replace a running document in a single step. Each reason
+against the change is an `Obstacle`.
 
 Each rule is a function of a `document_pair.Pair`, so its result depends only on the two documents and the given
 state of the system. The module `transition` applies overrides and decides whether the change is allowed.
 """
 
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator
 from typing import Literal, get_args
 
 import msgspec
 
-from coordinator import names, role
+from coordinator import names
 from coordinator.config import (
     admin_access,
     core_params,
-    document_keys,
     document_pair,
     expansion,
     old_addresses,
     references,
-    secret_references,
     taken_addresses,
 )
 from coordinator.support import wording
@@ -326,65 +326,6 @@ def _way_in(between: document_pair.Pair) -> Iterator[Obstacle]:
     if lost is not None:
         assert between.entry is not None, "`admin_access.lost` reports a lockout only if `entry` is set"
         yield Obstacle("D12", "way in", lost.message, lost.steps or IN_STEPS, forbids=not between.entry.local)
-
-
-def unreadable(
-    target: expansion.Expanded, catalogue: role.Catalogue, older: Mapping[names.ServerName, int]
-) -> Iterator[Obstacle]:
-    """Check that connected servers with an older version of Tiercast can read the document (rule D13). Yield an
-    obstacle for each part that they cannot read.
-
-    `older` gives the protocol version of each server that runs an older agent or site relay. Such a server must be
-    able to read all keys of the document, and the parameters of its own roles.
-    """
-    for protocol in sorted(set(older.values())):
-        holders = [name for name, server_protocol in older.items() if server_protocol == protocol]
-        for key in document_keys.newer(target.document, protocol):
-            yield _too_new(key, f"the key {key}", holders)
-    relays = _relays_too_old_for_secrets(target, older)
-    holders_of = (
-        {("process.secrets", "the parameter secrets of roles of type process"): relays} if relays else {}
-    )
-    for server, protocol in older.items():
-        for placed in target.by_server.get(server, ()):
-            role_type = catalogue.get(placed.type)
-            if role_type is not None and placed.enabled:
-                for name in role_type.newer(placed.params, protocol):
-                    part = f"{placed.type}.{name}", f"the parameter {name} of roles of type {placed.type}"
-                    holders_of.setdefault(part, []).append(server)
-            if placed.enabled and protocol < references.PROTOCOL:
-                for reference in placed.references:
-                    part = f"{{{reference}}}", f"the reference {{{reference}}}"
-                    holders_of.setdefault(part, []).append(server)
-    for (key, description), servers in sorted(holders_of.items()):
-        yield _too_new(key, description, sorted(set(servers)))
-
-
-def _relays_too_old_for_secrets(
-    target: expansion.Expanded, older: Mapping[names.ServerName, int]
-) -> list[names.ServerName]:
-    """Return the servers whose site relay is too old to forward requests for secrets. A site is checked only if one
-    of its roles uses a secret.
-    """
-    relays = [
-        (placed.site, placed.server)
-        for placed in target.by_type.get(core_params.IC, ())
-        if placed.server and older.get(placed.server, secret_references.PROTOCOL) < secret_references.PROTOCOL
-    ]
-    sites = {placed.site for _reference, placed in secret_references.users(target)} if relays else ()
-    return [server for site, server in relays if site in sites]
-
-
-def _too_new(key: str, description: str, holders: Collection[names.ServerName]) -> Obstacle:
-    return Obstacle(
-        "D13",
-        key,
-        f"{description} cannot be read by the older version of Tiercast on {_listed(holders)}",
-        (
-            "upgrade these servers, then apply; `tiercast servers -o wide` shows their versions",
-            f"or remove {key} from the document",
-        ),
-    )
 
 
 _CHECKS: tuple[Callable[[document_pair.Pair], Iterator[Obstacle]], ...] = (

@@ -20,7 +20,7 @@ import msgspec
 from coordinator import names
 from coordinator.config import document_pair, model, outline, topology
 from coordinator.config.changes import transition
-from coordinator.mic.config import document_source
+from coordinator.mic.config import document_source, known_versions
 from coordinator.mic.members import prepare
 from coordinator.mic.people import domains
 from coordinator.mic.request import context
@@ -143,22 +143,6 @@ def absent(ctx: context.RequestContext, target: model.Document) -> frozenset[nam
     return frozenset({*topology.places(target), *topology.places(ctx.state.document)} - online)
 
 
-def older(ctx: context.RequestContext) -> dict[names.ServerName, int]:
-    """Find the connected servers whose agent or relay uses an older protocol, and map each server to its protocol
-    version.
-    """
-    view, newest = ctx.master.convergence, messages.PROTOCOL
-    result = {
-        item.name: facts.ack.speaks
-        for server, item in view.asked.items()
-        if (facts := view.facts[server]).links and facts.ack is not None and facts.ack.speaks < newest
-    }
-    for child in ctx.master.publisher.children.values():
-        if child.hello.kind is messages.ChildKind.IC and child.hello.speaks < newest:
-            result[child.admit.server] = min(child.hello.speaks, result.get(child.admit.server, newest))
-    return result
-
-
 async def members(ctx: context.RequestContext) -> frozenset[names.ServerName]:
     """Return the servers that are members of the store, or the future members if a move of the store is ready to
     commit.
@@ -215,7 +199,7 @@ async def plan(
         members=await members(ctx),
         today=dt.datetime.fromtimestamp(ctx.clock.wall(), dt.UTC).date(),
         entry=entry or document_pair.Entry(),
-        older=older(ctx),
+        older=known_versions.older(ctx),
         stepping=ctx.state.latest_rollout.migration is not None,
     )
     return await beside(prepared_document, compute)

@@ -53,15 +53,7 @@ async def pinned(
     if not secret_references.may_be_in(ready.body):
         return ready
     stored = await records.load(ctx)
-    observed = ctx.master.convergence
-    too_old = {
-        target.name
-        for server, target in observed.asked.items()
-        if not (facts := observed.facts[server]).links
-        and facts.ack
-        and facts.ack.speaks < secret_references.PROTOCOL
-    }
-    return await anyio.to_thread.run_sync(_pin_versions, ctx, ready, stored, rotation, too_old)
+    return await anyio.to_thread.run_sync(_pin_versions, ctx, ready, stored, rotation)
 
 
 def _pin_versions(
@@ -69,7 +61,6 @@ def _pin_versions(
     ready: document_source.Prepared,
     stored: dict[str, secret_index.Secret],
     rotation: Rotation | None,
-    too_old: set[names.ServerName],
 ) -> document_source.Prepared:
     pins = {
         name: version.pin for name, secret in stored.items() if (version := secret.version(secret.current))
@@ -89,7 +80,7 @@ def _pin_versions(
         raise document_source.InvalidError(message, document_source.faults(errors), hint=errors[0].hint)
     document = secret_references.pinned(expanded, pins, ctx.catalogue)
     body = model.canonical(document)
-    problems += (*_newer_than_written(roles, pins, rotation), *_offline_and_too_old(expanded, too_old))
+    problems += tuple(_newer_than_written(roles, pins, rotation))
     warnings: tuple[base.Fault, ...] = (*ready.warnings, *document_source.faults(problems))
     return msgspec.structs.replace(
         ready, document=document, body=body, digest=model.digest(body), warnings=warnings
@@ -143,28 +134,6 @@ def _newer_than_written(
     if changed and rotation is None:
         message = f"restoring an earlier revision does not restore earlier secrets, so the current value stays for {wording.listing(changed)}"
         hint = "to restore a value, read it with `tiercast secret get --version` and set it again"
-        yield findings.Finding(rule=RULE, severity="warning", path=(), message=message, hint=hint)
-
-
-def _offline_and_too_old(
-    expanded: expansion.Expanded, too_old: set[names.ServerName]
-) -> Iterator[findings.Finding]:
-    """Warn about offline servers that need secrets but last ran a Tiercast version without support for secrets. If
-    such a server were connected, change rule D13 would reject the change.
-    """
-    servers = [
-        server
-        for server in sorted(too_old)
-        if any(
-            placed.enabled and any(secret_references.entries(placed.params))
-            for placed in expanded.by_server.get(server, ())
-        )
-    ]
-    if servers:
-        message = f"offline servers last ran a version of Tiercast that is too old for secrets: {wording.listing(servers)}"
-        hint = (
-            "upgrade these servers when they reconnect; until then, their roles keep the previous parameters"
-        )
         yield findings.Finding(rule=RULE, severity="warning", path=(), message=message, hint=hint)
 
 

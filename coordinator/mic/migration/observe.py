@@ -11,7 +11,7 @@ from coordinator import names
 from coordinator.config import document_pair, model
 from coordinator.config.changes import transition
 from coordinator.config.migration import kinds, stateful
-from coordinator.mic.config import plan
+from coordinator.mic.config import known_versions, plan
 from coordinator.mic.members import prepare
 from coordinator.mic.migration import free_ports, ways_in
 from coordinator.mic.request import context
@@ -64,7 +64,7 @@ async def observe(
         stranded=stranded,
         abandoned=tuple(_live_only_on(stranded & offline, live)),
         facts=facts,
-        older=plan.older(ctx),
+        older=known_versions.older(ctx),
         today=dt.datetime.fromtimestamp(ctx.clock.wall(), dt.UTC).date(),
         entry=entry or document_pair.Entry(),
     )

@@ -13,12 +13,11 @@ from coordinator.config import published_keys
 from coordinator.config.changes import removal_guard, transition
 from coordinator.config.migration import rendering
 from coordinator.mic.artifacts import pinning
-from coordinator.mic.config import plan
+from coordinator.mic.config import known_versions
 from coordinator.mic.holds import freezes
 from coordinator.mic.request import context
 from coordinator.mic.rollout import request, windows
 from coordinator.mic.state import rollout_record
-from coordinator.propagation.protocol import effective
 from coordinator.support import wording
 
 PLAN_AGAIN = "run `tiercast plan` again, and apply the new plan"
@@ -169,7 +168,7 @@ def _removals_are_allowed(ctx: context.RequestContext, proposal: request.Proposa
         removal_guard.check(proposal.plan.removals, proposal.request.allow_removals, waived=waived)
 
 
-def _can_be_reverted(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+def _can_be_reverted(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
     policy = proposal.policy
     final = next((step for step in proposal.migration_steps if step.final or step.action), None)
     if final is not None and (policy.confirm_s or proposal.request.options.auto_revert):
@@ -177,12 +176,10 @@ def _can_be_reverted(ctx: context.RequestContext, proposal: request.Proposal) ->
             f"this migration cannot be reverted automatically: {final.final or rendering.text(final)}",
             hint="apply the change without --confirm and --auto-revert",
         )
-    outdated = sorted(name for name, protocol in plan.older(ctx).items() if protocol < effective.SINCE)
-    if policy.confirm_s and outdated:
-        raise errors.RefusedError(
-            f"servers that run version 0.1.0 cannot revert an unconfirmed revision: {wording.listing(outdated)}",
-            hint="upgrade these servers, or apply the change without --confirm",
-        )
+
+
+def _versions_suffice(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+    known_versions.check_rollout(ctx, proposal.policy, proposal.plan.difference)
 
 
 def _published_keys_fit(ctx: context.RequestContext, proposal: request.Proposal) -> None:
@@ -210,5 +207,6 @@ GUARDS: tuple[Guard, ...] = (
     Guard(_removals_are_allowed, in_plan=""),
     Guard(_can_be_reverted),
     Guard(windows.check),
+    Guard(_versions_suffice),
     Guard(_published_keys_fit),
 )

@@ -4,16 +4,16 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 
-from coordinator import errors, names
+from coordinator import errors, features, names
 from coordinator.config import artifact_references, core_params, model, rollout_settings, topology
 from coordinator.config.changes import change_summary, diff
 from coordinator.host import durations
-from coordinator.mic.config import document_source, plan
+from coordinator.mic.config import document_source, known_versions
 from coordinator.mic.request import context
 from coordinator.mic.rollout import cohorts, replicas, windows
 from coordinator.mic.state import failover, membership, records, rollout_record
 from coordinator.mic.state.rollout_record import OnFailure, Precondition, Record
-from coordinator.propagation.protocol import activity, effective
+from coordinator.propagation.protocol import activity
 from coordinator.support import wording
 
 ROLLOUT_ID_BYTES = 3
@@ -156,7 +156,7 @@ def affected(
     are left out, because they cannot run a revision before it is active.
     """
     changed = {server for _, servers in change_summary.summary(difference).servers for server in servers}
-    changed -= {name for name, protocol in plan.older(ctx).items() if protocol < effective.SINCE}
+    changed -= set(known_versions.lacking(ctx, features.STAGES, changed))
     convergence = ctx.master.convergence
     coordinators = {role.server for role in ctx.state.expanded.by_type.get(core_params.MIC, ())}
     active = _with_active_instance(ctx, difference)

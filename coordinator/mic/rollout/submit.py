@@ -17,7 +17,7 @@ from coordinator.apitypes import prepare as prepare_types
 from coordinator.config import topology
 from coordinator.config.changes import excerpt, rendering, transition
 from coordinator.mic.artifacts import pinning
-from coordinator.mic.config import document_source, returning, secret_pins, undone
+from coordinator.mic.config import document_source, known_versions, returning, secret_pins, undone
 from coordinator.mic.config import plan as planning
 from coordinator.mic.migration import merging, plan_pages
 from coordinator.mic.request import context, idempotency
@@ -243,6 +243,8 @@ async def _propose(
     if change_plan.verdict != "unchanged" and not (change.is_rollback or change.source.revision):
         warnings = (*change_plan.warnings, *await undone.warnings(ctx, document))
         change_plan = msgspec.structs.replace(change_plan, warnings=warnings)
+    if ignored := known_versions.rollout_warnings(ctx, policy, change_plan.difference):
+        change_plan = msgspec.structs.replace(change_plan, warnings=(*change_plan.warnings, *ignored))
     proposal = request.Proposal(
         request=change,
         caller=caller,

@@ -9,13 +9,13 @@ from collections.abc import Iterator
 
 from coordinator import errors, limits, names
 from coordinator.config import core_params, expansion, replica_sets, rollout_settings, standby
-from coordinator.config.changes import change_summary, diff
+from coordinator.config.changes import diff
 from coordinator.mic.config import plan
 from coordinator.mic.request import context
 from coordinator.mic.rollout import request
 from coordinator.mic.state import failover
 from coordinator.mic.state.rollout_record import Record
-from coordinator.propagation.protocol import activity, effective, messages, objects
+from coordinator.propagation.protocol import activity, messages, objects
 from coordinator.support import wording
 
 
@@ -109,7 +109,7 @@ def check(ctx: context.RequestContext, proposal: request.Proposal) -> None:
 
 
 def _obstacles(ctx: context.RequestContext, proposal: request.Proposal) -> Iterator[str]:
-    difference, active, view = proposal.plan.difference, ctx.state.expanded, ctx.master.convergence
+    difference, active = proposal.plan.difference, ctx.state.expanded
     for change in difference.roles:
         if (
             change.placed or active.roles[change.role]
@@ -123,11 +123,3 @@ def _obstacles(ctx: context.RequestContext, proposal: request.Proposal) -> Itera
                 yield f"{change.role} moves to another time zone, so it would run twice or not at all for hours"
         elif not any(role.enabled for role in active.by_server.get(change.new.server, ())):
             yield f"{change.role} moves to {change.new.server}, which runs no role yet and would start it immediately"
-    changed = {server for _, servers in change_summary.summary(difference).servers for server in servers}
-    outdated = sorted(
-        entry.name
-        for server, entry in view.asked.items()
-        if entry.name in changed and (ack := view.facts[server].ack) and ack.speaks < effective.WINDOW_SINCE
-    )
-    if outdated:
-        yield f"these servers must first be upgraded to version 0.3.0: {wording.listing(outdated)}"

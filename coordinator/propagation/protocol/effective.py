@@ -28,8 +28,6 @@ SINCE = 2
 """The first protocol (`AckState.speaks`) that supports `Target.early` and `Target.unconfirmed`. Older versions
 always run the active revision.
 """
-WINDOW_SINCE = 4
-"""The first protocol that supports `Target.window`."""
 POSITIONS = 1 << 32
 """The exclusive upper limit of the hash values that `position` returns. A staged rollout with this threshold
 (`Early.below`) selects all servers.

@@ -15,7 +15,7 @@ import anyio
 
 from coordinator import errors, names
 from coordinator.host import logs
-from coordinator.mic.config import plan
+from coordinator.mic.config import known_versions, plan
 from coordinator.mic.request import context
 from coordinator.store import commands
 from coordinator.support import redaction
@@ -30,7 +30,7 @@ async def behind(ctx: context.RequestContext) -> tuple[names.ServerName, ...]:
     """Return the other coordinator servers that block an upgrade of the store, because they are offline or run an
     older version.
     """
-    offline = plan.absent(ctx, ctx.state.document) | plan.older(ctx).keys()
+    offline = plan.absent(ctx, ctx.state.document) | known_versions.older(ctx).keys()
     return tuple(sorted((await plan.members(ctx) - {ctx.deps.server}) & offline))
 
 

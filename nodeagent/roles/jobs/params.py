@@ -1,7 +1,6 @@
 """The parameters of the role type `job`. This module is cheap to import."""
 
-from collections.abc import Mapping
-from typing import Annotated, Any
+from typing import Annotated
 
 import msgspec
 
@@ -10,8 +9,6 @@ from coordinator.support import units
 from nodeagent.roles import process_params
 from nodeagent.roles.jobs import schedule as schedules
 
-PROTOCOL = 4
-"""The first protocol version whose servers run jobs."""
 SPREAD_MAX_S = 24 * 3600.0
 TIMEOUT_MAX_S = 30 * 24 * 3600.0
 SERVICE_ONLY = (
@@ -76,12 +73,3 @@ def hot(_old: role.Params, _new: role.Params) -> bool:
     and does not interrupt the current run.
     """
     return True
-
-
-def newer(_params: Mapping[str, Any], protocol: int) -> tuple[str, ...]:
-    """Return the names of the job's parameters that an older server would not accept. `protocol` is that server's
-    protocol version.
-
-    If the server is too old to run jobs, the result is `("command",)`, which marks the whole role as unsupported.
-    """
-    return ("command",) if protocol < PROTOCOL else ()

@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from coordinator import features
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import program
 
@@ -55,8 +56,8 @@ def _mark(target: program.Program) -> bytes:
     blank = process_params.ProcessParams(command=target.params.command)
     quiet = {name: getattr(blank, name) for name in process_params.QUIET}
     values = msgspec.to_builtins(msgspec.structs.replace(target.params, **quiet))
-    for since, paths in process_params.SINCE.items():
-        for path in paths if since > MARKS_SINCE else ():
+    for path, feature in features.newer("parameter", "process", MARKS_SINCE):
+        if not feature.matching:
             _drop_if_unset(values, path.split("."))
     return hashlib.sha256(msgspec.json.encode(values, order="sorted")).hexdigest().encode()
 

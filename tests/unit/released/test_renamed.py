@@ -27,7 +27,7 @@ def test_every_released_module_is_a_file_or_has_a_line_in_the_table():
     assert not gone
 
 
-def test_every_public_class_and_function_of_0_2_0_can_be_imported():
+def test_every_public_class_and_function_of_a_release_can_be_imported():
     missing = python_names.missing()
     assert not missing, "\n".join((*missing, python_names.HOW_TO_KEEP))
 

@@ -8,9 +8,9 @@ import msgspec
 import pytest
 
 from coordinator import names
-from coordinator.config import document_keys, initial_document, model, reading, validation
+from coordinator.config import initial_document, model, reading, validation
 from coordinator.config.changes import diff, rendering, transition
-from coordinator.config.rules import change_rules
+from coordinator.config.rules import change_rules, versions
 from tests.support import builders
 
 Change = Callable[[Any], object]
@@ -438,47 +438,19 @@ def test_every_document_of_these_stories_is_valid() -> None:
 # --- D13: what older programs can read ------------------------------------------------------------------------------
 
 
-def test_every_key_of_the_document_stands_in_the_table_of_protocols() -> None:
-    for part in model.Struct.__subclasses__():
-        known = [key for table in document_keys.SINCE.values() for key in table.get(part.__name__, ())]
-        own = [] if part.__name__.startswith("_") else list(part.__struct_fields__)
-        assert sorted(known) == sorted(own), f"say in document_keys.SINCE since when {part.__name__} has it"
-
-
-def test_a_key_that_a_linked_program_cannot_read_is_refused_by_name(monkeypatch: pytest.MonkeyPatch) -> None:
-    before = document_keys.SINCE[1]
-    table = {
-        1: {**before, "Server": ("interfaces", "control", "paths", "former")},
-        2: {"Server": ("labels",)},
-    }
-    monkeypatch.setattr(document_keys, "SINCE", table)
-    document_keys._unknown.cache_clear()
-
-    def labelled(plain: Any) -> None:
-        plain["servers"]["n1"]["labels"] = {"rack": "7"}
-
-    (refusal,) = plan(labelled, older={N2: 1, C2: 1}).refusals
-    assert (refusal.rule, "servers.labels" in refusal.message) == ("D13", True)
-    assert "c2" in refusal.message
-    assert "n2" in refusal.message
-    assert plan(labelled, older={N2: 2}).verdict == "direct"
-    assert plan(nothing, older={N2: 1}).refusals == ()
-    document_keys._unknown.cache_clear()
-
-
 def test_a_parameter_that_a_linked_program_cannot_read_is_refused_where_its_role_runs() -> None:
     def checked(plain: Any) -> None:
         plain["roles"]["p1"] = {"type": "process", "params": {"command": ["a"], "check": ["a", "-t"]}}
         plain["structure"]["north"]["n1"].append("p1")
 
-    (refusal,) = plan(checked, older={N1: 1, N2: 1}).refusals
+    (refusal,) = plan(checked, older={N1: versions.Installed(1), N2: versions.Installed(1)}).refusals
     assert refusal.rule == "D13"
     assert (
         "the parameter check of roles of type process cannot be read by the older version of Tiercast on n1"
         in refusal.message
     )
-    assert plan(checked, older={N2: 1}).refusals == ()
-    assert plan(checked, older={N1: 2}).refusals == ()
+    assert plan(checked, older={N2: versions.Installed(1)}).refusals == ()
+    assert plan(checked, older={N1: versions.Installed(2)}).refusals == ()
 
 
 def test_a_plan_says_where_an_older_program_deletes_data(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -489,7 +461,7 @@ def test_a_plan_says_where_an_older_program_deletes_data(monkeypatch: pytest.Mon
         del plain["roles"]["web1"]
         plain["structure"]["north"]["n1"].remove("web1")
 
-    kept, lost = plan(without), plan(without, older={N1: 1})
+    kept, lost = plan(without), plan(without, older={N1: versions.Installed(1)})
     assert [one.keeps for one in kept.difference.roles if one.role == "web1"] == ["state/web1/"]
     assert [one.keeps for one in lost.difference.roles if one.role == "web1"] == [""]
     assert [one.rule for one in kept.warnings] == []

@@ -8,6 +8,7 @@ import yaml
 from coordinator import names
 from coordinator.config import expansion, findings, model, reading, references, topology, validation
 from coordinator.config.changes import diff, rendering, transition
+from coordinator.config.rules import versions
 from coordinator.host import role_types
 from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import follower
@@ -168,13 +169,17 @@ def test_what_programs_write_in_such_braces_themselves_is_no_reference(text: str
 
 def test_a_server_with_an_older_program_is_named_where_a_program_refers_to_a_role() -> None:
     live = transition.Live(names.Version(1, 1), document(command=["x"]), frozenset({N1, N2}))
-    (refusal, other) = transition.plan([live], document(), role_types.load(), older={N1: 1, N2: 1}).refusals
+    (refusal, other) = transition.plan(
+        [live], document(), role_types.load(), older={N1: versions.Installed(1), N2: versions.Installed(1)}
+    ).refusals
     assert (refusal.rule, other.rule) == ("D13", "D13")
     assert (
         "the reference {address:redis1} cannot be read by the older version of Tiercast on n2"
         in refusal.message
     )
-    assert not transition.plan([live], document(), role_types.load(), older={N1: 1}).refusals
+    assert not transition.plan(
+        [live], document(), role_types.load(), older={N1: versions.Installed(1)}
+    ).refusals
 
 
 def test_an_adopted_node_of_an_older_program_is_replaced_before_it_gets_a_reference() -> None:

@@ -6,6 +6,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from coordinator import features
 from coordinator.host import role_types
 from nodeagent.roles import durations, greeter_params, greeter_type, process, process_params, process_type
 from tests.released import formats
@@ -105,25 +106,23 @@ def test_both_types_are_found_by_entry_point_and_have_a_schema() -> None:
 def test_every_parameter_that_the_first_release_does_not_know_says_since_when() -> None:
     released = formats.released()["types"]["parameters of process"]["lines"]
     known = {line.split(":")[0].split(".")[1] for line in released if line.startswith(".")}
-    newer = {name for names in process_params.SINCE.values() for name in names}
+    newer = {path for path, _ in features.newer("parameter", "process", 1)}
     fields = {one.name for one in msgspec.structs.fields(process_params.ProcessParams)}
-    assert fields - {re.sub(r"\W.*", "", name) for name in known} == {
-        name for name in newer if "." not in name
-    }
+    assert fields - {re.sub(r"\W.*", "", name) for name in known} <= newer
     probes = {one.name for one in msgspec.structs.fields(process_params.Ready)} - {"tcp", "exec", "after"}
     assert {f"ready.{name}" for name in probes} <= newer
 
 
 def test_parameters_that_an_older_program_refuses_are_found_in_what_a_document_gives() -> None:
     old = {"command": ["a"], "files": {"a": "b"}, "ready": {"tcp": 1}}
-    assert process_params.newer(old, 1) == ()
+    assert not list(features.newer_parameters("process", old, 1))
     for given, name in (
         ({"check": ["a"]}, "check"),
         ({"ready": {"http": {"port": 1}}}, "ready.http"),
         ({"files": {"a": {"text": "b"}}}, "files.*.text"),
     ):
-        assert process_params.newer({**old, **given}, 1) == (name,)
-        assert process_params.newer({**old, **given}, 2) == ()
+        assert list(dict(features.newer_parameters("process", old | given, 1))) == [name]
+        assert not list(features.newer_parameters("process", old | given, 2))
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,193 @@
+"""Implements rule D13, which keeps a feature away from the components whose last known version is too old for it.
+
+The rule is the same for every row of `coordinator.features`:
+
+- A change is rejected if it begins to use a feature that a component on a connected server does not support.
+- If that server is offline, or if the active document already needs the feature there, the change only causes a
+  warning. Otherwise a server that cannot be upgraded at the moment would block every change.
+"""
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+
+import msgspec
+
+from coordinator import features, names, role
+from coordinator.config import core_params, document_keys, expansion, topology
+from coordinator.config.rules import change_rules
+from coordinator.support import wording
+
+
+class Installed(msgspec.Struct, frozen=True):
+    """The last known protocol versions of a server on which at least one component runs an older version."""
+
+    agent: int
+    workers: Mapping[names.NodeName, int] = {}
+    """The worker processes that are older than the agent."""
+    connected: bool = True
+
+
+Older = Mapping[names.ServerName, Installed]
+
+
+class Use(msgspec.Struct, frozen=True):
+    """One place at which a document uses a feature."""
+
+    subject: str
+    """The key, parameter or reference, such as `process.secrets`."""
+    description: str
+    feature: features.Feature
+    role: expansion.PlacedRole | None = None
+
+
+def uses(expanded: expansion.Expanded, catalogue: role.Catalogue, protocol: int) -> Iterator[Use]:
+    """Yield everything in a document that is newer than `protocol`."""
+    for key in document_keys.newer(expanded.document, protocol):
+        yield Use(key, f"the key {key}", features.Feature(protocol + 1, "key", key, features.Reader.EVERY))
+    for placed in (one for roles in expanded.by_server.values() for one in roles if one.enabled):
+        listed = dict(features.newer_parameters(placed.type, placed.params, protocol))
+        role_type = catalogue.get(placed.type)
+        for path in () if role_type is None else role_type.newer(placed.params, protocol):
+            listed.setdefault(path, *features.parameters(protocol + 1, placed.type, path))
+        for path, feature in listed.items():
+            what = "the value of the parameter" if feature.matching else "the parameter"
+            yield Use(
+                f"{placed.type}.{path}", f"{what} {path} of roles of type {placed.type}", feature, placed
+            )
+        for reference in placed.references if protocol < features.REFERENCES.since else ():
+            yield Use(f"{{{reference}}}", f"the reference {{{reference}}}", features.REFERENCES, placed)
+
+
+def components(
+    expanded: expansion.Expanded, older: Older
+) -> Iterator[tuple[names.ServerName, int, topology.Node | None]]:
+    """Yield the server and the protocol version of each older agent (with None) and worker process. A worker process
+    is assumed to be as old as its agent unless it is known to be older.
+    """
+    for server, installed in older.items():
+        yield server, installed.agent, None
+        planned = (
+            {node.name: node for node in topology.nodes(expanded, server)}
+            if server in expanded.by_server
+            else {}
+        )
+        for name in {**planned, **installed.workers}:
+            yield (
+                server,
+                installed.workers.get(name, installed.agent),
+                planned.get(name, topology.Node(name, ())),
+            )
+
+
+class Users(msgspec.Struct, frozen=True):
+    """The roles, servers and sites that use one feature."""
+
+    roles: frozenset[names.RoleName]
+    servers: frozenset[names.ServerName | None]
+    sites: frozenset[names.SiteName | None]
+
+    @classmethod
+    def of(cls, roles: Collection[expansion.PlacedRole]) -> "Users":
+        """Return the users of a feature that these roles need."""
+        return cls(
+            frozenset(one.name for one in roles),
+            frozenset(one.server for one in roles),
+            frozenset(one.site for one in roles),
+        )
+
+    def depend_on(
+        self, readers: features.Reader, server: names.ServerName, node: topology.Node | None
+    ) -> bool:
+        """Return whether a worker process of `server`, or its agent if `node` is None, must support the feature."""
+        if features.Reader.EVERY in readers:
+            return True
+        if node is None:
+            return features.Reader.AGENT in readers and server in self.servers
+        return any(
+            (features.Reader.WORKER in readers and one.name in self.roles and server in self.servers)
+            or (features.Reader.RELAY in readers and one.type == core_params.IC and one.site in self.sites)
+            or (features.Reader.COORDINATOR in readers and one.type == core_params.MIC)
+            for one in node.roles
+        )
+
+
+def lacking(
+    feature: features.Feature,
+    servers: Collection[names.ServerName],
+    expanded: expansion.Expanded,
+    older: Older,
+) -> list[names.ServerName]:
+    """Return the servers on which a component is too old for `servers` to use a feature."""
+    users = Users.of([one for server in servers for one in expanded.by_server.get(server, ())])
+    users = msgspec.structs.replace(users, servers=frozenset(servers))
+    return sorted({
+        server
+        for server, protocol, node in components(expanded, older)
+        if protocol < feature.since and users.depend_on(feature.readers, server, node)
+    })  # fmt: skip
+
+
+def _unsupported(
+    expanded: expansion.Expanded, catalogue: role.Catalogue, older: Older, newest: int
+) -> dict[tuple[str, str], set[names.ServerName]]:
+    """Map the subject and the description of each feature in a document to the servers that are too old for it."""
+    by_protocol: dict[int, list[tuple[names.ServerName, topology.Node | None]]] = {}
+    for server, protocol, node in components(expanded, older):
+        if protocol < newest:
+            by_protocol.setdefault(protocol, []).append((server, node))
+    result: dict[tuple[str, str], set[names.ServerName]] = {}
+    for protocol, readers in by_protocol.items():
+        grouped: dict[tuple[str, str, features.Reader], list[expansion.PlacedRole]] = {}
+        for use in uses(expanded, catalogue, protocol):
+            roles = grouped.setdefault((use.subject, use.description, use.feature.readers), [])
+            roles += [use.role] if use.role else []
+        for (subject, description, needed), roles in grouped.items():
+            users = Users.of(roles)
+            if servers := {server for server, node in readers if users.depend_on(needed, server, node)}:
+                result.setdefault((subject, description), set()).update(servers)
+    return result
+
+
+def obstacles(
+    active: expansion.Expanded, target: expansion.Expanded, catalogue: role.Catalogue, older: Older
+) -> Iterator[change_rules.Obstacle]:
+    """Check a change from the document `active` to `target` against rule D13."""
+    newest = max(features.RELEASES)
+    needed = _unsupported(target, catalogue, older, newest)
+    before = _unsupported(active, catalogue, older, newest) if needed else {}
+    for (subject, description), servers in sorted(needed.items()):
+        new = servers - before.get((subject, description), set())
+        blocking = {server for server in new if older[server].connected}
+        if blocking:
+            message = (
+                f"{description} cannot be read by the older version of Tiercast on {listed(blocking, older)}"
+            )
+            steps = (upgrade_step(blocking, older), f"or remove {subject} from the document")
+            yield change_rules.Obstacle("D13", subject, message, steps)
+        if others := servers - blocking:
+            message = (
+                f"{description} cannot be read by the older version of Tiercast on {listed(others, older)}, "
+                "so this revision takes effect there only after an upgrade"
+            )
+            yield change_rules.Obstacle("D13", subject, message, (), forbids=False)
+
+
+def listed(servers: Iterable[names.ServerName], older: Older) -> str:
+    """List servers with their oldest last known version, as in `n1 (0.2.0, offline)`."""
+    return wording.listing(_described(server, older[server]) for server in sorted(servers))
+
+
+def _described(server: names.ServerName, installed: Installed) -> str:
+    oldest = min((installed.agent, *installed.workers.values()))
+    where = "worker process of " if oldest < installed.agent else ""
+    return (
+        f"{server} ({where}{features.RELEASES[max(1, oldest)]}{'' if installed.connected else ', offline'})"
+    )
+
+
+def upgrade_step(servers: Iterable[names.ServerName], older: Older) -> str:
+    """Return the advice for servers that are too old for a feature."""
+    if all(older[server].agent >= max(features.RELEASES) for server in servers):
+        return (
+            "run `tiercast server refresh --all` on these servers, which restarts their programs, then apply"
+        )
+    return "upgrade these servers, then apply; `tiercast servers -o wide` shows their versions"

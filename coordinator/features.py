@@ -1,0 +1,140 @@
+"""Lists the features that an older version of Tiercast cannot follow, with the protocol version that introduced each
+feature and the components that must support it.
+
+`config.rules.versions` applies one rule (D13) to the whole table. Anything that the table does not list exists since
+protocol 1. To register a feature, add one line to the section of its topic. The module is pure.
+"""
+
+import enum
+import functools
+import json
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any, Final, Literal, NamedTuple
+
+RELEASES: Final = {1: "0.1.0", 2: "0.2.0", 3: "0.2.0", 4: "0.3.0", 5: "0.4.0"}
+"""The first release that supports each protocol version."""
+
+
+class Reader(enum.Flag):
+    """The components that must support a feature."""
+
+    AGENT = enum.auto()
+    """The server agent of each server that uses the feature."""
+    WORKER = enum.auto()
+    """The worker processes of the roles that use the feature. A new parameter does not need this flag, because the
+    agent replaces a worker process that rejects a parameter.
+    """
+    RELAY = enum.auto()
+    """The relays of each site that uses the feature."""
+    COORDINATOR = enum.auto()
+    """Every coordinator, because any of them can become the leader."""
+    EVERY = enum.auto()
+    """Every agent and every worker process of the system."""
+
+
+class Feature(NamedTuple):
+    """One row of the table."""
+
+    since: int
+    kind: Literal["key", "parameter", "behaviour"]
+    name: str
+    readers: Reader
+    matching: str = ""
+    """If set, a key or parameter uses the feature only if this regular expression is found in its value as JSON."""
+
+    def is_used_by(self, value: object) -> bool:
+        """Return whether this value of the key or parameter uses the feature."""
+        return not self.matching or re.search(self.matching, json.dumps(value, default=str)) is not None
+
+
+def keys(since: int, *paths: str, matching: str = "") -> Iterator[Feature]:
+    """Describe keys of the document that servers receive, as `Struct.field` of `config.model`."""
+    return (Feature(since, "key", path, Reader.EVERY, matching) for path in paths)
+
+
+def parameters(
+    since: int, role_type: str, *paths: str, readers: Reader = Reader.AGENT, matching: str = ""
+) -> Iterator[Feature]:
+    """Describe parameters of a role type by their dotted paths, in which `*` stands for any key."""
+    return (Feature(since, "parameter", f"{role_type}.{path}", readers, matching) for path in paths)
+
+
+def behaviour(since: int, description: str, readers: Reader = Reader.AGENT) -> Feature:
+    """Describe a feature that the document does not show. The code that is about to use the feature checks it with
+    `mic.config.known_versions`.
+    """
+    return Feature(since, "behaviour", description, readers)
+
+
+_SERVED = Reader.AGENT | Reader.COORDINATOR
+
+# fmt: off
+IN_DOCUMENTS: Final = (
+    # Programs
+    *parameters(2, "process", "applied", "check", "drift", "group", "health", "io_priority", "limits", "nice"),
+    *parameters(2, "process", "post_stop", "pre_start", "restart", "start_after", "start_timeout", "umask", "user"),
+    *parameters(2, "process", "files.*.mode", "files.*.owner", "files.*.placeholders", "files.*.text"),
+    *parameters(2, "process", "ready.failures", "ready.http", "ready.interval", "ready.notify"),
+    *parameters(2, "process", "ready.restart_after", "ready.timeout"),
+    *parameters(4, "process", "ready.done"),
+    *parameters(4, "job", "command", readers=_SERVED),
+
+    # Standby groups
+    *parameters(2, "process", "lease", "promote", "standby", "standby_on", "synced"),
+    *parameters(4, "process", "position"),
+
+    # Rollouts. No server receives the keys of protocol 4: `rollout_settings.portable` moves them into labels.
+    *keys(2, "Document.rollout", "Rollout.stages", "Rollout.stage_time", "Rollout.keep"),
+    *keys(4, "Site.timezone", "Site.bandwidth"),
+    *keys(4, "Rollout.by", "Rollout.keep_per", "Rollout.window", "Rollout.auto_revert"),
+
+    # Secrets and artifacts
+    *parameters(4, "process", "secrets", readers=_SERVED | Reader.RELAY),
+    *parameters(4, "job", "secrets", readers=_SERVED | Reader.RELAY),
+    *parameters(4, "process", "artifacts", readers=_SERVED),
+
+    # Keys and the etcd API
+    *keys(4, "Document.keys", "Keys.publish"),
+    *parameters(4, "process", "keys"),
+    *parameters(2, "mic", "etcd_certificates"),
+    *parameters(4, "ic", "etcd_port", "etcd_tokens"),
+
+    # Web roles and addresses
+    *parameters(2, "ws", "certificate", "certificate_key"),
+)
+# fmt: on
+
+REFERENCES: Final = behaviour(2, "a reference to another role")
+STAGES: Final = behaviour(2, "a staged rollout")
+CONFIRMATION: Final = behaviour(2, "the automatic revert of an unconfirmed revision")
+WINDOW: Final = behaviour(4, "a maintenance window")
+
+
+@functools.lru_cache(maxsize=256)
+def newer(kind: str, owner: str, protocol: int) -> tuple[tuple[str, Feature], ...]:
+    """Return the keys of a struct, or the parameters of a role type, that are newer than `protocol`. Each feature is
+    preceded by its path within `owner`.
+    """
+    return tuple(
+        (feature.name.partition(".")[2], feature)
+        for feature in IN_DOCUMENTS
+        if feature.kind == kind and feature.since > protocol and feature.name.partition(".")[0] == owner
+    )
+
+
+def newer_parameters(
+    role_type: str, params: Mapping[str, Any], protocol: int
+) -> Iterator[tuple[str, Feature]]:
+    """Yield the path and the feature of each parameter in `params` that is newer than `protocol`."""
+    for path, feature in newer("parameter", role_type, protocol):
+        if any(map(feature.is_used_by, _values(params, path.split(".")))):
+            yield path, feature
+
+
+def _values(value: object, path: list[str]) -> Iterator[object]:
+    if not path:
+        yield value
+    elif isinstance(value, Mapping):
+        for key in value if path[0] == "*" else value.keys() & path[:1]:
+            yield from _values(value[key], path[1:])

@@ -1,0 +1,105 @@
+"""Collects the last known version of every component, and checks the features that a document does not show against
+those versions (rule D13). An offline server counts with the versions that it last reported.
+"""
+
+from collections.abc import Collection, Iterator
+
+from coordinator import errors, features, names
+from coordinator.config import topology
+from coordinator.config.changes import change_summary, diff, transition
+from coordinator.config.rules import versions
+from coordinator.mic.request import context
+from coordinator.mic.state import rollout_record
+from coordinator.propagation.protocol import messages
+
+
+def older(ctx: context.RequestContext) -> dict[names.ServerName, versions.Installed]:
+    """Return the servers on which an agent or a worker process uses an older protocol."""
+    view, workers = ctx.master.convergence, _connected_workers(ctx)
+    result = {}
+    for server, item in view.asked.items():
+        facts = view.facts[server]
+        agent = messages.PROTOCOL if facts.ack is None else facts.ack.speaks
+        behind = {name: protocol for name, protocol in workers.get(item.name, {}).items() if protocol < agent}
+        if behind or agent < messages.PROTOCOL:
+            result[item.name] = versions.Installed(agent, behind, bool(facts.links) or item.name in workers)
+    return result
+
+
+def _connected_workers(ctx: context.RequestContext) -> dict[names.ServerName, dict[names.NodeName, int]]:
+    """Return the older worker processes whose relay, web role or domain centre is connected to this coordinator."""
+    result: dict[names.ServerName, dict[names.NodeName, int]] = {}
+    for child in ctx.master.publisher.children.values():
+        hello, server = child.hello, child.admit.server
+        if hello.speaks < messages.PROTOCOL and hello.name and server in ctx.state.expanded.by_server:
+            for node in topology.nodes(ctx.state.expanded, server):
+                if any(placed.name == hello.name for placed in node.roles):
+                    result.setdefault(server, {})[node.name] = hello.speaks
+    return result
+
+
+def lacking(
+    ctx: context.RequestContext, feature: features.Feature, servers: Collection[names.ServerName]
+) -> list[names.ServerName]:
+    """Return the servers, connected or not, on which a component is too old for `servers` to use a feature."""
+    return versions.lacking(feature, servers, ctx.state.expanded, older(ctx))
+
+
+def require(
+    ctx: context.RequestContext,
+    feature: features.Feature,
+    servers: Collection[names.ServerName],
+    otherwise: str,
+) -> None:
+    """Raise `RefusedError` if a connected server is too old for `servers` to use a feature. `otherwise` tells the
+    user how to do without the feature.
+    """
+    known = older(ctx)
+    too_old = versions.lacking(feature, servers, ctx.state.expanded, known)
+    if blocking := [server for server in too_old if known[server].connected]:
+        raise errors.RefusedError(
+            f"{_needs(feature)}, but an older version runs on {versions.listed(blocking, known)}",
+            hint=f"{versions.upgrade_step(blocking, known)}; or {otherwise}",
+        )
+
+
+def warnings(
+    ctx: context.RequestContext, feature: features.Feature, servers: Collection[names.ServerName]
+) -> tuple[transition.Warned, ...]:
+    """Return a warning if an offline server is too old for `servers` to use a feature."""
+    known = older(ctx)
+    too_old = versions.lacking(feature, servers, ctx.state.expanded, known)
+    offline = [server for server in too_old if not known[server].connected]
+    message = f"{_needs(feature)}, so it has no effect on {versions.listed(offline, known)}"
+    return (transition.Warned("D13", message),) if offline else ()
+
+
+def _needs(feature: features.Feature) -> str:
+    return f"{feature.name} needs version {features.RELEASES[feature.since]}"
+
+
+def check_rollout(
+    ctx: context.RequestContext, policy: rollout_record.Policy, difference: diff.Difference
+) -> None:
+    """Raise `RefusedError` if a connected server is too old for the options of a rollout."""
+    for feature, servers, otherwise in _of_rollout(ctx, policy, difference):
+        require(ctx, feature, servers, otherwise)
+
+
+def rollout_warnings(
+    ctx: context.RequestContext, policy: rollout_record.Policy, difference: diff.Difference
+) -> list[transition.Warned]:
+    """Return a warning for each option of a rollout that an offline server is too old for."""
+    needed = _of_rollout(ctx, policy, difference)
+    return [warning for feature, servers, _ in needed for warning in warnings(ctx, feature, servers)]
+
+
+def _of_rollout(
+    ctx: context.RequestContext, policy: rollout_record.Policy, difference: diff.Difference
+) -> Iterator[tuple[features.Feature, Collection[names.ServerName], str]]:
+    """Yield each feature that a rollout uses, the servers that need it, and how the user can do without it."""
+    if policy.confirm_s:
+        yield features.CONFIRMATION, ctx.state.document.servers, "apply the change without --confirm"
+    if policy.window:
+        changed = {server for _, servers in change_summary.summary(difference).servers for server in servers}
+        yield features.WINDOW, changed, "apply the change with --now at a suitable time"

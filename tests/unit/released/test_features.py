@@ -1,0 +1,70 @@
+"""Every document key and role parameter that a release lacks has a row in `coordinator.features`."""
+
+import re
+
+import pytest
+
+from coordinator import features, program
+from coordinator.config import model
+from coordinator.propagation.protocol import messages
+from tests.released import formats, registry, releases, type_lines
+
+HOW_TO_ADD = "add a line to IN_DOCUMENTS in coordinator/features.py"
+REJECTED = {"health.done"}
+"""Paths that the types have but that no valid document contains."""
+PARAMETERS = {
+    one.name.removeprefix("parameters of "): one
+    for one in registry.formats()
+    if one.name.startswith("parameters of ")
+}
+
+
+def protocol_of(release):
+    return max(protocol for protocol, version in features.RELEASES.items() if version == release.version)
+
+
+def paths(lines):
+    """The dotted path of each parameter, with `*` for the keys of a map."""
+    found = (re.sub(r"<.*?>|\[\]", "", line.partition(": ")[0]).replace("{}", ".*") for line in lines)
+    return {path[1:] for path in found if re.fullmatch(r"[.\w*]*\w", path) and path.startswith(".")}
+
+
+def test_the_newest_protocol_belongs_to_this_version():
+    assert max(features.RELEASES.items()) == (messages.PROTOCOL, program.VERSION)
+
+
+@pytest.mark.parametrize("release", releases.ALL, ids=str)
+def test_every_key_of_the_document_that_a_release_lacks_is_in_the_table(release):
+    known = release.read("surface")["document"]["$defs"]
+    missing = [
+        f"{part.__name__}.{field}"
+        for part in model.Struct.__subclasses__()
+        for field in part.__struct_fields__
+        if not part.__name__.startswith("_")
+        and field not in known.get(part.__name__, {}).get("properties", ())
+        and field not in dict(features.newer("key", part.__name__, protocol_of(release)))
+    ]
+    assert not missing, HOW_TO_ADD
+
+
+@pytest.mark.parametrize("role_type", PARAMETERS)
+@pytest.mark.parametrize("release", releases.ALL, ids=str)
+def test_every_parameter_that_a_release_lacks_is_in_the_table(release, role_type):
+    rows = features.newer("parameter", role_type, protocol_of(release))
+    listed = [path for path, feature in rows if not feature.matching]
+    frozen = formats.released(release)["types"].get(PARAMETERS[role_type].name)
+    if frozen is None:
+        assert "command" in listed, HOW_TO_ADD
+        return
+    added = paths(type_lines.describe(PARAMETERS[role_type].type)) - paths(frozen["lines"]) - REJECTED
+    assert not [path for path in added if not any(f"{path}.".startswith(f"{one}.") for one in listed)], (
+        HOW_TO_ADD
+    )
+
+
+def test_a_row_with_a_pattern_applies_only_to_matching_values(monkeypatch):
+    row = features.parameters(5, "example", "files.*", matching=r"\|urlencode")
+    monkeypatch.setattr(features, "IN_DOCUMENTS", tuple(row))
+    assert not list(features.newer_parameters("example", {"files": {"a": "{x}"}}, 4))
+    assert list(features.newer_parameters("example", {"files": {"a": {"text": "{x|urlencode}"}}}, 4))
+    assert not list(features.newer_parameters("example", {"files": {"a": "{x|urlencode}"}}, 5))
