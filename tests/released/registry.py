@@ -302,6 +302,12 @@ PARTIAL_READERS: dict[str, tuple[Any, ...]] = {
 
 EXAMPLES: dict[str, Any] = {
     "parameters of greeter": {"port": 9000, "greeting": "how do you do", "delay": "2s"},
+    "parameters of job": {
+        "command": ["report"],
+        "schedule": "0 3 * * *",
+        "timeout": "5m",
+        "secrets": {"db": {"from": "db/a"}},
+    },
     "parameters of process": {
         "command": ["serve", "{files}"],
         "environment": {"WORD": "{site}"},

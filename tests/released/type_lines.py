@@ -5,6 +5,7 @@ an array is identified by its position and name, a field of an object by its nam
 """
 
 import itertools
+import re
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -155,7 +156,18 @@ def _example(info: inspect.Type, name: str, count: Iterator[int], above: tuple[t
     if isinstance(info, _LISTS):
         again = isinstance(info.item_type, inspect.StructType) and info.item_type.cls in above
         return [] if again else [_example(info.item_type, name, count, above)]
-    return _CONSTRAINED.get((type(info), name)) or _EXAMPLES[type(info)](name, next(count))
+    return _within_bounds(
+        info, _CONSTRAINED.get((type(info), name)) or _EXAMPLES[type(info)](name, next(count))
+    )
+
+
+def _within_bounds(info: inspect.Type, value: Any) -> Any:
+    if isinstance(info, inspect.BytesType):
+        return value.ljust(info.min_length or 0, b".")
+    if isinstance(info, inspect.StrType) and info.pattern:
+        candidates = (value, "2m", "64M", "0644", "a" * 16, "a" * 64, "db/a", "/a", "A")
+        return next((one for one in candidates if re.search(info.pattern, one)), value)
+    return value
 
 
 def _null(info: inspect.Type) -> bool:

@@ -20,7 +20,7 @@ from tests.released import encodings, formats, registry, releases
 FORMATS_SHA256 = {
     releases.V0_1: "d793c3ec3018ff6fe641eb96f5f8753d0f6ce8df412895a6e6db098868f9e89e",
     releases.V0_2: "365f5d755658f8d4baa80c7c6f46c2a0fd2e0a86d01e7cbecc22ec1405538b78",
-    releases.V0_3: "1615695f1dba59bd53c91406b6d839e7dd35825edcd0d404dec1f0f7df780c6c",
+    releases.V0_3: "6488130e86b3ba428e66a5ec4f640d5343990e1f7d25b3b21656a29082a1f8ed",
 }
 """A released format changes only together with a migration and a test of that migration."""
 RELEASED = {release: formats.released(release) for release in releases.ALL}

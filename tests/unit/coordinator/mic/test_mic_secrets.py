@@ -226,7 +226,8 @@ async def test_the_plan_names_old_servers_and_programs_that_may_run_as_root():
         assert warning["message"].endswith("web1, web2")
         system.tree.leave(system.ids["n2"])
         planned = (await plan(system, secret_world.document()))[1]
-        assert [finding["message"][-2:] for finding in planned["findings"]] == ["n2"]
+        (warning,) = (warning for warning in planned["plan"]["warnings"] if warning["rule"] == "D13")
+        assert (planned["verdict"], "n2 (0.2.0, offline)" in warning["message"]) == ("direct", True)
         system.tree.say(system.ids["n1"], old)  # it runs the site's relay
         assert (await plan(system, secret_world.document(("n3",))))[1]["verdict"] == "refused"
 
