@@ -115,7 +115,7 @@ class Route(msgspec.Struct, frozen=True):
     domain.
     """
     any_scope: bool = False
-    """Whether every token may use the operation, regardless of its scopes."""
+    """Whether every token may use the operation, regardless of its scopes. The handler may still check the scopes."""
     from_servers: bool = False
     """Whether any server may forward the operation, rather than only web roles."""
     secret: bool = False
@@ -242,11 +242,11 @@ ROUTES = (
     Route(_V.KV_GET, "GET", KV + "/keys", _VIEWER,
           kv.Range, kv.Ranged, "kv.operations:get",
           "Read a key, or a page of the keys with a prefix, at the current or an earlier store revision.",
-          codes=("conflict", "too_large"), other_domains=True),
+          codes=("conflict", "too_large"), other_domains=True, any_scope=True),
     Route(_V.KV_WATCH, "GET", KV + "/watch", _VIEWER,
           kv.Watch, kv.Watched, "kv.operations:watch",
           "Wait for changes to keys, starting at a store revision.",
-          codes=("too_large",), other_domains=True),
+          codes=("too_large",), other_domains=True, any_scope=True),
     Route(_V.KV_DELIVERY, "GET", KV + "/delivery", _VIEWER,
           kv.AwaitDelivery, kv.Delivery, "kv.delivery:wait",
           "Wait until all reachable servers have stored a change of a published key, and report which servers have it.",

@@ -8,15 +8,17 @@ domain>/`. The prefixes of two domains never overlap.
 import base64
 
 from coordinator import errors, limits
-from coordinator.apitypes import kv
+from coordinator.apitypes import base, kv
 from coordinator.domains import accounts, scopes
+from coordinator.mic.keyspace import ack_keys
 from coordinator.mic.state import keys
 from coordinator.store import port
 from coordinator.support import redaction
 
 AREA = "kv"
-SHOWN = (b"/config/", b"/rollouts/", b"/seen/", b"/acks/", b"/audit/", b"/members/")
-"""The prefixes of system keys that can be read. `/private/` is excluded, and so is `/domains/`, which holds the
+STATUS_AREA = base.Verb.STATUS.partition(".")[0]
+SHOWN = (b"/config/", b"/rollouts/", b"/seen/", b"/audit/", b"/members/")
+"""The prefixes of system keys that administrators can read. `/private/` is excluded, and so is `/domains/`, which holds the
 hashes of tokens and passwords.
 """
 
@@ -64,12 +66,20 @@ class Rights:
 
     def may_read(self, key: bytes) -> None:
         """Raise `NotAllowedError` unless the account may read this key, or every key with this prefix."""
-        if key.startswith(keys.KV):
+        if key.startswith(ack_keys.PREFIX):  # the handlers leave out the sites that the account cannot see
+            if not scopes.reach(self._person.scopes, STATUS_AREA, writes=False):
+                self._check_scopes(key, writes=False)
+        elif self._person.sites is not None:
+            raise errors.NotAllowedError(
+                f"your account is limited to the sites {self._person.sites}, so it can only read keys under /acks/",
+                hint="use an account without a site limit, or ask an administrator",
+            )
+        elif key.startswith(keys.KV):
             self._check_domain_and_scopes(key, writes=False)
         elif not key.startswith(SHOWN):
             raise errors.NotAllowedError(
                 f"keys under {shown(key)!r} cannot be read",
-                hint=f"you can read keys under /kv/; administrators can also read {', '.join(data.decode() for data in SHOWN)}",
+                hint=f"you can read keys under /kv/ and /acks/; administrators can also read {', '.join(data.decode() for data in SHOWN)}",
             )
         elif not self._of_master or self._person.rank < accounts.Rank.ADMINISTRATOR:
             raise errors.NotAllowedError(
@@ -95,7 +105,7 @@ class Rights:
         """Return the prefixes under `/kv/` that the account may read, or may write if `writes` is set. The returned
         prefixes do not overlap.
         """
-        if writes and self._person.rank < accounts.Rank.OPERATOR:
+        if self._person.sites is not None or (writes and self._person.rank < accounts.Rank.OPERATOR):
             return ()
         root = keys.KV if self._of_master else of_domain(self._person.domain)
         candidates = {root, *(scope.prefix.encode() for scope in self._person.scopes)}

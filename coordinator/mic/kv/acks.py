@@ -1,6 +1,6 @@
 """Keeps the keys under `/acks/` up to date while clients are reading or watching them."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from typing import Final
 
 import anyio
@@ -8,7 +8,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.mic.keyspace import ack_keys
-from coordinator.mic.request import context, long_poll
+from coordinator.mic.request import context, long_poll, visibility
 from coordinator.store import port, watch
 
 UPDATE_S: Final = 0.2  # limits the cost of many readers, because an update visits every server
@@ -41,11 +41,34 @@ async def current(ctx: context.RequestContext) -> ack_keys.AckKeys:
     return space.acks
 
 
+async def scan(
+    ctx: context.RequestContext, caller: context.Caller, wanted: watch.Wanted, revision: int
+) -> port.Scan:
+    """Read the keys under `/acks/` of the sites that the caller may see. Raises `ConflictError` if the revision is
+    not available.
+    """
+    keys = await current(ctx)
+    if (is_visible := _filter(ctx, caller)) is None:
+        return keys.scan(wanted, revision)
+    every = keys.scan(watch.Wanted(wanted.prefix, 0, wanted.after), revision)
+    items = tuple(filter(is_visible, every.items))
+    return port.Scan(items[: wanted.limit or None], every.revision, 0 < wanted.limit < len(items))
+
+
+def _filter(ctx: context.RequestContext, caller: context.Caller) -> Callable[[port.KeyValue], bool] | None:
+    """Return a function that tells whether the caller may see a key, or None if the caller may see all sites."""
+    sites = visibility.sites(ctx, caller.person)
+    return None if sites is None else lambda item: item.key.split(b"/")[2].decode() in sites
+
+
 class Watch:
     """A watch on the keys under `/acks/`. It has the same interface as a watch on the store."""
 
-    def __init__(self, ctx: context.RequestContext, prefix: bytes, from_revision: int) -> None:
+    def __init__(
+        self, ctx: context.RequestContext, caller: context.Caller, prefix: bytes, from_revision: int
+    ) -> None:
         self._ctx = ctx
+        self._caller = caller
         self._prefix = prefix
         self.revision = from_revision - 1
 
@@ -55,7 +78,10 @@ class Watch:
             events = keys.since(self.revision + 1, self._prefix)
             self.revision = max(self.revision, keys.revision)
             if events is None:
-                return port.Batch(revision=keys.revision, reset=keys.scan(watch.Wanted(self._prefix)))
+                reset = await scan(self._ctx, self._caller, watch.Wanted(self._prefix), 0)
+                return port.Batch(revision=reset.revision, reset=reset)
+            if (is_visible := _filter(self._ctx, self._caller)) is not None:
+                events = [event for event in events if is_visible(event.item)]
             if events:
                 return port.Batch(revision=keys.revision, events=tuple(events))
             if self._ctx.step_down_reason is not None:

@@ -90,7 +90,7 @@ async def get(
     )
     limit = 1 if exact else min(max(request.limit, 0) or limits.KV_PAGE_KEYS, limits.KV_PAGE_KEYS)
     if prefix.startswith(ack_keys.PREFIX):
-        page = (await acks.current(ctx)).scan(store_watch.Wanted(prefix, limit, after), request.revision)
+        page = await acks.scan(ctx, caller, store_watch.Wanted(prefix, limit, after), request.revision)
     else:
         page = await store.scan(prefix, limit=limit, revision=request.revision, after=after)
     access.charge(len(page.items))
@@ -134,7 +134,7 @@ async def watch(
     key_watch: port.Watch
     if prefix.startswith(ack_keys.PREFIX):
         after = request.revision or (await acks.current(ctx)).revision + 1
-        key_watch = acks.Watch(ctx, prefix, after)
+        key_watch = acks.Watch(ctx, caller, prefix, after)
     else:
         after = request.revision or (await access.space.store.status()).revision + 1
         key_watch = access.space.store.watch(prefix, after)
