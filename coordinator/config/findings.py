@@ -13,7 +13,7 @@ from typing import Annotated
 import msgspec
 
 from coordinator import limits
-from coordinator.support import decoding, wording
+from coordinator.support import decoding, redaction, wording
 
 Path = tuple[str | int, ...]
 Severity = Annotated[str, decoding.words("error", "warning")]
@@ -117,8 +117,9 @@ class Findings:
             entries = self._errors if finding.severity == "error" else self._warnings
             if len(entries) >= limits.FINDINGS:
                 return
+            message, hint = map(redaction.without_secrets, (finding.message, finding.hint))
             entry = self._entries[exact] = self._entries[general] = _Entry(
-                msgspec.structs.replace(finding, path=path), set()
+                msgspec.structs.replace(finding, path=path, message=message, hint=hint), set()
             )
             entries.append(entry)
             self._searches = 0

@@ -49,6 +49,7 @@ _RULES: tuple[Callable[[rule_input.Scope, findings.Findings], None], ...] = (
     private_sites.reachable,
     parameters.params,
     parameters.nothing,
+    parameters.token_ids,
     placement.domains,
     placement.requirements,
     rollouts.settings,

@@ -23,7 +23,8 @@ _WITHOUT_INPUT = (
 """The exception types whose messages never quote input. These messages contain only system error texts and the
 names of types, fields and modules.
 """
-_SECRETS = re.compile(r"(tca_[0-9a-f]{12}_)[0-9a-f]{64}|(tc1\.[0-9a-f]{64}\.[0-9a-f]{12}\.)[0-9a-f]{64}")
+_SECRETS = re.compile(r"(tca_[0-9a-f]{12}_)[0-9a-f]+|(tc1\.[0-9a-f]{64}\.[0-9a-f]{12}\.)[0-9a-f]{64}")
+_TOKEN_PART = re.compile(r"(?<=tca_[0-9a-f]{12}_)[0-9a-f]+")
 _QUOTED = re.compile(r" '(?!\\.')[^'<>]{2,}'")
 """Matches the pieces of input that YAML error messages quote, such as an alias or a tag. A single quoted character,
 such as an escaped tab, is not matched.
@@ -46,8 +47,9 @@ def names_secret(name: str) -> bool:
 
 def masked(line: str) -> str:
     """Hide the secrets in one line of a document. If a setting has a name such as `DB_PASSWORD`, its value is
-    replaced with asterisks. All other characters keep their positions.
+    replaced with asterisks, and so is the secret part of a token. All other characters keep their positions.
     """
+    line = _TOKEN_PART.sub(lambda match: "*" * len(match[0]), line)
     return _SECRET_SETTING.sub(lambda match: match[1] + "*" * len(match[2]), line)
 
 

@@ -307,4 +307,8 @@ def _change(change: diff.Change) -> str:
     if redaction.names_secret(change.path.rpartition(".")[2]):
         return change.path
     old, new = text_changes.inline(change.old), text_changes.inline(change.new)
-    return change.path if old is None or new is None else f"{change.path} {old} -> {new}"
+    return (
+        change.path
+        if old is None or new is None
+        else redaction.without_secrets(f"{change.path} {old} -> {new}")
+    )

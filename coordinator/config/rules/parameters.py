@@ -11,6 +11,7 @@ from coordinator.config import expansion, findings, model, references, shape
 from coordinator.config.rules import change_rules, rule_input
 
 _NESTED = re.compile(r"\{(?<![$%{]\{)(?:address|port):[\w-]*(?:\{[\w:-]+\}[\w-]*)+\}")
+_TOKEN_SECRET = re.compile(r"tca_[0-9a-f]{12}_[0-9a-f]")
 
 
 def overrides(judged: rule_input.Scope, collector: findings.Findings) -> None:
@@ -134,6 +135,31 @@ def _warn_of_null_values(
                 f"the parameter {key} has no value and is ignored",
                 'remove the key, or write "" for an empty string',
             )
+
+
+def token_ids(judged: rule_input.Scope, collector: findings.Findings) -> None:
+    """Check that `etcd_tokens` does not contain the secret of an API token (rule S18). Disabled roles and unused
+    templates are checked too, because every server receives the whole document.
+    """
+    if b'"etcd_tokens"' not in judged.body:
+        return
+    for section in ("templates", "roles"):
+        for name, definition in getattr(judged.document, section).items():
+            value = definition.params.get("etcd_tokens")
+            items = (
+                [((index,), item) for index, item in enumerate(value)]
+                if isinstance(value, list)
+                else [((), value)]
+            )
+            for below, item in items:
+                if _TOKEN_SECRET.search(str(item)):
+                    collector.error(
+                        "S18",
+                        (section, name, "params", "etcd_tokens", *below),
+                        "etcd_tokens contains the secret of an API token, which would be sent to every server",
+                        "write only the token's ID, which `tiercast admin token list` shows; "
+                        "if others can read this file, revoke the token",
+                    )
 
 
 def params(judged: rule_input.Scope, collector: findings.Findings) -> None:
