@@ -99,6 +99,7 @@ IN_DOCUMENTS: Final = (
     *parameters(4, "process", "keys"),
     *parameters(2, "mic", "etcd_certificates"),
     *parameters(4, "ic", "etcd_port", "etcd_tokens"),
+    *parameters(5, "ic", "etcd_scopes", readers=_SERVED),
 
     # Web roles and addresses
     *parameters(2, "ws", "certificate", "certificate_key"),

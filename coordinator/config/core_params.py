@@ -64,6 +64,12 @@ class IcParams(role.Params, frozen=True):
             description="The IDs of the tokens whose client certificates are accepted on `etcd_port`. The certificates of the site's own servers are always accepted."
         ),
     ] = ()
+    etcd_scopes: Annotated[
+        bool,
+        msgspec.Meta(
+            description="If `true`, a token in `etcd_tokens` can read only the keys that it can read at the coordinator. If `false`, the token can read all published keys of the site."
+        ),
+    ] = False
 
 
 class DcParams(role.Params, frozen=True):

@@ -23,6 +23,13 @@ def outermost(prefixes: Iterable[bytes]) -> tuple[bytes, ...]:
     return tuple(result)
 
 
+def common(first: tuple[bytes, ...], second: tuple[bytes, ...]) -> tuple[bytes, ...]:
+    """Return the prefixes of the keys that lie both under one of the `first` and under one of the `second`."""
+    return outermost(
+        prefix for prefix in (*first, *second) if prefix.startswith(first) and prefix.startswith(second)
+    )
+
+
 def of_site(document: model.Document, site: str) -> tuple[bytes, ...]:
     """Return the published key prefixes that a site receives, as absolute store keys."""
     written = document.keys.publish if document.keys else ()

@@ -11,7 +11,7 @@ from coordinator.config import findings, model, references
 SECTIONS: tuple[str, ...] = ("keys",)
 """The fields of `model.Document` that require `tiercast/2`. The compiler copies these fields unchanged."""
 PARAMETERS: Mapping[str, tuple[str, ...]] = {
-    "ic": ("etcd_port", "etcd_tokens"),
+    "ic": ("etcd_port", "etcd_tokens", "etcd_scopes"),
     **dict.fromkeys(references.PROGRAMS, ("keys", "artifacts", "secrets")),
 }
 """The role parameters that require `tiercast/2`, by role type. The compiler fills in their variables and

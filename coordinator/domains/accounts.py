@@ -177,6 +177,14 @@ class TokenRecord(msgspec.Struct, frozen=True, array_like=True):
     def key(self) -> bytes:
         return SSO_SESSIONS + self.id.encode() if self.kind is Kind.SSO else token_key(self.id)
 
+    @property
+    def person(self) -> Person:
+        """The account with the rights that this token grants."""
+        first = self.kind is Kind.FIRST
+        return Person(
+            self.name, self.rank, self.id, self.domain, self.scopes, first, self.expires, self.sites
+        )
+
     def of(self, rank: Rank, sites: Sites | None = None) -> "TokenRecord":
         """Return a copy of the token's record, updated for the account's new access role (`rank`) and site limit
         (`sites`). The token's access role never rises above its `cap`.
@@ -275,10 +283,7 @@ def _person(record: TokenRecord, wall: float) -> Person:
         raise errors.UnauthenticatedError(
             "this token has expired", hint="run `tiercast login`, or ask an administrator for a new token"
         )
-    first = record.kind is Kind.FIRST
-    return Person(
-        record.name, record.rank, record.id, record.domain, record.scopes, first, record.expires, record.sites
-    )
+    return record.person
 
 
 async def _token(store: port.Store, identifier: str, fallback: TokenRecord | None) -> TokenRecord | None:

@@ -106,8 +106,9 @@ def document_for(system):
     branch = document["site_templates"]["branch"]
     tokens = json.loads(system.run("admin", "token", "list", "-o", "json"))["tokens"]
     branch["roles"]["relay"]["params"]["etcd_tokens"] = [
-        token["id"] for token in tokens if token["name"] == "app"
+        token["id"] for token in tokens if token["name"] in {"app", "narrow"}
     ]
+    branch["roles"]["relay"]["params"]["etcd_scopes"] = True
     reader = {"command": ["/usr/bin/python3", "-c", READER], "user": "nobody", "keys": ["flags/"]}
     branch["roles"]["reader"] = {"type": "process", "params": reader}
     branch["structure"]["b"].append("reader")
@@ -132,10 +133,18 @@ def system():
         for name in BRANCH:
             system.run("server", "enroll", name, "-o", str(world.root / f"{name}.identity"))
             world.start(name, world.root / f"{name}.identity")
-        for account in ("app", "unlisted"):
+        for account, scope in (("app", ()), ("unlisted", ()), ("narrow", ("--scope", "kv:/kv/flags/:r"))):
             system.run("admin", "add", account, "--role", "operator", "--no-password")
             system.run(
-                "admin", "token", "create", account, "--ttl", "1d", "--certificate", str(world.root / account)
+                "admin",
+                "token",
+                "create",
+                account,
+                "--ttl",
+                "1d",
+                *scope,
+                "--certificate",
+                str(world.root / account),
             )
         applied = client.apply(document_for(system), message="publish keys")
         town.until(
@@ -176,6 +185,21 @@ def test_the_relay_forwards_writes_and_admits_only_listed_tokens(system):
         assert finished(system.etcdctl(*login, "put", "flags/y", "denied")).returncode
     assert system.client.get("flags/y").text == "forwarded"
     assert "does not support leases" in finished(system.etcdctl(user, "lease", "grant", "10")).stderr
+
+
+def test_the_relay_enforces_the_scopes_and_the_revocation_of_a_listed_token(system):
+    def get(key, *login, account="narrow"):
+        return finished(system.etcdctl(*login, "get", key, account=account))
+
+    assert get("flags/x").returncode == 0
+    assert "permission denied" in get("sites/north/tax").stderr
+    login = f"--user=narrow:{system.context_of('narrow')['token']}"
+    assert "permission denied" in get("sites/north/tax", login, account="app").stderr
+    system.run(
+        "admin", "token", "revoke", system.run("admin", "token", "list", "narrow", "-o", "name").strip()
+    )
+    town.until(lambda: "permission denied" in get("flags/x").stderr, "the relay knows of the revocation")
+    assert get("sites/north/tax", account="app").returncode == 0
 
 
 def test_the_client_runs_transactions_locks_and_elections(system):

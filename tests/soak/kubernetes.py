@@ -21,6 +21,7 @@ from tests.soak import rounds
 SECRETS = "/api/v1/namespaces/default/secrets"
 LARGE_SECRETS = 36  # of 512 KiB each: together more than one response of the etcd API can hold
 TOKEN = "soak"
+SCOPES = ("--scope", "kv:/kv//registry/:rw", "--scope", "kv:/kv/compact_rev_key:rw")  # as in the manual
 SERVER = addresses.FIRST
 
 
@@ -46,7 +47,7 @@ def start_tiercast(world: cluster.World) -> pathlib.Path:
     for command in (
         ("apply", "system.json", "--yes"),
         ("admin", "add", "kube", "--role", "operator", "--no-password"),
-        ("admin", "token", "create", "kube", "--scope", "kv:/kv/:rw", "--certificate", str(credentials)),
+        ("admin", "token", "create", "kube", *SCOPES, "--certificate", str(credentials)),
     ):
         result = world.run(*command)
         assert result.code == 0, result.talk

@@ -25,7 +25,7 @@ import msgspec
 from google.protobuf import message as protobuf
 
 from coordinator import errors, limits
-from coordinator.api.etcd import client_certificates, http2, refusals
+from coordinator.api.etcd import client_certificates, http2, logins, refusals
 from coordinator.api.http import connections
 from coordinator.hop import tls_transport
 
@@ -277,12 +277,11 @@ class Call:
         """Return the client's certificate, if it has presented one."""
         return self._connection.auth_context
 
-    def invocation_metadata(self) -> tuple[tuple[str, str], ...]:
-        """Return the call's gRPC metadata. Only the `token` entry is included, because the handlers read no other
-        metadata.
-        """
-        token = self._stream.headers.get(b"token")
-        return () if token is None else (("token", token.decode("latin-1")),)
+    @property
+    def token(self) -> str:
+        """The token with which the client has logged in, or an empty string."""
+        headers = self._stream.headers
+        return logins.token(lambda name: headers.get(name.encode(), b"").decode("latin-1"))
 
     async def abort(self, status: grpc.StatusCode, detail: str) -> None:
         """End the call with an error."""

@@ -1,7 +1,7 @@
 """Serves etcd's API as JSON over HTTP/1.1 on the gRPC port: `/v3/*`, `/version`, `/health` and `/metrics`.
 
 Each request is translated and passed to a gRPC handler, so JSON and gRPC requests undergo the same checks. The
-token is taken from the `Authorization` header. An etcd path that has no handler is reported as unimplemented. A
+token is taken from the request's headers. An etcd path that has no handler is reported as unimplemented. A
 request body larger than `SMALL_BYTES` is read only after the caller has been authorized.
 """
 
@@ -20,6 +20,7 @@ from coordinator import errors, limits
 from coordinator.api.etcd import (
     client_certificates,
     json_messages,
+    logins,
     monitoring,
     not_served,
     refusals,
@@ -114,7 +115,7 @@ class _RefusedError(Exception):
 
 class _Call:
     """Wraps an HTTP request so that a gRPC handler can use it as its context object. The wrapper provides the
-    peer's address, the client certificate, the metadata, `abort` and `write`.
+    peer's address, the client certificate, the token, `abort` and `write`.
     """
 
     def __init__(self, request: web.Request) -> None:
@@ -134,12 +135,9 @@ class _Call:
             else {}
         )
 
-    def invocation_metadata(self) -> tuple[tuple[str, str], ...]:
-        """Return the token from the `Authorization` header as gRPC metadata. etcd's own gateway expects the token
-        without a prefix, but this gateway also accepts the prefix `Bearer`.
-        """
-        token = self._request.headers.get(hdrs.AUTHORIZATION, "").strip()
-        return ((service.TOKEN, token.removeprefix("Bearer ").strip()),) if token else ()
+    @property
+    def token(self) -> str:
+        return logins.token(self._request.headers.get)
 
     async def abort(self, status: grpc.StatusCode, message: str) -> None:
         raise _RefusedError(status, message)

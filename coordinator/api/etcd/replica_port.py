@@ -17,8 +17,16 @@ import msgspec
 from aetcd.rpc import rpc_pb2
 
 from coordinator import errors, limits
-from coordinator.api.etcd import about, client_certificates, listener, refusals, replica_reads, service
-from coordinator.propagation.keys import snapshot
+from coordinator.api.etcd import (
+    about,
+    client_certificates,
+    listener,
+    logins,
+    refusals,
+    replica_reads,
+    service,
+)
+from coordinator.propagation.keys import grants, snapshot
 from coordinator.support import endpoints
 
 CONNECT_S = 2.0
@@ -38,9 +46,9 @@ class Surroundings(msgspec.Struct, frozen=True):
     connectivity and TLS settings.
     """
 
-    authorize: Callable[[bytes], None]
-    """A function that checks a client's certificate (PEM), and raises `TiercastError` if the client may not
-    connect.
+    authorize: Callable[[bytes, str], grants.Prefixes]
+    """A function that takes a client's certificate (PEM) and token, and returns the prefixes that the client may
+    read. It raises `TiercastError` if the client may not connect.
     """
     coordinators: Callable[[], Sequence[endpoints.Endpoint]]
     is_online: Callable[[], bool]
@@ -92,10 +100,9 @@ class Port:
         for _, channel in self._channels.values():
             await channel.close()
 
-    def _authorize(self, context: Any) -> None:
-        self._relay.authorize(
-            next(iter(context.auth_context().get(client_certificates.AUTH_PROPERTY, ())), b"")
-        )
+    def _authorize(self, context: Any) -> grants.Prefixes:
+        certificate = next(iter(context.auth_context().get(client_certificates.AUTH_PROPERTY, ())), b"")
+        return self._relay.authorize(certificate, logins.token(dict(context.invocation_metadata()).get))
 
     def _guarded(self, act: Callable[[Any, Any], Awaitable[Any]]) -> Callable[[Any, Any], Awaitable[Any]]:
         async def answer(request: Any, context: Any) -> Any:
@@ -107,8 +114,8 @@ class Port:
 
         return answer
 
-    async def _range(self, request: Any, _context: Any) -> Any:
-        return self._reads.range_(request)
+    async def _range(self, request: Any, context: Any) -> Any:
+        return self._reads.limited_to(self._authorize(context)).range_(request)
 
     async def _watch(self, requests: Any, context: Any) -> None:
         async with anyio.create_task_group() as tasks:
@@ -122,7 +129,9 @@ class Port:
 
     async def _serve_watches(self, requests: Any, context: Any, call: anyio.CancelScope) -> None:
         try:
-            await replica_reads.WatchStream(self._reads, context.write).serve(aiter(requests))
+            await replica_reads.WatchStream(
+                self._reads.limited_to(self._authorize(context)), context.write
+            ).serve(aiter(requests))
         except* (grpc.aio.InternalError, ConnectionError):  # the client is gone
             call.cancel()
 
@@ -156,7 +165,8 @@ class Port:
             request_serializer=row.takes.SerializeToString,
             response_deserializer=row.gives.FromString,
         )
-        metadata = [(name, value) for name, value in context.invocation_metadata() if name == service.TOKEN]
+        token = logins.token(dict(context.invocation_metadata()).get)
+        metadata = [(service.TOKEN, token)] if token else []
         try:
             return await call(request, metadata=metadata, timeout=FORWARD_S)
         except grpc.aio.AioRpcError as error:

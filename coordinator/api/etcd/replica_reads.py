@@ -5,6 +5,7 @@ differences between consecutive snapshots, rather than every single change. A re
 if the relay still has a snapshot of that revision.
 """
 
+import copy as copying
 import itertools
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
@@ -17,7 +18,7 @@ from aetcd.rpc import rpc_pb2
 from coordinator import errors, limits
 from coordinator.api.etcd import ranges, refusals, service, spans, watches
 from coordinator.hop.keys import replica
-from coordinator.propagation.keys import hash_tree, snapshot
+from coordinator.propagation.keys import grants, hash_tree, snapshot
 from coordinator.store import commands, port
 
 _HEALTH_PROBE = spans.span(b"health", b"")
@@ -38,6 +39,13 @@ class Reads:
         self._ids = {"cluster_id": cluster_id, "member_id": member_id}
         assert copy.history is not None
         self.history = copy.history
+        self._readable = grants.EVERYTHING
+
+    def limited_to(self, prefixes: grants.Prefixes) -> "Reads":
+        """Return the reads of a client that may read only the keys under these prefixes."""
+        limited = copying.copy(self)
+        limited._readable = prefixes  # noqa: SLF001 an object of this class
+        return limited
 
     def header(self, revision: int | None = None) -> Any:
         current = self.copy.current
@@ -47,13 +55,16 @@ class Reads:
 
     def covering(self, wanted: spans.Span) -> snapshot.Snapshot:
         """Return the relay's current snapshot of the published keys, for a read of the key range `wanted`. Raises
-        `EtcdError` if the relay has no snapshot, or if no part of the range is published to this site.
+        `EtcdError` if the relay has no snapshot, or if no part of the range is published to this site. Raises
+        `NotAllowedError` if the client may not read the whole range.
         """
         current, (start, end) = self.copy.current, wanted.bounds
         if current is None:
             raise refusals.refused(
                 grpc.StatusCode.UNAVAILABLE, "tiercast: this site relay has no published keys"
             )
+        if not wanted.within.startswith(self._readable):
+            raise errors.NotAllowedError("the scopes of the token do not include these keys")
         if not any(prefix < end and start < commands.prefix_end(prefix) for prefix in current.trees):
             if wanted == _HEALTH_PROBE:
                 raise errors.NotAllowedError("the key `health` is not published to this site")

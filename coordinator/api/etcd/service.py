@@ -160,7 +160,7 @@ class Service:
         revoked.
         """
         certificate = tuple(context.auth_context().get(client_certificates.AUTH_PROPERTY, ()))
-        credentials = row.method, _token(context), certificate
+        credentials = row.method, context.token, certificate
         while True:
             await anyio.sleep(AGAIN_S * (1 - SHARED_CHECK))
             now = anyio.current_time()
@@ -189,7 +189,7 @@ class Service:
         if row.verb is None and (self.certificates.required or row.method == AUTHENTICATE):
             await self.certificates.token_id(context)
             return await act(self._mic.ctx, request_context.Caller("", source, row.method, ""))
-        token, token_id = _token(context), self.certificates.claimed_token(context)
+        token, token_id = context.token, self.certificates.claimed_token(context)
         if token_id and token and tokens.identifier(token) != token_id:
             await self.certificates.check_token(token_id)  # otherwise `on_behalf` checks this very token
         try:
@@ -217,13 +217,6 @@ def handler(row: Row, behaviour: Callable[[Any, Any], Awaitable[Any]]) -> Any:
         grpc.unary_unary_rpc_method_handler if row.stream is None else grpc.stream_stream_rpc_method_handler
     )
     return kind(behaviour, row.takes.FromString, row.gives.SerializeToString)
-
-
-def _token(context: Any) -> str:
-    for key, value in context.invocation_metadata():
-        if key == TOKEN:
-            return str(value)
-    return ""
 
 
 def _first(group: BaseExceptionGroup[BaseException]) -> BaseException:

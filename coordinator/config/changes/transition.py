@@ -13,7 +13,7 @@ import msgspec
 
 from coordinator import limits, names, role
 from coordinator.config import core_params, document_pair, expansion, model, networks, topology
-from coordinator.config.changes import diff, removal_guard, standby_changes
+from coordinator.config.changes import diff, key_warnings, removal_guard, standby_changes
 from coordinator.config.rules import change_rules, versions
 from coordinator.support import endpoints, wording
 
@@ -138,12 +138,13 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     difference, data_warnings = _warn_of_data_loss(diff.between(before, expanded, catalogue), older or {})
     outcomes = _offline_outcomes(inputs)
     offline_outcomes = (*outcomes, *_outcomes_of_skipped(inputs, abandoned))
+    of_keys = tuple(Warned("keys", text) for text in key_warnings.warnings(before, expanded, older or {}))
     if live and target == live[0].document:
-        return Plan("unchanged", difference, absent=offline_outcomes)
+        return Plan("unchanged", difference, warnings=of_keys, absent=offline_outcomes)
     unreadable = tuple(versions.obstacles(before, expanded, catalogue, older or {}))
     obstacles = _obstacles(inputs, catalogue, members) + _stranded(outcomes) + unreadable
     refusals, warnings = _apply_overrides(obstacles, target.overrides, today)
-    warnings += data_warnings
+    warnings += data_warnings + of_keys
     warnings += tuple(Warned("standby", text) for text in standby_changes.warnings(before, expanded))
     removals = removal_guard.removals(before.document, target, difference)
     return Plan(

@@ -155,7 +155,8 @@ class Replica:
 
     def _is_saved(self, new: snapshot.Snapshot) -> bool:
         is_recent = new.confirmed - self._saved_at <= CONFIRMATION_SAVED_S
-        return is_recent and self.problem is None and self._has_keys_of(new)
+        has_grants = self.current is not None and self.current.head.grants == new.head.grants
+        return is_recent and has_grants and self.problem is None and self._has_keys_of(new)
 
     def _report(self, problem: OSError | None) -> None:
         had_problem, self.problem = self.problem is not None, problem

@@ -15,6 +15,7 @@ from coordinator import errors, limits, names
 from coordinator.config import core_params, model, published_keys, site_heartbeat
 from coordinator.hop import link
 from coordinator.hop.keys import service
+from coordinator.mic.kv import relay_grants
 from coordinator.mic.request import context
 from coordinator.mic.state import keys
 from coordinator.propagation.keys import flow, hash_tree, messages, origin, sender, snapshot
@@ -34,6 +35,8 @@ class Publisher:
         self._watch: port.Watch | None = None
         self._sites: origin.Sites = {}
         self._restart = anyio.CancelScope()
+        self._grants = relay_grants.Grants(ctx)
+        self._has_grants = False
         term = 0 if ctx.office is None else ctx.office.term
         self._signer = origin.Signer(0, term, lambda kind, payload: ctx.signer.sign(kind, payload))  # noqa: PLW0108 the key is rotated
         if ctx.kv is not None:
@@ -90,6 +93,8 @@ class Publisher:
         ctx = self._ctx
         if self.origin is None or ctx.office is None or not ctx.office.left_s or ctx.recovery or ctx.moving:
             return None
+        if not self._has_grants:  # without them, a relay would accept revoked tokens again
+            return None
         self._signer.generation = ctx.state.version.generation
         return self.origin.snapshot(site, self._signer, ctx.clock.monotonic())
 
@@ -98,6 +103,7 @@ class Publisher:
         try:
             async with anyio.create_task_group() as tasks:
                 tasks.start_soon(self._follow_document)
+                tasks.start_soon(self._follow_tokens)
                 tasks.start_soon(self._confirm)
                 while True:
                     sites = self.sites()
@@ -110,18 +116,46 @@ class Publisher:
             self.service.close()
 
     async def _follow_document(self) -> None:
+        granted: tuple[object, object] = None, None
         while True:
-            await self._ctx.notifier.changed()
             self.sites()
+            state = self._ctx.state
+            if granted[0] is state.expanded and granted[1] is state.prepared:
+                await self._ctx.notifier.changed()
+            else:
+                granted = state.expanded, state.prepared
+                await self._update_grants()
+
+    async def _follow_tokens(self) -> None:
+        with contextlib.suppress(errors.NoQuorumError):  # the store has closed
+            await self._grants.follow(self._update_grants)
+
+    async def _update_grants(self) -> None:
+        """Compute the grants of all sites, and send them to the sites whose grants have changed."""
+        try:
+            grants = await self._grants.by_site()
+        except errors.TiercastError:  # the store is unavailable, and the next confirmation tries again
+            return
+        if grants is None:
+            return
+        old, self._signer.grants = self._signer.grants, grants
+        changed = [site for site in self.sites() if not self._has_grants or grants.get(site) != old.get(site)]
+        self._has_grants = True
+        self._sign_again(changed)
+
+    def _sign_again(self, sites: list[names.SiteName]) -> None:
+        if self.origin is not None:
+            self.origin.confirm(sites)
+            for site in sites:
+                self.service.notify(site)
 
     async def _confirm(self) -> None:
         for turn in itertools.count(1):
             await anyio.sleep(limits.PUBLISHED_CONFIRM_S)
-            due = [site for site in self.sites() if flow.is_confirmed(turn, self._heartbeat_s(site))]
-            if self.origin is not None:
-                self.origin.confirm(due)
-                for site in due:
-                    self.service.notify(site)
+            await self._update_grants()
+            self._sign_again(
+                [site for site in self.sites() if flow.is_confirmed(turn, self._heartbeat_s(site))]
+            )
 
     def _heartbeat_s(self, site: names.SiteName) -> int:
         return site_heartbeat.interval_s(self._ctx.state.document, site)

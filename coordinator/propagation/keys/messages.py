@@ -31,6 +31,17 @@ hash bucket.
 """
 
 
+class Grant(msgspec.Struct, frozen=True, array_like=True):
+    """The rights of a valid token that a site relay lists in `etcd_tokens`."""
+
+    token: str
+    """The token's ID."""
+    expires: float
+    """When the token expires, as Unix time, or 0 if it never expires."""
+    prefixes: tuple[bytes, ...]
+    """The prefixes of the keys that the token may read at the coordinator."""
+
+
 class Head(msgspec.Struct, frozen=True, array_like=True):
     """The digests of one site's published keys at one store revision. The coordinator signs this value, and
     receivers verify their keys against it.
@@ -40,6 +51,10 @@ class Head(msgspec.Struct, frozen=True, array_like=True):
     site: names.SiteName
     digests: Mapping[bytes, bytes]
     """For each published key prefix, the digest of the Merkle tree of its keys."""
+    grants: tuple[Grant, ...] | None = None
+    """The valid tokens among those that the site's relays list. The field is None if no relay of the site has an
+    etcd port, or if the coordinator is older than version 0.4.0.
+    """
 
 
 class SignedHead(msgspec.Struct, frozen=True, array_like=True):

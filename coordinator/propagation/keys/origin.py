@@ -15,6 +15,7 @@ from coordinator.config import published_keys
 from coordinator.propagation.keys import batch_signature, hash_tree, messages, snapshot
 
 Sites = Mapping[names.SiteName, tuple[bytes, ...]]
+Grants = Mapping[names.SiteName, tuple[messages.Grant, ...]]
 
 
 class Origin:
@@ -91,7 +92,9 @@ class Origin:
 
     def _head(self, site: names.SiteName, signer: "Signer") -> messages.Head:
         digests = {prefix: self._trees[prefix].digest for prefix in self.sites[site]}
-        return messages.Head(signer.next_position(self.revisions[site]), site, digests)
+        return messages.Head(
+            signer.next_position(self.revisions[site]), site, digests, signer.grants.get(site)
+        )
 
 
 class Signer:
@@ -100,6 +103,8 @@ class Signer:
     def __init__(self, generation: int, term: int, sign: Callable[[str, bytes], bytes]) -> None:
         self.generation = generation
         self.sign = sign
+        self.grants: Grants = {}
+        """The grants that are signed together with the digests of each site."""
         self._term = term
         self._count = 0
 

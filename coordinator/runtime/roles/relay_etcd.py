@@ -1,8 +1,8 @@
 """Runs the etcd port of a site relay (the `ic` role). The module obtains the port's certificate and decides which
 clients may read.
 
-Authorizing a client needs only the configuration document and the membership records, so it also works while the
-site is offline.
+Authorizing a client needs only the configuration document, the membership records and the grants that arrive with
+the published keys, so it also works while the site is offline.
 """
 
 import contextlib
@@ -17,11 +17,12 @@ from coordinator.config import core_params
 from coordinator.hop import parent_requests, side_streams
 from coordinator.host import logs
 from coordinator.propagation import mirror
+from coordinator.propagation.keys import grants
 from coordinator.propagation.parent import authorization
 from coordinator.runtime import server_state
 from coordinator.runtime.roles import etcd_relay, relay_keys, ws_certificate
 from coordinator.support import endpoints
-from coordinator.trust import peers
+from coordinator.trust import peers, tokens
 
 if TYPE_CHECKING:
     from coordinator.api.etcd import listener
@@ -68,7 +69,7 @@ class RelayEtcd:
             keys.copy, service.number(identity.cluster), service.number(identity.server_id)
         )
         surroundings = replica_port.Surroundings(
-            self._authorize,
+            functools.partial(self._authorize, keys),
             self._coordinators,
             lambda: keys.follower.is_connected,
             functools.partial(self._tls, as_client=False),
@@ -122,21 +123,30 @@ class RelayEtcd:
         expanded = authorization.Reader().read(view.digest, view.body or None)
         return [] if expanded is None else list(etcd_relay.served(expanded).values())
 
-    def _authorize(self, pem: bytes) -> None:
-        """Accept a client of the etcd port if it is a server of this site or has a token that `etcd_tokens`
-        lists. Raises `IdentityError` for an unusable certificate, and `NotAllowedError` for any other client.
+    def _authorize(self, keys: relay_keys.RelayKeys, pem: bytes, token: str) -> grants.Prefixes:
+        """Accept a client of the etcd port if it is a server of this site or has a valid token that `etcd_tokens`
+        lists, and return the key prefixes that the client may read. Raises `IdentityError` for an unusable
+        certificate, and `NotAllowedError` for any other client.
         """
         from coordinator.api.etcd import client_certificates  # noqa: PLC0415 gRPC is an extra
 
-        client = client_certificates.identified(pem, self._home.identity.cluster, self._context.clock.wall())
-        content = self._content()
+        wall, content = self._context.clock.wall(), self._content()
+        client = client_certificates.identified(pem, self._home.identity.cluster, wall)
         client_certificates.check_issuer(client.issuer, content.trust.content.roots, "the client")
         if isinstance(client, peers.ProgramIdentity):
-            if client.token not in self._params().etcd_tokens:
-                raise errors.NotAllowedError(
-                    f"token {client.token} is not listed in the relay's `etcd_tokens`"
-                )
-        elif side_streams.admitted(content, client, b"").site != self._context.site:
+            certificate = client.token
+        elif side_streams.admitted(content, client, b"").site == self._context.site:
+            certificate = ""
+        else:
             raise errors.NotAllowedError(
                 "the client is a server of another site, so it may not use this relay's etcd port"
             )
+        newest = keys.copy.verified
+        login = (tokens.identifier(token) or "") if token else None
+        return grants.readable(
+            self._params(),
+            None if newest is None else newest.head.grants,
+            wall,
+            certificate=certificate,
+            login=login,
+        )

@@ -1,0 +1,49 @@
+"""Warns about roles that lose access to published keys, and about site relays that ignore the scopes of tokens. The
+module is pure.
+"""
+
+import functools
+from collections.abc import Container, Iterator
+
+from coordinator import names
+from coordinator.config import core_params, expansion, published_keys, references
+from coordinator.support import wording
+
+
+def warnings(
+    old: expansion.Expanded, new: expansion.Expanded, older: Container[names.ServerName]
+) -> Iterator[str]:
+    """Yield the warnings about published keys for a change from the document `old` to the document `new`. `older`
+    contains the servers that run an older version.
+    """
+    if unpublished := list(dict.fromkeys(_unpublished(old, new))):
+        yield (
+            f"roles list prefixes in `keys` that `keys.publish` no longer covers: {wording.listing(unpublished)}; "
+            "the servers keep no copy of unpublished keys, so reads and watches of those keys fail"
+        )
+    if relays := list(_relays_without_scopes(new, older)):
+        yield (
+            f"the tokens in `etcd_tokens` of {wording.listing(relays)} can read all published keys of the site; "
+            "set `etcd_scopes: true` to enforce the tokens' scopes, or `etcd_scopes: false` to hide this warning"
+        )
+
+
+def _unpublished(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
+    """Yield each prefix of a role's `keys` under which nothing is published, or less than before."""
+    before, after = (
+        functools.cache(functools.partial(published_keys.of_site, one.document)) for one in (old, new)
+    )
+    programs = (placed for kind in references.PROGRAMS for placed in new.by_type.get(kind, ()))
+    for placed in (*programs, *new.seconds):
+        for prefix in placed.params.get("keys") or ():
+            wanted = (published_keys.absolute(prefix),)
+            had, has = (published_keys.common(wanted, sites(placed.site)) for sites in (before, after))
+            if not has or not all(part.startswith(has) for part in had):
+                yield f"{placed.name} ({prefix})"
+
+
+def _relays_without_scopes(new: expansion.Expanded, older: Container[names.ServerName]) -> Iterator[str]:
+    for relay in new.by_type.get(core_params.IC, ()):
+        has_tokens = relay.params.get("etcd_port") and relay.params.get("etcd_tokens")
+        if has_tokens and "etcd_scopes" not in relay.params and relay.server not in older:
+            yield relay.name
