@@ -19,9 +19,9 @@ from coordinator import errors
 from coordinator.cli.output import printing
 from coordinator.config import model
 from coordinator.host import clock, settings
+from coordinator.propagation.protocol import server_status
 from coordinator.runtime.server_commands import bootstrap
 from nodeagent.main import control_client
-from nodeagent.servershell import status
 from nodeagent.supervision import fork_client
 
 PLACE = addresses.Place("n1", "branch", "127.0.35.1")
@@ -106,7 +106,7 @@ def _ready_workers(layout: settings.Layout) -> list[int]:
     while time.monotonic() < until:
         time.sleep(0.2)
         try:
-            server = msgspec.json.decode(control_client.request(layout, "status"), type=status.Status)
+            server = msgspec.json.decode(control_client.request(layout, "status"), type=server_status.Status)
         except errors.UnreachableError:
             continue
         if server.level == "ready":

@@ -4,6 +4,7 @@ The coordinator is real, with its store in memory. It receives the requests that
 simulated and respond after a fixed delay, so the figures exclude TLS, the web role and the start of the programs.
 """
 
+import asyncio
 import functools
 import statistics
 import time
@@ -18,6 +19,8 @@ from coordinator.apitypes import base
 from coordinator.apitypes import jobs as api
 from coordinator.cli.output import printing
 from coordinator.config import model, references
+from coordinator.mic.request import server_requests
+from coordinator.propagation import operations
 from coordinator.support import job_messages
 
 SERVERS_PER_SITE = 10
@@ -43,9 +46,12 @@ def jobs(sizes: tuple[int, ...]) -> int:
     return 0
 
 
-async def _respond(_server: names.ServerId, verb: str, _request: bytes = b"") -> tuple[str, bytes]:
-    await anyio.sleep(ROUND_TRIP_S)
-    return "", _RESULT if verb == job_messages.RESULT else b""
+def _respond(
+    requests: server_requests.ServerRequests, number: int, peer: server_requests.Peer, verb: str, data: bytes
+) -> None:
+    del peer, data
+    response = _RESULT if verb == operations.JOB_RESULT.name else b""
+    asyncio.get_running_loop().call_later(ROUND_TRIP_S, requests.answered, number, "", response)
 
 
 async def _measure(servers: int) -> tuple[float, float]:
@@ -58,7 +64,8 @@ async def _measure(servers: int) -> tuple[float, float]:
         msgspec.structs.replace(document, templates={"service": template})
     ) as system:
         system.everyone(linked=True)
-        system.served.ctx.servers.ask = functools.partial(_respond)  # type: ignore[method-assign]  # there are no real servers
+        requests = system.served.ctx.servers
+        requests.send = functools.partial(_respond, requests)  # type: ignore[method-assign]  # there are no real servers
         for _ in range(REPEATS):
             began, cpu_began = time.monotonic(), time.process_time()
             await _run(system, roles)

@@ -10,33 +10,10 @@ import msgspec
 
 from coordinator import names
 from coordinator.apitypes import base
+from coordinator.support import program_messages
 
 ALL_LINES = 10**9
 LAST_LINES = 1000
-
-
-class Exit(msgspec.Struct, frozen=True):
-    """A record of one time that a program exited. `at` is the Unix time of the exit."""
-
-    at: float
-    why: str
-    """Why the program exited: `crash`, `probe`, `change`, `request`, `stop`, `done`, or `lost` if the program
-    ended together with its worker process or machine.
-    """
-    status: int | None = None
-    """The exit status, or null if the program was killed by a signal or the status is unknown."""
-    signal: str = ""
-    ran_s: float = 0.0
-    said: tuple[str, ...] = ()
-    """The last lines of the program's output."""
-
-
-class History(msgspec.Struct, frozen=True):
-    """The start time, restart counts and recent exits of one program, as its server reports them."""
-
-    began: float = 0.0
-    restarts: Mapping[str, int] = {}
-    exits: tuple[Exit, ...] = ()
 
 
 class DescribeRole(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -76,7 +53,7 @@ class RoleDescribed(msgspec.Struct, frozen=True):
     """When the program was last started, as Unix time, or 0 if it is not running."""
     restarts: Mapping[str, int] = {}
     """The number of restarts on this server, keyed by the reason why the program had exited."""
-    exits: tuple[Exit, ...] = ()
+    exits: tuple[program_messages.Exit, ...] = ()
     """The recent exits, newest first."""
     instances: tuple[Instance, ...] = ()
     """All instances of the role's standby group, including this one."""
@@ -117,25 +94,10 @@ class ReadLog(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     wait_s: float = 0.0
 
 
-class LogLine(msgspec.Struct, frozen=True):
-    at: float | None
-    """When the line was written, as Unix time, or null if that is unknown."""
-    text: str
-
-
-class LogPage(msgspec.Struct, frozen=True):
-    """A page of a log, as the server returns it."""
-
-    lines: tuple[LogLine, ...]
-    next: str
-    more: bool = False
-    lost: bool = False
-
-
 class LogView(msgspec.Struct, frozen=True):
     role: str
     server: str
-    lines: tuple[LogLine, ...]
+    lines: tuple[program_messages.LogLine, ...]
     next: str
     more: bool
     """Whether more lines are available immediately."""

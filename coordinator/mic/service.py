@@ -17,7 +17,7 @@ import anyio.abc
 import msgspec
 
 from coordinator import errors, limits, names
-from coordinator.apitypes import base, people
+from coordinator.apitypes import base
 from coordinator.config import document_pair
 from coordinator.host import logs
 from coordinator.mic import dispatch
@@ -35,13 +35,13 @@ from coordinator.mic.secrets import upkeep
 from coordinator.mic.servers import enroll, rotate_keys, ws_certificate
 from coordinator.mic.state import leadership
 from coordinator.mic.views import last_seen
-from coordinator.propagation import master
+from coordinator.propagation import master, operations
 from coordinator.propagation.parent import children, requests
 from coordinator.propagation.protocol import events, join_messages, messages, objects
 from coordinator.support import redaction
 
 RETIRE_LOOK_S = 5.0  # not urgent, and it reads memory only
-BY_LINK = frozenset({ws_certificate.CERTIFICATE, people.ROSTER})
+BY_LINK = frozenset({operations.WS_CERTIFICATE.name, operations.ROSTER.name})
 """Operations that need no user's token, because the connection has authenticated the role."""
 SETTLE_LOOK_S = 0.1
 ANSWERED_S = 0.1  # sending a response takes about a millisecond

@@ -16,7 +16,7 @@ import msgspec
 
 from coordinator import errors, limits, names
 from coordinator.config import core_params, expansion, site_heartbeat, topology
-from coordinator.propagation import convergence, mirror, store_signs
+from coordinator.propagation import convergence, mirror, operations, store_signs
 from coordinator.propagation.parent import authorization, drain, parked_servers, publisher, requests
 from coordinator.propagation.protocol import events, messages, objects, split_acks, versions
 from coordinator.propagation.transfer import encoding
@@ -283,7 +283,7 @@ class Master:
         ...)`.
         """
         return self._process(
-            self.asks.ask(requests.Owner(None, number), self._route_to(server), verb, server, data, now), now
+            self.asks.ask(requests.Owner(None, number), self.route_to(server), verb, server, data, now), now
         )
 
     def ask_relay(
@@ -324,7 +324,8 @@ class Master:
         most = versions.requests_accepted(messages.PROTOCOL)
         return self.asks.received(link, ask, most_bytes=limits.ASK_BYTES, most=most)
 
-    def _route_to(self, server: names.ServerId) -> names.LinkId | None:
+    def route_to(self, server: names.ServerId) -> names.LinkId | None:
+        """Return the connection that leads to a server, or None if the server is offline."""
         facts = self.convergence.facts.get(server)
         if facts is not None and facts.links:
             return next(reversed(facts.links))
@@ -487,11 +488,11 @@ class Master:
         """
         outputs: list[Output] = []
         for server, boot in self._reused_epochs.items():
-            if server in self._raising.values() or self._route_to(server) is None:
+            if server in self._raising.values() or self.route_to(server) is None:
                 continue
             self._raises -= 1  # negative, because `context` numbers its own requests from 1
             self._raising[self._raises] = server
-            outputs += self.ask(self._raises, server, requests.RAISE_BOOT, str(boot).encode(), now)
+            outputs += self.ask(self._raises, server, operations.RAISE_BOOT.name, str(boot).encode(), now)
         return tuple(outputs)
 
     def _inspect_offer(self, offer: messages.Offer) -> list[Output]:

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 import msgspec
 
 from coordinator import errors, limits, names
-from coordinator.propagation import expected, mirror
+from coordinator.propagation import expected, mirror, operations
 from coordinator.propagation.child import intake, subscriber
 from coordinator.propagation.parent import (
     ack_table,
@@ -422,18 +422,19 @@ class Relay:
         """
         owner = requests.Owner(request.link, request.id)
         if self.publisher.owns(request.link):
-            if request.verb == requests.PERMIT:
+            operation = operations.permitted(request.verb, operations.Sender.RELAY_CHILD)
+            if operation is operations.PERMIT:
                 return self._process(
                     self.asks.answer(request.link, request.id, *self._permit(request, now)), now
                 )
-            if request.verb not in requests.UPWARD_VERBS:
+            if operation is None:
                 return self._process(self.asks.answer(request.link, request.id, "not_allowed", b""), now)
             up = self.subscriber.link
             if up is None and (response := self.from_bundle(request.verb, request.data)) is not None:
                 return self._process(self.asks.answer(request.link, request.id, "", response), now)
             return self._process(self.asks.ask(owner, up, request.verb, "", request.data, now), now)
-        if not request.server and request.verb == requests.CHECK:
-            data = msgspec.json.encode(self.intake.holding.status())
+        if not request.server and request.verb == operations.CHECK.name:
+            data = operations.CHECK.encode_response(self.intake.holding.status())
             return self._process(self.asks.answer(request.link, request.id, "", data), now)
         if not request.server:
             return [request]
@@ -449,8 +450,8 @@ class Relay:
         if child.hello.kind is not messages.ChildKind.SHELL or not child.placed:
             return "not_allowed", b""
         try:
-            wanted = msgspec.msgpack.decode(request.data, type=restart_permits.Request)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+            wanted = operations.PERMIT.decode_request(request.data)
+        except errors.UsageError:
             return errors.ProtocolError.code, b""
         expanded = authorization.Reader().read(wanted.digest, self.intake.shelf.get(wanted.digest))
         if expanded is None:

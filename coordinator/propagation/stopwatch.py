@@ -17,7 +17,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from coordinator import names
+from coordinator import errors, names
 from coordinator.propagation import mirror
 from coordinator.propagation.child import intake
 from coordinator.propagation.protocol import events, messages
@@ -107,15 +107,14 @@ class Stopwatch:
             last_ms = (before[last] - run.offered) * 1000 if last else 0.0
         return Took((run.stored - run.offered) * 1000, (ready - run.offered) * 1000, last, last_ms)
 
-    def answer(self, data: bytes) -> tuple[str, bytes]:
-        """Answer a `trace` request, which asks how long a revision took to process. Return the response's error
-        code and its JSON data.
+    def answer(self, request: Asked) -> Took:
+        """Answer a `trace` request, which asks how long a revision took to process. Raises `NotFoundError` if the
+        times are no longer kept.
         """
-        try:
-            durations = self.took(msgspec.json.decode(data, type=Asked))
-        except (msgspec.DecodeError, UnicodeDecodeError):
-            return "usage", b""
-        return ("not_found", b"") if durations is None else ("", msgspec.json.encode(durations))
+        durations = self.took(request)
+        if durations is None:
+            raise errors.NotFoundError(f"the times of {request.version} are not kept")
+        return durations
 
 
 class Machine(Protocol):

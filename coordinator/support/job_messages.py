@@ -7,15 +7,6 @@ from typing import Annotated
 
 import msgspec
 
-STATUS = "jobs"
-"""Asks a server agent for the `Report` of its jobs."""
-START = "job-start"
-"""The request that tells a server agent to start a job, with a signed `orders.JobOrder`. The request can fail with
-`NOT_READY` or `QUEUE_FULL`.
-"""
-RESULT = "job-result"
-"""Asks a server agent for the `Result` of one run. The request can fail with `NO_RUN`."""
-VERBS = (STATUS, START, RESULT)
 NOT_READY, QUEUE_FULL, NO_RUN = "not_ready", "queue_full", "no_run"
 
 WAITING, RUNNING = "waiting", "running"
@@ -77,7 +68,7 @@ class Status(msgspec.Struct, frozen=True):
 
 
 class Report(msgspec.Struct, frozen=True):
-    """The state of a server's jobs, which the server sends in response to `STATUS`."""
+    """The state of a server's jobs, which the server sends in response to the operation `jobs`."""
 
     now: Seconds
     """The current time on the server's clock. The other times in the report come from the same clock."""
@@ -93,7 +84,7 @@ class ResultRequest(msgspec.Struct, frozen=True):
 
 
 class Result(msgspec.Struct, frozen=True):
-    """The response to a `RESULT` request, which asks for the result of a job run. `run` is null while the requested
+    """The response to a `job-result` request, which asks for the result of a job run. `run` is null while the requested
     run is waiting for an earlier run to finish.
     """
 

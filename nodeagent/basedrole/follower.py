@@ -12,7 +12,7 @@ import msgspec
 
 from coordinator import names, program, role
 from coordinator.config import active_references, expansion, topology
-from coordinator.propagation import mirror
+from coordinator.propagation import mirror, operations
 from coordinator.propagation.child import intake, subscriber
 from coordinator.propagation.parent import authorization, requests
 from coordinator.propagation.protocol import events as hop
@@ -152,9 +152,9 @@ class Follower:
     def _handle_request(self, output: requests.Output) -> tuple[Output, ...]:
         """Accept a retry or restart request from the server agent, and deny every other request."""
         match output:
-            case requests.Asked(verb=requests.RETRY):
+            case requests.Asked(verb=operations.RETRY.name):
                 return (*self.answer(output.link, output.id, ""), Retry())
-            case requests.Asked(verb=requests.RESTART):
+            case requests.Asked(verb=operations.RESTART.name):
                 return (
                     Restart(names.RoleName(output.data.decode(errors="replace")), output.link, output.id),
                 )

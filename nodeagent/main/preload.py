@@ -14,10 +14,11 @@ from cryptography.hazmat.primitives.asymmetric import ed25519
 
 from coordinator import effects
 from coordinator.host import clock, event_loop, procfs
+from coordinator.support import program_messages
 from nodeagent.basedrole import events
 from nodeagent.main import node
 from nodeagent.roles import process_params
-from nodeagent.supervision import exits, ready_marks, spec
+from nodeagent.supervision import ready_marks, spec
 
 MODULES = (
     "anyio._backends._asyncio",
@@ -32,7 +33,7 @@ DECODED_TYPES = (
     effects.Command,
     effects.ProcessId,
     events.WantedRole,
-    exits.History,
+    program_messages.History,
     process_params.ProcessParams,
     ready_marks.Progress,
     spec.Spec,

@@ -30,12 +30,13 @@ def promote(role: str, directory: str | None, *, yes: bool) -> None:
     Use this command if the server of the active instance has failed while the site is offline. Make sure first that the
     other server is switched off.
     """
+    from coordinator.propagation import operations  # noqa: PLC0415 not needed for --help
     from nodeagent.main import commands  # noqa: PLC0415 its group finds this command by entry point
-    from nodeagent.servershell import permissions, promotion  # noqa: PLC0415 not needed for --help
+    from nodeagent.servershell import promotion  # noqa: PLC0415 as above
 
     def ask(fence: int | None) -> promotion.Response:
         data = commands.ask_server(
-            directory, permissions.PROMOTE, msgspec.json.encode(promotion.Request(role, fence))
+            directory, operations.PROMOTE.name, msgspec.json.encode(promotion.Request(role, fence))
         )
         response = msgspec.json.decode(data, type=promotion.Response)
         if response.refusal:

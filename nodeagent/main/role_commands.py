@@ -15,10 +15,10 @@ import msgspec
 from coordinator import errors
 from coordinator.config import findings, references
 from coordinator.host import clock, durations, settings
-from coordinator.support import job_messages, redaction, units, wording
+from coordinator.support import job_messages, program_messages, redaction, units, wording
 
 if TYPE_CHECKING:
-    from nodeagent.servershell import status
+    from coordinator.propagation.protocol import server_status
 
 FAILED, TIMED_OUT = 5, 6
 """The exit codes for a failure and for a timeout, which are the same as those of the other Tiercast commands."""
@@ -40,13 +40,13 @@ class _Server:
         self.layout = settings.Layout(settings.read(os.environ, {"dir": directory}).dir)
         self.ask = functools.partial(control_client.request, self.layout)
 
-    def find(self, name: str) -> tuple[str, "status.RoleStatus"]:
+    def find(self, name: str) -> tuple[str, "server_status.RoleStatus"]:
         """Look up a role on this server, and return the name of its worker process and the role's status. Raises
         `NotFoundError` if this server has no such role, and `UnreachableError` if the server agent is not running.
         """
-        from nodeagent.servershell import status  # noqa: PLC0415 reading a log does not need it
+        from coordinator.propagation.protocol import server_status  # noqa: PLC0415 reading a log does not need it
 
-        nodes = msgspec.json.decode(self.ask("status"), type=status.Status).nodes
+        nodes = msgspec.json.decode(self.ask("status"), type=server_status.Status).nodes
         roles = {role.role: (node.node, role) for node in nodes for role in node.roles}
         if name not in roles:
             hint = (
@@ -97,7 +97,7 @@ def logs(
             hint="omit -f or --previous",
         )
     path = _log_of(_Server(directory), role)
-    wanted = log_reader.Wanted(
+    wanted = program_messages.LogRange(
         tail=tail if tail is not None else -1 if previous or since is not None else 1000,
         since=0.0 if since is None else clock.SystemClock().wall() - since,
         previous=previous,
@@ -139,11 +139,11 @@ def _log_of(server: _Server, name: str) -> pathlib.Path:
               help="Wait this long for the role to become ready.")  # fmt: skip
 def restart(directory: str | None, role: str, timeout: float) -> int:
     """Restart a role on this server with its current parameters, and wait until it is ready."""
-    from coordinator.propagation.parent import requests  # noqa: PLC0415 only this command needs it
+    from coordinator.propagation import operations  # noqa: PLC0415 only this command needs it
 
     server = _Server(directory)
     server.find(role)
-    server.ask(requests.RESTART, role.encode())
+    server.ask(operations.RESTART.name, role.encode())
     began, failed_since = time.monotonic(), None
     while True:
         time.sleep(POLL_S)

@@ -16,10 +16,11 @@ from coordinator import effects, errors, names
 from coordinator.hop import credentials, driver
 from coordinator.host import clock, disk, event_loop, lock, logs, settings
 from coordinator.propagation.protocol import events as hop
+from coordinator.propagation.protocol import server_status
 from coordinator.support import redaction, wording
 from coordinator.trust import authority, certificates, signing
 from nodeagent.main import disk_space, join_client, leave_system, mend_identity, service_manager
-from nodeagent.servershell import shell, status
+from nodeagent.servershell import shell
 from nodeagent.supervision import child_setup, fork_client, launcher
 
 ROOM_S = 5.0  # between two checks whether a full disk has space again
@@ -232,7 +233,7 @@ async def _report(agent: shell.ServerShell, clock_: effects.Clock, manager: serv
         await anyio.sleep(manager.pause_s)
 
 
-def _status_line(result: status.Status) -> str:
+def _status_line(result: server_status.Status) -> str:
     """Return the server's state as one line, for `systemctl status`."""
     name = result.server or "this server has no name yet"
     place = f"site {result.site}" if result.site else result.state

@@ -13,18 +13,19 @@ Invariants:
 """
 
 from collections.abc import Iterable
+from typing import Any, cast
 
 import msgspec
 
 from coordinator import errors, limits, names, program
 from coordinator.config import expansion, site_heartbeat, topology
-from coordinator.propagation import mirror
+from coordinator.propagation import mirror, operations
 from coordinator.propagation.child import intake, prepared_body, subscriber
 from coordinator.propagation.parent import authorization, publisher, requests
-from coordinator.propagation.protocol import activity, messages, objects, orders
 from coordinator.propagation.protocol import events as hop
+from coordinator.propagation.protocol import messages, objects, orders, server_status
 from coordinator.propagation.transfer import encoding
-from nodeagent.servershell import acks, events, node, node_set, permissions, placement, running, status
+from nodeagent.servershell import acks, events, node, node_set, placement, running, status
 
 Input = hop.Input | events.NodeInput
 Output = (
@@ -54,6 +55,14 @@ _OUTWARD = (
 _BOOT_DIGITS = 18  # of a counter that fits the 64 bits of the protocol
 _OWN = requests.Owner(None, 0)
 _NO_LINK = names.LinkId(0)
+_NODE_INPUTS: dict[object, events.NodeInput] = {
+    operations.STOP: events.StopNodes(),
+    operations.REST: events.Rest(),
+    operations.REFRESH: events.Refresh(everything=False),
+    operations.REFRESH_ALL: events.Refresh(everything=True),
+    operations.RETRY: events.Retry(),
+}
+"""The requests from local programs that change the worker processes."""
 UNIX_PEER = "process "
 """The prefix of the peer name of a connection over a Unix socket. No server id has this form."""
 
@@ -101,7 +110,7 @@ class Shell:
         self._reported: acks.Verdict | None = None
         self._papers = status.Papers()
         self._downloads = events.Downloads({})
-        self._orders, self._decisions = orders.Orders(), activity.Sequence()
+        self._orders = orders.Orders(me.server_id)
         self._now = 0.0
 
     # --- state -----------------------------------------------------------------------------------------------------
@@ -406,8 +415,8 @@ class Shell:
             return []
         relays = {(relay.address, relay.port) for relay in topology.ics(expanded, own.name)}
         link = self.subscriber.link if parent and (parent.address, parent.port) in relays else None
-        owner, data = requests.Owner(None, -due[0]), msgspec.msgpack.encode(due[1])
-        return self._route_outputs(self.asks.ask(owner, link, requests.PERMIT, "", data, now), now)
+        owner, data = requests.Owner(None, -due[0]), operations.PERMIT.encode_request(due[1])
+        return self._route_outputs(self.asks.ask(owner, link, operations.PERMIT.name, "", data, now), now)
 
     def _permit_answered(self, answer: requests.Answered, now: float) -> list[Output]:
         replicas_down = None if answer.code else answer.data.decode(errors="replace")
@@ -459,7 +468,7 @@ class Shell:
             item.configured()
             if item.link is not None:
                 outputs += self._route_outputs(
-                    self.asks.ask(_OWN, item.link, requests.RETRY, "", b"", now), now
+                    self.asks.ask(_OWN, item.link, operations.RETRY.name, "", b"", now), now
                 )
         return outputs
 
@@ -476,44 +485,56 @@ class Shell:
 
     # --- requests --------------------------------------------------------------------------------------------------
 
+    def read(
+        self, operation: operations.Operation[operations.Request, Any], data: bytes
+    ) -> operations.Request:
+        """Decode a request, and verify it if the coordinator must sign it. Raises `TiercastError` if the request is
+        invalid.
+        """
+        if not operation.signed:
+            return operation.decode_request(data)
+        fields: Any = operation.request
+        order = self._orders.accept(data, operation.signed, fields, self.intake.keyring, self._epoch.boot)
+        return cast("operations.Request", order)
+
     def _handle_request(self, request: requests.Asked, now: float) -> list[Output]:
-        match permissions.judge(request, self._asker(request.link)):
-            case permissions.Fate.STATUS:
-                return self._respond(request, "", msgspec.json.encode(self.status(now)), now)
-            case permissions.Fate.RAISE_BOOT:
+        """Deny, forward or answer a request. A request that needs I/O on this machine is passed to the caller."""
+        sender = self._sender(request.link)
+        operation = operations.permitted(request.verb, sender)
+        if operation is None:
+            return self._respond(request, errors.NotAllowedError.code, b"", now)
+        if operation.handler is operations.Handler.COORDINATOR:
+            owner, parent_link = requests.Owner(request.link, request.id), self.subscriber.link
+            return self._route_outputs(
+                self.asks.ask(owner, parent_link, request.verb, "", request.data, now), now
+            )
+        if operation in _NODE_INPUTS:
+            return self._respond(request, "", b"", now) + self._node_input(_NODE_INPUTS[operation], now)
+        match operation:
+            case operations.STATUS:
+                return self._respond(request, "", operations.STATUS.encode_response(self.status(now)), now)
+            case operations.RAISE_BOOT:
                 return self._respond(request, "", b"", now) + self._handle_raise_boot(request.data)
-            case permissions.Fate.LOOK:
-                return [request]  # the shell answers, because this needs the machine
-            case permissions.Fate.UPWARDS:
-                owner, parent_link = requests.Owner(request.link, request.id), self.subscriber.link
-                return self._route_outputs(
-                    self.asks.ask(owner, parent_link, request.verb, "", request.data, now), now
-                )
-            case permissions.Fate.ACT:
-                return self._respond(request, "", b"", now) + self._node_input(
-                    permissions.LOCAL[request.verb], now
-                )
-            case permissions.Fate.RENEW:
+            case operations.RENEW_NOW:
                 renew = events.Renew(new_key=request.data == b"new key")
                 return [*self._respond(request, "", b"", now), renew]
-            case permissions.Fate.ORDER | permissions.Fate.DECIDE | permissions.Fate.RESTART as fate:
-                return self._handle_order(request, fate, now)
-            case permissions.Fate.REFUSE:
-                return self._respond(request, "not_allowed", b"", now)
+            case operations.RESTART | operations.ACTIVITY:
+                return self._handle_order(request, now, is_local=sender is operations.Sender.LOCAL)
+            case _:
+                return [request]
 
-    def _handle_order(self, request: requests.Asked, fate: permissions.Fate, now: float) -> list[Output]:
+    def _handle_order(self, request: requests.Asked, now: float, *, is_local: bool) -> list[Output]:
         """Handle one of two messages: a request to restart a role, or the coordinator's decision on which instances
         are active.
 
         Unless the request comes from a local user, the coordinator's signature is verified first. A restart is
         forwarded to the role's worker process, which sends the response.
         """
-        proof = (request.data, self.intake.keyring, self.me.server_id, self._epoch.boot)
+        data = request.data
         try:
-            if fate is permissions.Fate.DECIDE:
-                return [events.Decided(request.link, request.id, self._decisions.taken(*proof))]
-            is_local = fate is permissions.Fate.RESTART
-            role = request.data.decode(errors="replace") if is_local else self._orders.taken(*proof)
+            if request.verb == operations.ACTIVITY.name:
+                return [events.Decided(request.link, request.id, self.read(operations.ACTIVITY, data))]
+            role = data.decode(errors="replace") if is_local else self.read(operations.RESTART, data).role
         except errors.TiercastError as refused:
             return self._respond(request, refused.code, b"", now)
         node_ = next((worker for worker in self.nodes.values() if role in worker.roles), None)
@@ -521,17 +542,17 @@ class Shell:
             return self._respond(request, requests.NO_NODE, b"", now)
         owner = requests.Owner(request.link, request.id)
         return self._route_outputs(
-            self.asks.ask(owner, node_.link, requests.RESTART, "", role.encode(), now), now
+            self.asks.ask(owner, node_.link, operations.RESTART.name, "", role.encode(), now), now
         )
 
-    def _asker(self, link: names.LinkId) -> permissions.Asker:
+    def _sender(self, link: names.LinkId) -> operations.Sender | None:
         if link == self.subscriber.link:
-            return permissions.Asker.PARENT
+            return operations.Sender.PARENT
         if link in self.peers.children:
-            return permissions.Asker.PEER
+            return operations.Sender.PEER
         child = self.below.children.get(link)
         is_local = child is not None and child.hello.kind is messages.ChildKind.LOCAL
-        return permissions.Asker.LOCAL if is_local else permissions.Asker.OTHER
+        return operations.Sender.LOCAL if is_local else None
 
     def _respond(self, request: requests.Asked, code: str, data: bytes, now: float) -> list[Output]:
         return self._route_outputs(self.asks.answer(request.link, request.id, code, data), now)
@@ -554,12 +575,12 @@ class Shell:
         known = min(known, self._epoch.boot + limits.BOOTS_AT_ONCE)
         return [events.RaiseBoot(known)] if known < limits.BOOTS else []
 
-    def status(self, now: float) -> status.Status:
+    def status(self, now: float) -> server_status.Status:
         """Return the status of this server."""
         own, verdict, parent = self.admission, self._reported or self._verdict(), self.subscriber.parent
         stale = self.subscriber.stale_since(now)
         state = "unknown" if own is None else own.state.value
-        return status.Status(
+        return server_status.Status(
             server="" if own is None else own.name,
             site="" if own is None else own.site,
             state="leaving" if state == "placed" and not (self.placed or self.running.lost) else state,

@@ -10,9 +10,9 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects, errors
+from coordinator import effects
 from coordinator.config import references
-from coordinator.propagation.parent import requests
+from coordinator.propagation import operations
 from coordinator.propagation.protocol import orders
 from coordinator.support import job_messages
 from nodeagent.servershell import core
@@ -32,23 +32,11 @@ class JobRequests:
         self._directory = directory
         self._shell = shell
         self._clock = clock
-        self._orders = orders.Orders()
         self._submitting = anyio.Lock()
 
-    async def answer(self, request: requests.Asked) -> tuple[str, bytes]:
-        """Handle a request about jobs, and return the error code and the response."""
-        try:
-            if request.verb == job_messages.START:
-                return await self._start(request.data), b""
-            if request.verb == job_messages.RESULT:
-                return await self._result(msgspec.json.decode(request.data, type=job_messages.ResultRequest))
-            return "", await anyio.to_thread.run_sync(self._report, self._folders())
-        except errors.TiercastError as error:
-            return error.code, b""
-        except (msgspec.DecodeError, UnicodeDecodeError):
-            return errors.UsageError.code, b""
-        except OSError:
-            return errors.NoSpaceError.code, b""
+    async def report(self, _request: None) -> job_messages.Report:
+        """Return the state of all jobs of this server."""
+        return await anyio.to_thread.run_sync(self._report, self._folders())
 
     def _folders(self) -> dict[str, job_folder.Folder]:
         planned = (node.planned for node in self._shell.nodes.values() if node.planned is not None)
@@ -59,24 +47,24 @@ class JobRequests:
             if placed.type == references.JOB
         }
 
-    def _report(self, folders: dict[str, job_folder.Folder]) -> bytes:
+    def _report(self, folders: dict[str, job_folder.Folder]) -> job_messages.Report:
         jobs = {role: folder.status() for role, folder in folders.items()}
         if len(jobs) > JOBS_REPORTED:
             jobs = {role: msgspec.structs.replace(job, runs=job.runs[-2:]) for role, job in jobs.items()}
-        return msgspec.json.encode(job_messages.Report(self._clock.wall(), jobs))
+        return job_messages.Report(self._clock.wall(), jobs)
 
-    async def _start(self, signed: bytes) -> str:
-        shell = self._shell
-        boot = shell.status(self._clock.monotonic()).boot
-        order = self._orders.job(signed, shell.intake.keyring, shell.me.server_id, boot)
+    async def start(self, order: orders.JobOrder) -> None:
+        """Queue a run. Raises `RejectedError` with the code `NOT_READY` or `QUEUE_FULL`."""
         folder = self._folders().get(order.role)
         if folder is None:
-            return job_messages.NOT_READY
+            raise operations.RejectedError(job_messages.NOT_READY)
         request = job_folder.Request(self._clock.wall(), order.run, job_messages.REQUEST)
         async with self._submitting:
-            return await anyio.to_thread.run_sync(folder.submit, request)
+            if code := await anyio.to_thread.run_sync(folder.submit, request):
+                raise operations.RejectedError(code)
 
-    async def _result(self, request: job_messages.ResultRequest) -> tuple[str, bytes]:
+    async def result(self, request: job_messages.ResultRequest) -> job_messages.Result:
+        """Return the state of a run. Raises `RejectedError` with the code `NO_RUN`."""
         folder, until = self._folders().get(request.role), anyio.current_time() + min(request.wait_s, WAIT_S)
         pause_s = POLL_S
         while folder is not None:
@@ -84,7 +72,7 @@ class JobRequests:
             if result is None:
                 break
             if result.finished or not anyio.current_time() < until:
-                return "", msgspec.json.encode(result)
+                return result
             await anyio.sleep(pause_s)
             pause_s = min(2 * pause_s, 10 * POLL_S)
-        return job_messages.NO_RUN, b""
+        raise operations.RejectedError(job_messages.NO_RUN)

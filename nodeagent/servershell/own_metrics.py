@@ -9,10 +9,8 @@ import msgspec
 
 from coordinator import role
 from coordinator.host import procfs, settings
-from coordinator.propagation.protocol import messages
-from coordinator.support import measurements
-from nodeagent.servershell import status
-from nodeagent.supervision import exits
+from coordinator.propagation.protocol import messages, server_status
+from coordinator.support import measurements, program_messages
 
 _PAGE_BYTES = resource.getpagesize()
 _CERTIFICATE = "server_certificate_end_timestamp_seconds"
@@ -29,7 +27,7 @@ class Machine(msgspec.Struct, frozen=True):
     """The resident memory of each process, by process id."""
 
 
-def look(layout: settings.Layout, nodes: tuple[status.NodeStatus, ...]) -> Machine:
+def look(layout: settings.Layout, nodes: tuple[server_status.NodeStatus, ...]) -> Machine:
     """Measure the server agent's CPU time, the memory of the agent and its worker processes, and the free space for
     the server's directory.
     """
@@ -46,7 +44,9 @@ def _free_bytes(root: pathlib.Path) -> int | None:
         return None
 
 
-def counts(now: status.Status, histories: Mapping[str, exits.History]) -> measurements.Counts:
+def counts(
+    now: server_status.Status, histories: Mapping[str, program_messages.History]
+) -> measurements.Counts:
     """Return the values that the coordinator aggregates over all servers: the restart counts of this server's
     programs, and the expiry of its certificate.
     """
@@ -55,7 +55,7 @@ def counts(now: status.Status, histories: Mapping[str, exits.History]) -> measur
 
 
 def families(
-    now: status.Status, histories: Mapping[str, exits.History], machine: Machine
+    now: server_status.Status, histories: Mapping[str, program_messages.History], machine: Machine
 ) -> Iterator[measurements.Family]:
     """Yield all metrics of the server."""
     value, values = measurements.value, measurements.values
@@ -100,7 +100,9 @@ def families(
     yield from _of_roles(now, histories)
 
 
-def _of_roles(now: status.Status, histories: Mapping[str, exits.History]) -> Iterator[measurements.Family]:
+def _of_roles(
+    now: server_status.Status, histories: Mapping[str, program_messages.History]
+) -> Iterator[measurements.Family]:
     roles = [role_status for node in now.nodes for role_status in node.roles]
     yield measurements.labelled(
         "role_healthy",

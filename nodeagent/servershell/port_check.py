@@ -1,14 +1,14 @@
 """Reports which ports of this machine are in use, and by which program. The coordinator asks for this report before
 it lets a role start on the server.
 
-Call `answer` in a thread, because it reads /proc and briefly binds ports. Unless the server agent runs as root, it
+The check runs in a thread, because it reads /proc and briefly binds ports. Unless the server agent runs as root, it
 cannot name the programs of other users.
 """
 
 import contextlib
 from collections.abc import Iterator
 
-import msgspec
+import anyio.to_thread
 
 from coordinator.host import procfs
 from coordinator.propagation.protocol import port_messages
@@ -17,15 +17,9 @@ from nodeagent.servershell import prepare_check
 _LISTENS = "0A"  # the state of a listening socket in /proc/net/tcp
 
 
-def answer(request: bytes) -> tuple[str, bytes]:
-    """Handle the coordinator's request to check a list of ports. Return an error code, which is empty on success,
-    and the ports that are in use as JSON.
-    """
-    try:
-        query = msgspec.json.decode(request, type=port_messages.Asked)
-    except (msgspec.DecodeError, UnicodeDecodeError):
-        return "usage", b""
-    return "", msgspec.json.encode(port_messages.Held(tuple(_ports_in_use(query))))
+async def check(query: port_messages.Asked) -> port_messages.Held:
+    """Return those of the requested ports that are in use."""
+    return port_messages.Held(await anyio.to_thread.run_sync(lambda: tuple(_ports_in_use(query))))
 
 
 def _ports_in_use(query: port_messages.Asked) -> Iterator[port_messages.Place]:

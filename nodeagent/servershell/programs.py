@@ -14,7 +14,8 @@ import msgspec
 from coordinator import names
 from coordinator.config import references
 from coordinator.host import settings
-from coordinator.propagation.parent import requests
+from coordinator.propagation import operations
+from coordinator.support import program_messages
 from nodeagent.servershell import node
 from nodeagent.supervision import exits, log_reader
 
@@ -22,18 +23,6 @@ LOOK_S = 0.25  # how late a new line is seen by one who waits for it
 WAIT_S = 10.0
 ROLES = 1000  # whose exits are told in one answer, some 300 bytes each
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,119}")
-
-
-class AskedLog(log_reader.Wanted, frozen=True, kw_only=True):
-    role: str
-    wait_s: float = 0.0
-
-
-class AskedExits(msgspec.Struct, frozen=True):
-    role: str = ""
-    """The role whose exits are requested. If it is empty, the response has the last exit of every role, without
-    its output.
-    """
 
 
 class Programs:
@@ -47,19 +36,11 @@ class Programs:
         self._logs = layout.logs
         self._nodes = nodes
 
-    async def answer(self, asked: requests.Asked) -> tuple[str, bytes]:
-        """Handle a request for logs or exits, and return the error code and the JSON response."""
-        try:
-            if asked.verb == requests.EXITS:
-                return "", await self._exits(msgspec.json.decode(asked.data, type=AskedExits))
-            return await self._log(msgspec.json.decode(asked.data, type=AskedLog))
-        except (msgspec.DecodeError, UnicodeDecodeError):
-            return "usage", b""
-
-    async def _log(self, request: AskedLog) -> tuple[str, bytes]:
+    async def log(self, request: program_messages.LogRequest) -> program_messages.LogPage:
+        """Return a page of a role's output. Raises `RejectedError` if there is no such page."""
         place = self._place(request.role)
         if place is None:
-            return requests.NO_LOG, b""
+            raise operations.RejectedError(program_messages.NO_LOG)
         try:
             page = await anyio.to_thread.run_sync(log_reader.read, place, request)
             with anyio.move_on_after(min(request.wait_s, WAIT_S)):
@@ -67,13 +48,13 @@ class Programs:
                     await anyio.sleep(LOOK_S)
                     later = msgspec.structs.replace(request, after=page.next)
                     page = await anyio.to_thread.run_sync(log_reader.read, place, later)
-        except FileNotFoundError:
-            return requests.NO_LOG, b""
-        except LookupError:
-            return requests.NO_RUN, b""
-        except ValueError:
-            return requests.BAD_CURSOR, b""
-        return "", msgspec.json.encode(page)
+        except FileNotFoundError as error:
+            raise operations.RejectedError(program_messages.NO_LOG) from error
+        except LookupError as error:
+            raise operations.RejectedError(program_messages.NO_RUN) from error
+        except ValueError as error:
+            raise operations.RejectedError(program_messages.BAD_CURSOR) from error
+        return page
 
     def _place(self, role: str) -> pathlib.Path | None:
         """Return the role's own log or, for a role without a program, the log of its worker process."""
@@ -88,15 +69,16 @@ class Programs:
                     return self._logs / f"{worker.name}.log"
         return None
 
-    async def _exits(self, request: AskedExits) -> bytes:
+    async def exits(self, request: program_messages.ExitsRequest) -> dict[str, program_messages.History]:
+        """Return the recent exits of one role, or the last exit of every role."""
         if request.role:
             history = (
                 exits.read(str(self._logs / f"{request.role}.log")) if _NAME.fullmatch(request.role) else None
             )
-            return msgspec.json.encode({} if history is None else {request.role: history})
-        return msgspec.json.encode(await self.histories())
+            return {} if history is None else {request.role: history}
+        return dict(await self.histories())
 
-    async def histories(self) -> Mapping[str, exits.History]:
+    async def histories(self) -> Mapping[str, program_messages.History]:
         """Return the history of every role that has a program, reduced to the restart counts, the start time and
         the last exit. The program's output is omitted.
         """
@@ -104,8 +86,8 @@ class Programs:
         return await anyio.to_thread.run_sync(_brief, self._logs, roles)
 
 
-def _brief(logs: pathlib.Path, roles: list[names.RoleName]) -> dict[str, exits.History]:
-    histories: dict[str, exits.History] = {}
+def _brief(logs: pathlib.Path, roles: list[names.RoleName]) -> dict[str, program_messages.History]:
+    histories: dict[str, program_messages.History] = {}
     for role in roles:
         history = exits.read(str(logs / f"{role}.log"))
         if history.began or history.exits:

@@ -10,7 +10,8 @@ connections.
 import contextlib
 import functools
 import pathlib
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from typing import Any
 
 import anyio
 import anyio.abc
@@ -29,13 +30,13 @@ from coordinator.hop import (
     voter_links,
 )
 from coordinator.host import disk, logs, procfs, role_types, settings
-from coordinator.propagation import bundles, mirror
-from coordinator.propagation.child import subscriber
+from coordinator.propagation import mirror, operations, stopwatch
+from coordinator.propagation.child import prepared_body, subscriber
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import effective, join_messages, messages
 from coordinator.propagation.protocol import events as hop
 from coordinator.propagation.transfer import encoding
-from coordinator.support import job_messages, redaction
+from coordinator.support import measurements, redaction
 from coordinator.trust import authority, signing
 from nodeagent.servershell import (
     certificate_renewal,
@@ -50,7 +51,6 @@ from nodeagent.servershell import (
     local_view,
     node_folder,
     own_metrics,
-    permissions,
     port_check,
     prepare_check,
     programs,
@@ -121,6 +121,14 @@ def load(place: Place, book: ledger.Ledger) -> tuple[mirror.Content, encoding.Bo
     return content, bodies, stored.accepted
 
 
+def _handles(
+    operation: operations.Operation[operations.Request, operations.Response],
+    handler: Callable[[operations.Request], Awaitable[operations.Response]],
+) -> tuple[str, Callable[[Any], Awaitable[Any]]]:
+    """Pair an operation with its handler, so that the type checker compares their types."""
+    return operation.name, handler
+
+
 class ServerShell:
     """The server agent, which is the root process of a server. It receives the configuration and supervises the
     worker processes.
@@ -148,19 +156,7 @@ class ServerShell:
         self._window = view_socket.Window(self._outlook, self._keys)
         self._programs = programs.Programs(place.layout, lambda: self.machine.nodes)
         self._jobs = job_requests.JobRequests(place.layout.root, self.machine, place.ground.clock)
-        self._looks = {
-            bundles.IMPORT: self._import,
-            **dict.fromkeys(job_messages.VERBS, self._answer_jobs),
-            requests.CHECK: self._check,
-            requests.TRACE: self._trace,
-            requests.PORTS: self._ports,
-            permissions.PROMOTE: self._promote,
-            **dict.fromkeys(permissions.MEASURED, self._measure),
-        }
-        """The handlers of the requests that need access to the machine, by operation."""
-        self._store_orders = store_orders.StoreOrders(
-            place.layout, self.machine, place.launcher, place.ground.clock
-        )
+        self._store_orders = store_orders.StoreOrders(place.layout, self.machine, place.launcher)
         self._upward = parent_requests.Upward(self._ask)
         renewal_args = (place.layout, place.ground, self.machine, self.driver)
         self._renewing = certificate_renewal.Renewing(*renewal_args, self._upward.ask)
@@ -244,7 +240,7 @@ class ServerShell:
         body = self.machine.intake.shelf.get(content.digest) if content.target is not None else None
         return local_view.of(self.machine.admission, content, self.machine.expanded), body or b""
 
-    async def _check(self, request: requests.Asked) -> None:
+    async def _check(self, _request: None) -> prepared_body.Told:
         """Report this server's progress with the prepared revision. The report also lists any roles of the revision
         that cannot work on this server.
         """
@@ -262,91 +258,76 @@ class ServerShell:
                 stage, body, now, frozenset(trouble.role for trouble in result)
             )
             content = msgspec.structs.replace(content, troubles=result)
-        answer = msgspec.json.encode(content)
-        now_s = self._place.ground.clock.monotonic()
-        self.driver.act(self.machine.answer(request.link, request.id, "", answer, now_s))
+        return content
 
-    async def _report_programs(self, request: requests.Asked) -> None:
-        """Respond to either of these requests:
-
-        - a request for the logs or exits of this server's programs,
-        - the coordinator's instruction to copy its store to this server, or to delete the copy.
-        """
-        answers = self._store_orders.answer if request.verb == requests.STORE else self._programs.answer
-        code, answer = await answers(request)
-        now_s = self._place.ground.clock.monotonic()
-        self.driver.act(self.machine.answer(request.link, request.id, code, answer, now_s))
-
-    async def _import(self, request: requests.Asked) -> None:
+    async def _import(self, _request: None) -> bytes:
         code, answer = await self._bundle.courier.adopt()
-        now_s = self._place.ground.clock.monotonic()
-        self.driver.act(self.machine.answer(request.link, request.id, code, answer, now_s))
+        if code:
+            raise operations.RejectedError(code, answer.decode())
+        return answer
 
-    async def _answer_jobs(self, request: requests.Asked) -> None:
-        code, answer = await self._jobs.answer(request)
-        now_s = self._place.ground.clock.monotonic()
-        self.driver.act(self.machine.answer(request.link, request.id, code, answer, now_s))
-
-    async def _trace(self, request: requests.Asked) -> None:
+    async def _trace(self, request: stopwatch.Asked) -> stopwatch.Took:
         """Report how long this server took to store a revision and to make its roles ready."""
-        code, answer = self._timed.watch.answer(request.data)
-        now = self._place.ground.clock.monotonic()
-        self.driver.act(self.machine.answer(request.link, request.id, code, answer, now))
+        return self._timed.watch.answer(request)
 
-    async def _ports(self, request: requests.Asked) -> None:
-        """Report which ports of this machine are in use."""
-        code, answer = await anyio.to_thread.run_sync(port_check.answer, request.data)
-        now_s = self._place.ground.clock.monotonic()
-        self.driver.act(self.machine.answer(request.link, request.id, code, answer, now_s))
-
-    async def _measure(self, request: requests.Asked) -> None:
-        """Respond to a request for this server's metrics. The request `COUNTS` gets only the restart counts and the
-        certificate expiry, which the coordinator aggregates over all servers.
-        """
-        clock = self._place.ground.clock
+    async def _counts(self, _request: None) -> measurements.Counts:
+        """Report the restart counts and the certificate expiry, which the coordinator aggregates over all servers."""
         histories = await self._programs.histories()
-        now = self.machine.status(clock.monotonic())
-        if request.verb == requests.COUNTS:
-            answer = msgspec.json.encode(own_metrics.counts(now, histories))
-        else:
-            machine_ = await anyio.to_thread.run_sync(own_metrics.look, self._layout, now.nodes)
-            answer = msgspec.json.encode(tuple(own_metrics.families(now, histories, machine_)))
-        self.driver.act(self.machine.answer(request.link, request.id, "", answer, clock.monotonic()))
+        return own_metrics.counts(self.machine.status(self._place.ground.clock.monotonic()), histories)
+
+    async def _metrics(self, _request: None) -> tuple[measurements.Family, ...]:
+        histories = await self._programs.histories()
+        now = self.machine.status(self._place.ground.clock.monotonic())
+        machine_ = await anyio.to_thread.run_sync(own_metrics.look, self._layout, now.nodes)
+        return tuple(own_metrics.families(now, histories, machine_))
+
+    @functools.cached_property
+    def _handlers(self) -> dict[str, Callable[[Any], Awaitable[Any]]]:
+        """The handlers of the requests that need access to the machine, by operation."""
+        return dict(
+            (
+                _handles(operations.CHECK, self._check),
+                _handles(operations.TRACE, self._trace),
+                _handles(operations.PORTS, port_check.check),
+                _handles(operations.METRICS, self._metrics),
+                _handles(operations.COUNTS, self._counts),
+                _handles(operations.LOG, self._programs.log),
+                _handles(operations.EXITS, self._programs.exits),
+                _handles(operations.STORE, self._store_orders.carry_out),
+                _handles(operations.JOBS, self._jobs.report),
+                _handles(operations.JOB_START, self._jobs.start),
+                _handles(operations.JOB_RESULT, self._jobs.result),
+                _handles(operations.IMPORT, self._import),
+                _handles(operations.PROMOTE, self._promote),
+            )
+        )
 
     async def _respond(self, request: requests.Asked | events.Decided) -> None:
         """Dispatch a request that needs I/O on this machine to its handler. The state machine performs no I/O, so
         it cannot answer such a request itself.
         """
         if isinstance(request, events.Decided):
-            await self._decide(request)
+            answer = await self._failover.respond_to_coordinator(request.decisions)
+            code, data = "", operations.ACTIVITY.encode_response(answer)
         else:
-            await self._looks.get(request.verb, self._report_programs)(request)
+            operation = operations.TABLE[request.verb]
+            try:
+                response = await self._handlers[request.verb](self.machine.read(operation, request.data))
+                code, data = "", operation.encode_response(response)
+            except operations.FAILURES as error:
+                code, data = operations.failure(error)
+        now_s = self._place.ground.clock.monotonic()
+        self.driver.act(self.machine.answer(request.link, request.id, code, data, now_s))
 
-    async def _decide(self, decided: events.Decided) -> None:
-        """Handle the coordinator's failover message, which names the active instance of each program with standbys,
-        and send the response.
-        """
-        answer = await self._failover.respond_to_coordinator(decided.decisions)
-        data, now_s = msgspec.msgpack.encode(answer), self._place.ground.clock.monotonic()
-        self.driver.act(self.machine.answer(decided.link, decided.id, "", data, now_s))
-
-    async def _promote(self, request: requests.Asked) -> None:
+    async def _promote(self, data: bytes) -> bytes:
         """Handle `tiercast server promote`."""
         try:
-            promotion_request = msgspec.json.decode(request.data, type=promotion.Request)
-        except (msgspec.DecodeError, UnicodeDecodeError):
-            code, data = "usage", b""
-        else:
-            code, data = (
-                "",
-                msgspec.json.encode(
-                    promotion.respond(self._failover.votes, promotion_request, active_state.now_s())
-                ),
-            )
-            self._failover.notify()
-        self.driver.act(
-            self.machine.answer(request.link, request.id, code, data, self._place.ground.clock.monotonic())
-        )
+            request = msgspec.json.decode(data, type=promotion.Request)
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise errors.UsageError("the request cannot be read") from error
+        response = promotion.respond(self._failover.votes, request, active_state.now_s())
+        self._failover.notify()
+        return msgspec.json.encode(response)
 
     @functools.cached_property
     def _catalogue(self) -> role.Catalogue:

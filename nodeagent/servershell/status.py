@@ -1,36 +1,12 @@
-"""The status of a server agent, which the coordinator and `tiercast server status` read as JSON."""
+"""Builds the parts of a server agent's status."""
 
 import msgspec
 
 from coordinator import names
 from coordinator.propagation import role_states
+from coordinator.propagation.protocol import server_status
 from nodeagent.servershell import node, node_refresh
 from nodeagent.supervision import machine
-
-
-class RoleStatus(msgspec.Struct, frozen=True):
-    role: str
-    type: str
-    health: str
-    level: str
-    revision: str
-    code: str
-    detail: str
-    refused: bool = False
-
-
-class NodeStatus(msgspec.Struct, frozen=True):
-    node: str
-    state: str
-    pid: int
-    restarts: int
-    roles: tuple[RoleStatus, ...]
-    program: str = ""
-    """The version of Tiercast that the process runs, or empty if it reports none."""
-    outdated: bool = False
-    """Whether the worker process runs a different version of Tiercast than the server agent."""
-    ours: bool = True
-    """Whether the process runs only Tiercast's own roles."""
 
 
 class Papers(msgspec.Struct, frozen=True):
@@ -49,30 +25,6 @@ class Papers(msgspec.Struct, frozen=True):
     """
 
 
-class Status(msgspec.Struct, frozen=True):
-    server: str
-    site: str
-    state: str
-    """The server's membership state: `placed`, `parked` (unassigned) or `leaving`."""
-    accepted: str
-    digest: str
-    level: str
-    outcome: str
-    detail: str
-    boot: int
-    parent: str
-    turned_away: str
-    """The reason why the last parent that the server tried rejected it. Set only while the server has no parent."""
-    stale_since_s: float | None
-    """The seconds since the coordinator's last heartbeat, or None if the heartbeat is not overdue."""
-    nodes: tuple[NodeStatus, ...]
-    certificate_until: float = 0.0
-    """When the certificate expires, in seconds since 1970, or 0 if that is unknown."""
-    certificate_expired: bool = False
-    public_key: str = ""
-    program: str = ""
-
-
 _HEALTH = {
     machine.State.STOPPED: "stopped",
     machine.State.STARTING: "progressing",
@@ -82,7 +34,7 @@ _HEALTH = {
 }
 
 
-def of_node(item: node.Node) -> NodeStatus:
+def of_node(item: node.Node) -> server_status.NodeStatus:
     """Return the status of a worker process and its roles, from its last ack."""
     acks_by_role = {} if item.ack is None else {ack.role: ack for ack in item.ack.roles}
     revision = "" if item.ack is None else str(item.ack.version)
@@ -99,9 +51,13 @@ def of_node(item: node.Node) -> NodeStatus:
             health = role_states.State.FAILED.value
         level = "none" if ack is None else ack.level.word
         code, detail = ("", item.trouble) if ack is None else (ack.code, ack.detail)
-        roles.append(RoleStatus(role.name, role.type, health, level, revision, code, detail, refused=refused))
+        roles.append(
+            server_status.RoleStatus(
+                role.name, role.type, health, level, revision, code, detail, refused=refused
+            )
+        )
     pid = 0 if item.process.process is None else item.process.process.pid
-    return NodeStatus(
+    return server_status.NodeStatus(
         names.NodeName(item.name),
         item.process.state.value,
         pid,

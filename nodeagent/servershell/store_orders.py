@@ -20,7 +20,6 @@ import msgspec
 from coordinator import effects, errors
 from coordinator.config import core_params
 from coordinator.host import logs, settings
-from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import orders
 from coordinator.support import redaction
 from nodeagent.servershell import core
@@ -52,40 +51,26 @@ class StoreOrders:
     instruction.
     """
 
-    def __init__(
-        self, layout: settings.Layout, shell: core.Shell, launcher: effects.Launcher, clock: effects.Clock
-    ) -> None:
+    def __init__(self, layout: settings.Layout, shell: core.Shell, launcher: effects.Launcher) -> None:
         self._layout = layout
         self._shell = shell
         self._launcher = launcher
-        self._clock = clock
-        self._orders = orders.Orders()
         self._turn = anyio.Lock()
 
-    async def answer(self, asked: requests.Asked) -> tuple[str, bytes]:
-        """Verify and carry out the coordinator's instruction to copy or delete the store.
-
-        Return an error code, which is empty on success, and a message. The message describes the error, or says why
-        the copy is not complete yet.
+    async def carry_out(self, order: orders.StoreOrder) -> bytes:
+        """Carry out the coordinator's instruction to copy or delete the store. Return a message that says why the
+        copy is not complete yet.
         """
-        shell = self._shell
-        try:
-            boot = shell.status(self._clock.monotonic()).boot
-            order = self._orders.store(asked.data, shell.intake.keyring, shell.me.server_id, boot)
-            async with self._turn:
-                if order.address:
-                    return "", await anyio.to_thread.run_sync(self._copy, order)
-                if self._has_mic():
-                    raise errors.InUseError(
-                        "the store cannot be removed while the coordinator runs on this server"
-                    )
-                await self._end()
-                await anyio.to_thread.run_sync(self._drop)
-        except errors.TiercastError as refused:
-            return refused.code, refused.message.encode()
-        except OSError as error:
-            return "refused", redaction.reason(error).encode()
-        return "", b""
+        async with self._turn:
+            if order.address:
+                return await anyio.to_thread.run_sync(self._copy, order)
+            if self._has_mic():
+                raise errors.InUseError(
+                    "the store cannot be removed while the coordinator runs on this server"
+                )
+            await self._end()
+            await anyio.to_thread.run_sync(self._drop)
+        return b""
 
     def _has_mic(self) -> bool:
         own, expanded = self._shell.admission, self._shell.expanded

@@ -7,9 +7,10 @@ was down, the next start records it as lost.
 import contextlib
 import pathlib
 import signal
-from collections.abc import Mapping
 
 import msgspec
+
+from coordinator.support import program_messages
 
 KEPT = 10
 SAID_BYTES = 500
@@ -39,61 +40,36 @@ ASKED = frozenset({CHANGE, PROBE, REQUEST, STOP, FAILOVER})
 NO_RESTART = frozenset({STOP, DONE})
 
 
-class Exit(msgspec.Struct, frozen=True):
-    """A record of one time that a program exited."""
-
-    at: float
-    """When the program exited, as Unix time."""
-    why: str
-    status: int | None = None
-    """The exit status, or None if the program was killed by a signal or the status is unknown."""
-    signal: str = ""
-    ran_s: float = 0.0
-    said: tuple[str, ...] = ()
-    """The last lines that the run printed."""
-
-
-class History(msgspec.Struct, frozen=True):
-    """The restart counts, latest exits and current start time of one program on this server."""
-
-    began: float = 0.0
-    """When the current run began, as Unix time, or 0 if that is unknown."""
-    restarts: Mapping[str, int] = {}
-    """The number of restarts for each exit reason."""
-    exits: tuple[Exit, ...] = ()
-    """The latest exits, the oldest first."""
-
-
 def place(log: str) -> pathlib.Path:
     return pathlib.Path(log + SUFFIX)
 
 
-def read(log: str) -> History:
+def read(log: str) -> program_messages.History:
     """Return the stored history, or an empty history if the file cannot be read."""
     with contextlib.suppress(OSError, msgspec.DecodeError, UnicodeDecodeError):
-        return msgspec.json.decode(place(log).read_bytes(), type=History)
-    return History()
+        return msgspec.json.decode(place(log).read_bytes(), type=program_messages.History)
+    return program_messages.History()
 
 
-def begun(known: History, now: float) -> History:
+def begun(known: program_messages.History, now: float) -> program_messages.History:
     """Add a start at the time `now` to a program's history, and return the new history. If the previous run has no
     recorded exit, first add an exit with the reason `LOST`.
     """
     if known.began:
-        known = ended(known, Exit(now, LOST))
+        known = ended(known, program_messages.Exit(now, LOST))
     restarts = dict(known.restarts)
     if known.exits and known.exits[-1].why not in NO_RESTART:
         restarts[known.exits[-1].why] = restarts.get(known.exits[-1].why, 0) + 1
-    return History(now, restarts, known.exits)
+    return program_messages.History(now, restarts, known.exits)
 
 
-def ended(known: History, last: Exit) -> History:
+def ended(known: program_messages.History, last: program_messages.Exit) -> program_messages.History:
     """Add the exit `last` to a program's history, and return the new history. The entry also records how long the
     program had been running.
     """
     ran_s = max(0.0, last.at - known.began) if known.began and last.why != LOST else 0.0
     last = msgspec.structs.replace(last, ran_s=ran_s)
-    return History(0.0, known.restarts, (*known.exits, last)[-KEPT:])
+    return program_messages.History(0.0, known.restarts, (*known.exits, last)[-KEPT:])
 
 
 def of_status(status: int | None) -> tuple[int | None, str]:
@@ -108,7 +84,7 @@ def of_status(status: int | None) -> tuple[int | None, str]:
         return None, f"signal {-status}"
 
 
-def write(log: str, history: History) -> None:
+def write(log: str, history: program_messages.History) -> None:
     """Store a program's history of exits next to its log. If the write fails, for example on a full disk, the error
     is ignored.
     """

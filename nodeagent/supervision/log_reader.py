@@ -11,9 +11,7 @@ import os
 import pathlib
 from collections.abc import Iterator
 
-import msgspec
-
-from coordinator.support import redaction
+from coordinator.support import program_messages, redaction
 from nodeagent.supervision import log_index, log_writer
 
 PAGE_BYTES = 128 * 1024  # each may take six in JSON, and an answer has room for 1 MiB
@@ -21,36 +19,6 @@ PAGE_LINES = 4000
 BLOCK_BYTES = 64 * 1024
 _TRIES = 5  # a rotation takes microseconds
 _UNCUT = 200  # longer than any text that is redacted
-
-
-class Wanted(msgspec.Struct, frozen=True, kw_only=True):
-    """Selects which part of a log to read. To read the following page, set `after` to the `next` cursor of the
-    previous page. The other fields select where the first page begins.
-    """
-
-    tail: int = -1
-    """How many of the last lines to read, or -1 for all lines."""
-    since: float = 0.0
-    """Skip lines that are older than this time, in seconds since 1970."""
-    previous: bool = False
-    after: str = ""
-    follow: bool = False
-    """Whether to leave an incomplete last line for the next page."""
-
-
-class Line(msgspec.Struct, frozen=True, gc=False):
-    at: float | None
-    """When the line was written, as Unix time, or None if that is unknown."""
-    text: str
-
-
-class Page(msgspec.Struct, frozen=True):
-    lines: tuple[Line, ...]
-    next: str
-    more: bool = False
-    """Whether another page is available."""
-    lost: bool = False
-    """Whether some lines were deleted before they could be read, so that there is a gap before this page."""
 
 
 class _Part:
@@ -147,7 +115,7 @@ def _parts(path: pathlib.Path, open_files: contextlib.ExitStack) -> tuple[_Part,
     return (newer or _Part(path, open_files),)
 
 
-def read(path: pathlib.Path, wanted: Wanted) -> Page:
+def read(path: pathlib.Path, wanted: program_messages.LogRange) -> program_messages.LogPage:
     """Return one page of the log at `path`. Raises `FileNotFoundError` if the log does not exist, or `LookupError`
     if `wanted` asks for the previous run and there is none.
     """
@@ -157,7 +125,7 @@ def read(path: pathlib.Path, wanted: Wanted) -> Page:
         return _page(log, wanted, (start, end, lost))
 
 
-def _span(log: _Log, wanted: Wanted) -> tuple[int, int | None, bool]:
+def _span(log: _Log, wanted: program_messages.LogRange) -> tuple[int, int | None, bool]:
     """Return the part of the log that `wanted` selects: its start position, its end position (None for the end of
     the log), and whether earlier lines have been deleted.
     """
@@ -186,13 +154,15 @@ def _span_from_cursor(log: _Log, after: str) -> tuple[int, int | None, bool]:
     return position, end, False
 
 
-def _page(log: _Log, wanted: Wanted, span: tuple[int, int | None, bool]) -> Page:
+def _page(
+    log: _Log, wanted: program_messages.LogRange, span: tuple[int, int | None, bool]
+) -> program_messages.LogPage:
     start, end, lost = span
     last = log.end if end is None else min(end, log.end)
     data = log.read(start, min(PAGE_BYTES, last - start))
     if start + len(data) < last or (wanted.follow and end is None):
         data = data[: _cut(data, full=len(data) == PAGE_BYTES)]
-    lines: list[Line] = []
+    lines: list[program_messages.LogLine] = []
     position = start
     for raw in data.split(b"\n")[: PAGE_LINES + 1]:
         if position - start >= len(data) or len(lines) == PAGE_LINES:
@@ -202,7 +172,7 @@ def _page(log: _Log, wanted: Wanted, span: tuple[int, int | None, bool]) -> Page
     position = min(position, start + len(data))
     selected = tuple(line for line in lines if line.at is None or line.at >= wanted.since)
     next_cursor = f"{log.birth}.{position}" + ("" if end is None else f".{end}")
-    return Page(selected, next_cursor, more=position < last and bool(data), lost=lost)
+    return program_messages.LogPage(selected, next_cursor, more=position < last and bool(data), lost=lost)
 
 
 def _cut(data: bytes, *, full: bool) -> int:
@@ -218,9 +188,9 @@ def _cut(data: bytes, *, full: bool) -> int:
     return last_space + 1 if last_space >= 0 else len(data)
 
 
-def _line(wall_ms: int | None, raw: bytes) -> Line:
+def _line(wall_ms: int | None, raw: bytes) -> program_messages.LogLine:
     text = redaction.without_secrets(raw.removesuffix(b"\r").decode(errors="replace"))
-    return Line(_own_time(text) if wall_ms is None else wall_ms / 1000, text)
+    return program_messages.LogLine(_own_time(text) if wall_ms is None else wall_ms / 1000, text)
 
 
 def _own_time(text: str) -> float | None:

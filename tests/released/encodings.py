@@ -11,16 +11,13 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from coordinator import names
-from coordinator.apitypes import people
 from coordinator.config import model
 from coordinator.domains import accounts
 from coordinator.hop import ledger
 from coordinator.host import compatibility, contexts, lock, settings
-from coordinator.mic.servers import ws_certificate as servers_ws_certificate
 from coordinator.mic.state import bootstrap, chunks, high_water_mark, join_tokens
 from coordinator.mic.state import keys as state_keys
-from coordinator.propagation import mirror
-from coordinator.propagation.parent import requests
+from coordinator.propagation import mirror, operations
 from coordinator.propagation.protocol import join_messages, messages, wire
 from coordinator.propagation.transfer import encoding
 from coordinator.runtime.roles import dc
@@ -153,7 +150,7 @@ def _framing() -> dict[str, Any]:
         "store command": commands.encode(commands.Txn(success=(commands.put(b"key", b"value"),))).hex(),
         "door preface": join_messages.PREFACE.decode(),
         "verb": sorted(
-            {requests.RAISE_BOOT, requests.RETRY, requests.CHECK, *requests.UPWARD_VERBS, servers_ws_certificate.CERTIFICATE, people.ROSTER}
+            {operations.RAISE_BOOT.name, operations.RETRY.name, operations.CHECK.name, *(name for name, row in operations.TABLE.items() if row.handler is operations.Handler.COORDINATOR)}
         ),
         "canonical document": model.canonical(model.decode(_DOCUMENT)).decode(),
     }  # fmt: skip

@@ -14,7 +14,7 @@ from coordinator.api.http import answer_cache as kept_answers
 from coordinator.api.http import forwarding
 from coordinator.api.requests import parameters
 from coordinator.api.responses import headers as api_answers
-from coordinator.apitypes import base, kv, people, programs, routes, sessions, stages, views
+from coordinator.apitypes import base, kv, people, routes, sessions, stages, views
 from coordinator.artifacts import manifest, pack, retention, worker
 from coordinator.artifacts import messages as artifact_messages
 from coordinator.cli import local_socket, plan_file
@@ -29,8 +29,7 @@ from coordinator.domains import accounts, login_limits, sso
 from coordinator.hop import ledger
 from coordinator.host import contexts, settings
 from coordinator.mic.artifacts import catalogue
-from coordinator.mic.programs import describe
-from coordinator.mic.servers import rotate_keys, ws_certificate
+from coordinator.mic.servers import ws_certificate
 from coordinator.mic.sso import provider, tickets
 from coordinator.mic.state import (
     bootstrap,
@@ -38,14 +37,13 @@ from coordinator.mic.state import (
     job_table,
     join_tokens,
     moves,
-    prepare_answers,
     records,
     rollout_store,
     rollout_summaries,
     secret_index,
 )
-from coordinator.mic.views import status as views_status
 from coordinator.propagation import bundles, stopwatch
+from coordinator.propagation.child import prepared_body
 from coordinator.propagation.failover import records as failover_records
 from coordinator.propagation.keys import messages as key_messages
 from coordinator.propagation.keys import records as key_records
@@ -57,6 +55,7 @@ from coordinator.propagation.protocol import (
     objects,
     orders,
     port_messages,
+    server_status,
 )
 from coordinator.propagation.protocol import messages as protocol_messages
 from coordinator.runtime.server_commands import key_backup
@@ -68,7 +67,7 @@ from coordinator.store.backends.etcd import messages as etcd_messages
 from coordinator.store.backends.raft import log, transport
 from coordinator.store.backends.raft import messages as raft
 from coordinator.store.backends.raft.disk import journal, snapshot
-from coordinator.support import format_number, job_messages, measurements
+from coordinator.support import format_number, job_messages, measurements, program_messages
 from coordinator.trust import (
     authority,
     certificate_renewal,
@@ -87,12 +86,10 @@ from nodeagent.servershell import (
     node_folder,
     promotion,
     secret_sync,
-    status,
     view_socket,
     votes,
 )
-from nodeagent.servershell import programs as servershell_programs
-from nodeagent.supervision import active_state, exits, job_folder, ready_marks, spec
+from nodeagent.supervision import active_state, job_folder, ready_marks, spec
 
 
 class Format(NamedTuple):
@@ -233,7 +230,7 @@ _JSON: dict[str, Any] = {
     "leave answer": join_messages.Left,
     "renewal answer": certificate_renewal.Renewed,
     "problem": base.Problem,
-    "check answer": prepare_answers.Answer,
+    "check answer": prepared_body.Told,
     "value artifact": catalogue.Record,
     "history of releases": dict[str, retention.Ran],
     "roster": people.Roster,
@@ -261,7 +258,7 @@ _JSON: dict[str, Any] = {
     "view socket key changes": kv.LocalChanges,
     "view socket error, as read": local_socket._Refusal,
     "view socket request": view_socket.Asked,
-    "exits of a program": exits.History,
+    "exits of a program": program_messages.History,
     "progress of a worker process": ready_marks.Progress,
     "counts of a server": measurements.Counts,
     "trace request": stopwatch.Asked,
@@ -270,9 +267,9 @@ _JSON: dict[str, Any] = {
     "restart permit request": restart_permits.Request,
     "ports request": port_messages.Asked,
     "held ports": port_messages.Held,
-    "log request": servershell_programs.AskedLog,
-    "exits request": servershell_programs.AskedExits,
-    "log page": programs.LogPage,
+    "log request": program_messages.LogRequest,
+    "exits request": program_messages.ExitsRequest,
+    "log page": program_messages.LogPage,
     "active instances of a server": dict[str, standby.Instance],
     "active instances with fencing numbers": dict[str, active_state.Followed],
     "promotion request": promotion.Request,
@@ -283,7 +280,7 @@ _JSON: dict[str, Any] = {
 _TOLD: dict[str, Any] = {
     "view": local_view.Outlook,
     "view socket error": view_socket.Refused,
-    "server status": status.Status,
+    "server status": server_status.Status,
 }
 
 
@@ -295,8 +292,7 @@ PARTIAL_READERS: dict[str, tuple[Any, ...]] = {
     "answer servers.enroll": (enroll.Enrolled,),
     "answer domains.export": (domains._Export,),
     "problem": (api_client.Problem,),
-    "exits of a program": (programs.History,),
-    "server status": (describe._Status, views_status._ShellStatus, rotate_keys._Shown, leave_system._Status),
+    "server status": (leave_system._Status,),
 }
 """Types that decode a part of a format; they must accept what a released program sends."""
 

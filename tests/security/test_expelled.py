@@ -11,6 +11,7 @@ from coordinator import names
 from coordinator.apitypes import base, servers
 from coordinator.mic import service
 from coordinator.mic.servers import unplaced
+from coordinator.propagation import operations
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import events, join_messages, messages
 from coordinator.trust import certificate_renewal, certificates, join_lines
@@ -61,7 +62,9 @@ async def test_nothing_that_it_signs_is_heeded_once_the_command_has_returned() -
             told = msgspec.json.decode(data)
             assert code == "unauthenticated" or told.get("name") == "n1", (verb, told)
         assert served.ctx.state.content == before
-        assert await served.ctx.servers.ask(server, "status") == (requests.UNREACHABLE, b"")
+        assert (
+            await served.ctx.servers.try_call(operations.STATUS, server, None)
+        ).code == requests.UNREACHABLE
         assert server not in {one.id for one in unplaced.views(served.ctx)}
         await _ic_speaks_for(served, tree, server)
 

@@ -9,7 +9,7 @@ import pytest
 
 from coordinator import errors, limits, names
 from coordinator.host import logs
-from coordinator.propagation import convergence, mirror
+from coordinator.propagation import convergence, mirror, operations
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import ack_bounds, events, messages, objects, wire
 from coordinator.propagation.transfer import chunks, encoding
@@ -162,7 +162,7 @@ def test_a_parent_cannot_use_up_a_boot_counter(made: cluster.Cluster) -> None:
     up = cluster.linked_upwards(served, made)
     known = 1
     for said in (b"9" * 18, b"9" * 18, b"9" * 40, b"-1", b"1e9", "²".encode()):
-        for output in cluster.hear(served, up, messages.Ask(1, requests.RAISE_BOOT, "", True, said)):
+        for output in cluster.hear(served, up, messages.Ask(1, operations.RAISE_BOOT.name, "", True, said)):
             if isinstance(output, shell_events.RaiseBoot):
                 assert output.known <= known + limits.BOOTS_AT_ONCE
                 known = output.known + 1
@@ -484,5 +484,5 @@ def test_a_stranger_neither_fills_a_log_nor_steers_a_terminal() -> None:
 def test_a_relay_grants_no_restart_permit_for_an_invalid_request(made, data, code):
     served = made.ic()
     come_as_shell(made, served, 1, "n1")
-    outputs = cluster.hear(served, 1, messages.Ask(1, requests.PERMIT, "", True, data))
+    outputs = cluster.hear(served, 1, messages.Ask(1, operations.PERMIT.name, "", True, data))
     assert [answer.code for answer in cluster.said(outputs, messages.Answer)] == [code]

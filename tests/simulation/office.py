@@ -10,7 +10,7 @@ import msgspec
 
 from coordinator import limits, names
 from coordinator.config import expansion, model, topology
-from coordinator.propagation import convergence, master, mirror, signed_revision
+from coordinator.propagation import convergence, master, mirror, operations, signed_revision
 from coordinator.propagation.protocol import objects, orders
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import signing
@@ -262,7 +262,7 @@ class Office:
         """To restart that role."""
         self._orders += 1
         number = orders.Number(1, self.term, self._orders)
-        return orders.signed(self._signers[-1], orders.Order(server, boot, number, role))
+        return operations.RESTART.encode_request(orders.Order(server, boot, number, role), self._signers[-1])
 
     def fresh(self) -> bytes:
         """The next sign of life."""

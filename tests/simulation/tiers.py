@@ -7,7 +7,7 @@ import msgspec
 from coordinator import limits, names, role
 from coordinator.config import expansion, model, topology
 from coordinator.hop import ack_batch, ledger
-from coordinator.propagation import master, relay
+from coordinator.propagation import master, operations, relay
 from coordinator.propagation.child import prepared_body, subscriber
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import events, messages
@@ -167,7 +167,7 @@ class MasterProcess(process.Process):
         self._numbers += 1
         number = self._ordering = self._numbers
         self.asked[number] = self.now
-        self.call(lambda now: self.machine.ask(number, server, requests.RESTART, raw, now))
+        self.call(lambda now: self.machine.ask(number, server, operations.RESTART.name, raw, now))
 
     def check(self) -> None:
         """Ask every IC how far what is prepared has come there."""
@@ -176,7 +176,9 @@ class MasterProcess(process.Process):
             self._numbers += 1
             self.asked[self._numbers], self.relays[self._numbers] = self.now, one.role
             number, link = self._numbers, one.link
-            self.call(lambda now, n=number, to=link: self.machine.ask_relay(n, to, requests.CHECK, now))  # type: ignore[misc]
+            self.call(
+                lambda now, n=number, to=link: self.machine.ask_relay(n, to, operations.CHECK.name, now)
+            )  # type: ignore[misc]
 
     def stop(self, done: Callable[[], None]) -> None:
         self._done = done

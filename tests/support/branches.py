@@ -13,7 +13,8 @@ from coordinator import names
 from coordinator.apitypes import base, stages
 from coordinator.config import expansion, model
 from coordinator.mic.rollout import controller
-from coordinator.propagation.parent import requests, restart_permits
+from coordinator.propagation import operations
+from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import effective, messages
 from nodeagent.servershell import deferral, trial
 from tests.support import builders, mic_world
@@ -177,7 +178,7 @@ class Chain:
                 "stage": "coming" if self.download else "held",
                 "progress": self.download,
             }
-            self.tree.answers[requests.CHECK] = ("", json.dumps({**checked, "troubles": []}).encode())
+            self.tree.answers[operations.CHECK.name] = ("", json.dumps({**checked, "troubles": []}).encode())
         await controller.reconcile(self.ctx)
 
     async def shop_in(self, pointer, agent):

@@ -4,6 +4,7 @@ from typing import Any
 
 from coordinator import names
 from coordinator.apitypes import base, bundles, jobs, programs
+from coordinator.support import program_messages
 
 WALL = 1_700_000_000.0
 STATE = base.RoleView("web1", "process", "healthy", "ready", "r42", "", "")
@@ -20,14 +21,16 @@ DESCRIBED = programs.RoleDescribed(
     began=WALL + 70.0,
     restarts={"crash": 1, "change": 2},
     exits=(
-        programs.Exit(WALL + 69.5, "change", 0, ran_s=60.0, said=("bye",)),
-        programs.Exit(WALL, "crash", None, "SIGSEGV", 3.2, ("listens at 8080", "fatal: \x1b[31mno memory")),
+        program_messages.Exit(WALL + 69.5, "change", 0, ran_s=60.0, said=("bye",)),
+        program_messages.Exit(
+            WALL, "crash", None, "SIGSEGV", 3.2, ("listens at 8080", "fatal: \x1b[31mno memory")
+        ),
     ),
 )
 LINES = (
-    programs.LogLine(WALL + 0.25, "\x1b[32mlistens\x1b[0m at 8080"),
-    programs.LogLine(None, "of a former release"),
-    programs.LogLine(WALL + 1.5, "bell \x07 and \x1b]0;title"),
+    program_messages.LogLine(WALL + 0.25, "\x1b[32mlistens\x1b[0m at 8080"),
+    program_messages.LogLine(None, "of a former release"),
+    program_messages.LogLine(WALL + 1.5, "bell \x07 and \x1b]0;title"),
 )
 GOOD: dict[str, Any] = {
     base.Verb.ROLE: DESCRIBED,

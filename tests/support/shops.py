@@ -7,7 +7,7 @@ from coordinator import names
 from coordinator.apitypes import base, stages
 from coordinator.config import model
 from coordinator.mic import service
-from coordinator.propagation.parent import requests
+from coordinator.propagation import operations
 from coordinator.propagation.protocol import effective, messages, objects
 from tests.support import builders, mic_world
 
@@ -64,7 +64,7 @@ class Shops:
         told = [{"role": "web1", "code": "port", "message": message} for message in troubles]
         stage = "refused" if troubles else "held"
         answer = {"revision": 3, "digest": digest, "stage": stage, "troubles": told}
-        self.tree.answers[requests.CHECK] = ("", json.dumps(answer).encode())
+        self.tree.answers[operations.CHECK.name] = ("", json.dumps(answer).encode())
 
     @property
     def target(self) -> objects.Target:

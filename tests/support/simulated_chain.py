@@ -16,9 +16,10 @@ from coordinator.apitypes import base, people, programs
 from coordinator.config import initial_document, topology
 from coordinator.host import clock, role_types
 from coordinator.mic.request import context
-from coordinator.propagation.parent import requests
+from coordinator.propagation import operations
 from coordinator.propagation.protocol import effective, messages
-from tests.support import mic_world
+from coordinator.support import program_messages
+from tests.support import agent_status, mic_world
 
 EXAMPLE = pathlib.Path(__file__).parents[2] / "examples" / "chain.yaml"
 CRASH = "exited with status 3: \x1b[31mFATAL\x1b[0m could not connect to the database at port 5432"
@@ -97,7 +98,7 @@ class Chain:
             self.tree.say(server, ack)
         if state.prepared is not None:
             check = {"revision": state.prepared.record.revision, "digest": state.prepared.record.digest}
-            self.tree.answers[requests.CHECK] = "", json.dumps({**check, "stage": "held"}).encode()
+            self.tree.answers[operations.CHECK.name] = "", json.dumps({**check, "stage": "held"}).encode()
 
     def disconnect(self, site):
         for name in self.mic.ctx.state.document.structure[site]:
@@ -107,7 +108,9 @@ class Chain:
         request = msgspec.json.decode(msgspec.msgpack.decode(data, type=base.Call).body or b"{}")
         if verb == base.Verb.LOG:
             now = self.world.clock.wall()
-            lines = () if request.get("after") else tuple(programs.LogLine(now, text) for text in OUTPUT)
+            lines = (
+                () if request.get("after") else tuple(program_messages.LogLine(now, text) for text in OUTPUT)
+            )
             return "", msgspec.json.encode(programs.LogView(request["role"], "", lines, "1.1", False, False))
         if verb in {base.Verb.DESCRIBE, base.Verb.ROLE}:
             role = self.mic.ctx.state.expanded.roles.get(request.get("role"))
@@ -127,7 +130,7 @@ class Chain:
             base.NodeView(node.name, "running", 4100 + index, 0, tuple(map(view, node.roles)))
             for index, node in enumerate(topology.nodes(state.expanded, server))
         ]
-        return msgspec.json.encode({"nodes": nodes, "boot": 1, "accepted": str(state.version)})
+        return agent_status.encoded({"nodes": nodes, "boot": 1, "accepted": str(state.version)})
 
 
 @contextlib.asynccontextmanager

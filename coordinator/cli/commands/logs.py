@@ -18,6 +18,7 @@ from coordinator.cli import completion, exits, fleet, options, polling, session
 from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
 from coordinator.config import selection
+from coordinator.support import program_messages
 
 PAUSE_S = 0.5  # a program that prints continuously is polled twice per second
 WAIT_S = 6.0  # the server responds as soon as there is a new line
@@ -233,7 +234,7 @@ class _Reader:
             self._console.raw("".join(f"{self._format(page, line)}\n" for line in page.lines))
         return page
 
-    def _format(self, page: programs.LogView, line: programs.LogLine) -> str:
+    def _format(self, page: programs.LogView, line: program_messages.LogLine) -> str:
         if self._form == "json":
             fields = {"role": page.role, "server": page.server, "at": line.at, "text": line.text}
             return msgspec.json.encode(fields).decode()

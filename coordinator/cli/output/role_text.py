@@ -6,6 +6,7 @@ from coordinator.apitypes import base, programs
 from coordinator.cli import session
 from coordinator.cli.output import printing
 from coordinator.host import durations
+from coordinator.support import program_messages
 
 SHOWN = 5
 uncoloured = session.uncoloured  # its location in release 0.2.0
@@ -64,7 +65,7 @@ def restarts(view: programs.RoleDescribed) -> str:
     return f"{sum(view.restarts.values())} ({each})" if each else "0"
 
 
-def ending(one: programs.Exit) -> str:
+def ending(one: program_messages.Exit) -> str:
     """Describe how a role's program exited, as in `exited with status 1 after 3.2 s: crash`."""
     outcome = "ended"
     if one.signal:

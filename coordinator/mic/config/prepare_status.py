@@ -4,25 +4,19 @@ The responses are kept only in memory. A server that has not responded never cou
 whose relay cannot store the revision is reported as blocked.
 """
 
-from collections.abc import Awaitable, Callable, Mapping
-from typing import TypeVar
+from collections.abc import Mapping
 
-import anyio
-import msgspec
-
-from coordinator import names
+from coordinator import errors, names
 from coordinator.apitypes import prepare
 from coordinator.mic.request import context, server_requests
 from coordinator.mic.state import membership, prepare_answers
 from coordinator.mic.state import state as state_state
-from coordinator.propagation import master
+from coordinator.propagation import master, operations
+from coordinator.propagation.child import prepared_body
 from coordinator.propagation.parent import requests
 
-AT_ONCE = 64  # concurrent requests, each of which ends within `server_requests.TIMEOUT_S`
 LOOK_S = 1.0  # a response up to this age is reused
 NAMED = 200  # servers in one view, those with problems first
-
-_Whom = TypeVar("_Whom")
 
 
 async def ask(ctx: context.RequestContext, prepared: state_state.Prepared) -> None:
@@ -40,32 +34,36 @@ async def ask(ctx: context.RequestContext, prepared: state_state.Prepared) -> No
         known.time = now
         links = [relay.link for relay in ctx.master.relays]
         known.relays = {link: known.relays.get(link, "not asked yet") for link in links}
-        slots = anyio.CapacityLimiter(AT_ONCE)
-        with anyio.move_on_after(server_requests.TIMEOUT_S):
-            async with anyio.create_task_group() as tasks:
-                for link in links:
-                    if _state(known.relays[link], digest) != "held":
-                        tasks.start_soon(_ask, ctx.servers.ask_relay, link, known.relays, slots)
-                for server in _connected_servers(ctx):
-                    if _state(known.servers.get(server), digest) != "held":
-                        tasks.start_soon(_ask, ctx.servers.ask, server, known.servers, slots)
+        peers: list[server_requests.Peer] = [
+            link for link in links if _state(known.relays[link], digest) != "held"
+        ]
+        peers += [
+            server
+            for server in _connected_servers(ctx)
+            if _state(known.servers.get(server), digest) != "held"
+        ]
+        responses = await ctx.servers.call_each(operations.CHECK, {peer: (peer, None) for peer in peers})
+        for peer, response in responses.items():
+            if isinstance(peer, str):
+                known.servers[peer] = _latest(known.servers.get(peer), response)
+            else:
+                known.relays[peer] = _latest(known.relays.get(peer), response)
         known.time = ctx.clock.monotonic()  # the requests that waited for this lock need not repeat it
 
 
-async def _ask(
-    send: Callable[[_Whom, str], Awaitable[tuple[str, bytes]]],
-    value: _Whom,
-    values: dict[_Whom, prepare_answers.Answer | str],
-    slots: anyio.CapacityLimiter,
-) -> None:
-    async with slots:
-        if not isinstance(values.get(value), prepare_answers.Answer):
-            values[value] = "no answer yet"  # unlike servers that have not been asked yet
-        code, data = await send(value, requests.CHECK)
-    try:
-        values[value] = code or msgspec.json.decode(data, type=prepare_answers.Answer)
-    except (msgspec.DecodeError, UnicodeDecodeError):
-        values[value] = "its response cannot be read"
+def _latest(
+    before: prepared_body.Told | str | None, response: prepared_body.Told | server_requests.Failure
+) -> prepared_body.Told | str:
+    """Return a new response, or the reason why there is none. A response that is merely late leaves the previous one
+    in place.
+    """
+    if not isinstance(response, server_requests.Failure):
+        return response
+    if not response.is_abandoned:
+        return "its response cannot be read" if response.code == errors.ProtocolError.code else response.code
+    if isinstance(before, prepared_body.Told):
+        return before
+    return "not asked yet" if response.code == requests.BUSY else "no answer yet"
 
 
 def _enrolled_servers(ctx: context.RequestContext) -> list[names.ServerId]:
@@ -77,13 +75,13 @@ def _connected_servers(ctx: context.RequestContext) -> list[names.ServerId]:
     return [server for server in _enrolled_servers(ctx) if facts[server].links]
 
 
-def _state(answer: prepare_answers.Answer | str | None, digest: str) -> str:
+def _state(answer: prepared_body.Told | str | None, digest: str) -> str:
     """Classify a server's response as `silent` (no response), `refused`, `held` (revision stored) or `coming`
     (not stored yet).
 
     A server that still reports the previously prepared revision counts as `coming`.
     """
-    if not isinstance(answer, prepare_answers.Answer):
+    if not isinstance(answer, prepared_body.Told):
         return "silent"
     if answer.digest != digest:
         return "coming"
@@ -134,7 +132,7 @@ def _relays(ctx: context.RequestContext, digest: str) -> list[prepare.Relayed]:
     for relay in ctx.master.relays:
         answer = ctx.component(prepare_answers.Looks).relays.get(relay.link, "not asked yet")
         state, reason = _state(answer, digest), answer if isinstance(answer, str) else ""
-        if isinstance(answer, prepare_answers.Answer) and state == "refused":
+        if isinstance(answer, prepared_body.Told) and state == "refused":
             reason = "; ".join(trouble.message for trouble in answer.troubles)
         if state != "held":
             result.append(prepare.Relayed(relay.role, relay.server, relay.site, state, reason))
@@ -153,13 +151,14 @@ def _server(
         return prepare.Checked(entry.name, entry.site, "absent")
     answer = ctx.component(prepare_answers.Looks).servers.get(server)
     state = _state(answer, digest)
-    if not isinstance(answer, prepare_answers.Answer):
+    if not isinstance(answer, prepared_body.Told):
         return prepare.Checked(entry.name, entry.site, state, reason=answer or "not asked yet")
     if state == "coming" and all(link in failing_relays for link in links):
         relay = failing_relays[next(reversed(links))]
         reason = f"its site relay {relay.role} on {relay.server} cannot store the revision"
         return prepare.Checked(entry.name, entry.site, "blocked", reason=reason)
-    troubles = answer.troubles if state == "refused" else ()
+    reported = answer.troubles if state == "refused" else ()
+    troubles = tuple(prepare.Trouble(trouble.role, trouble.code, trouble.message) for trouble in reported)
     return prepare.Checked(
         entry.name, entry.site, state, troubles, reason=answer.progress if state == "coming" else ""
     )

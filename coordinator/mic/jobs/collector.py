@@ -5,7 +5,6 @@ A server is polled when it reconnects, when its ack changes, shortly after a run
 minutes. If the document has no jobs, no server is polled.
 """
 
-import functools
 import itertools
 from collections.abc import Sequence
 
@@ -71,7 +70,7 @@ class _Collector:
                 table.asking(job.server, connection, now)
                 due.append(job)
         if due:
-            tasks.start_soon(servers.each, due, functools.partial(servers.refresh, ctx), job_table.RETRY_S)
+            tasks.start_soon(servers.refresh, ctx, due, job_table.RETRY_S)
         for queued in tuple(table.queue.values()):
             if ctx.clock.wall() < queued.until:
                 self._deliver(queued, jobs, tasks)
@@ -99,13 +98,13 @@ class _Collector:
             and _has_caught_up(ctx, job)
         ]
 
-        async def deliver(job: servers.Job) -> None:
-            if not await servers.start(ctx, job, queued.run):
-                self._progress.delivered.add((queued.run, job.role))
+        async def deliver() -> None:
+            failures = await servers.start(ctx, due, queued.run, job_table.RETRY_S)
+            self._progress.delivered.update((queued.run, job.role) for job in due if failures[job] is None)
 
         self._progress.delivery |= {(queued.run, job.role): now + job_table.RETRY_S for job in due}
         if due:
-            tasks.start_soon(servers.each, due, deliver, job_table.RETRY_S)
+            tasks.start_soon(deliver)
 
     async def _save_queue(self, run: str) -> None:
         """Update a run request that is queued for offline servers. Remove the jobs that have been sent to their

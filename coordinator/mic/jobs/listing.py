@@ -1,6 +1,5 @@
 """Reports the last known state of jobs, both as a list for `tiercast jobs` and as metrics."""
 
-import functools
 from collections.abc import Iterator
 
 from coordinator.apitypes import jobs
@@ -31,8 +30,7 @@ async def listed(
         key=_cursor,
     )
     page, table = matching[: min(max(request.limit, 1), PAGE)], await servers.table(ctx)
-    one_per_server = {job.server: job for job in page}.values()
-    await servers.each(one_per_server, functools.partial(servers.refresh, ctx), REFRESH_S)
+    await servers.refresh(ctx, page, REFRESH_S)
     queued = sorted((queued.until, role) for queued in table.queue.values() for role in queued.servers)
     queued_until = {role: until for until, role in queued}
     rows = tuple(_row(ctx, job, queued_until.get(job.role, 0.0)) for job in page)

@@ -7,6 +7,7 @@ Invariants:
   retry does not run a job twice.
 """
 
+import collections
 import hashlib
 from collections.abc import Iterable, Sequence
 
@@ -17,14 +18,16 @@ from coordinator.apitypes import jobs
 from coordinator.config import references
 from coordinator.mic.jobs import servers
 from coordinator.mic.programs import places
-from coordinator.mic.request import context
+from coordinator.mic.request import context, server_requests
 from coordinator.mic.state import job_table
+from coordinator.propagation import operations
 from coordinator.propagation.parent import requests
 from coordinator.store import commands
 from coordinator.support import job_messages, wording
 
 WITHIN_S = 15.0  # a request to the coordinator times out after 30 s
 WAIT_S = 2.0
+WAITING_PER_SITE = 16  # if a site has more jobs, their requests take turns, and each waits for a shorter time
 QUEUED_MAX = 1_000  # requests, each for at most `jobs.BATCH` jobs
 _REJECTIONS = {
     job_messages.NOT_READY: "the job is not ready on its server; see `tiercast describe`",
@@ -33,6 +36,11 @@ _REJECTIONS = {
     errors.ConflictError.code: "the server agent has just restarted; try again",
     errors.NoSpaceError.code: "the server cannot write to its disk",
     requests.BUSY: "the connection to the server is busy; try again",
+}
+_NO_RESULT = {
+    job_messages.NO_RUN: "the server has no record of the run",
+    errors.ProtocolError.code: "the server's response cannot be read",
+    requests.BUSY: _REJECTIONS[requests.BUSY],
 }
 
 
@@ -46,15 +54,10 @@ async def start(
     key = caller.request or ctx.deps.random.token(16)
     run = hashlib.sha256(f"{caller.name}\0{key}".encode()).hexdigest()[:16]
     await _record(ctx, caller, run, selected, request.when_back_s)
-    states = dict.fromkeys((job.role for job in selected), (jobs.OFFLINE, "the request could not be sent"))
-
-    async def order(job: servers.Job) -> None:
-        states[job.role] = _state(requests.LOST)
-        states[job.role] = _state(await servers.start(ctx, job, run))
-
-    await servers.each(selected, order, WITHIN_S)
+    failures = await servers.start(ctx, selected, run, WITHIN_S)
+    states = {job.role: _state(failure) for job, failure in failures.items()}
     if request.when_back_s:
-        missed = [job for job in selected if states[job.role][0] in {jobs.OFFLINE, jobs.UNKNOWN}]
+        missed = [job for job, failure in failures.items() if failure is not None and failure.is_temporary]
         await _queue(ctx, caller, run, missed, request.when_back_s)
         states |= {job.role: (jobs.QUEUED, "") for job in missed}
     return jobs.RunsView(
@@ -62,17 +65,15 @@ async def start(
     )
 
 
-def _state(code: str) -> tuple[str, str]:
-    """Convert the error code of a request to start a job into the state and the detail text of the run. An empty
-    code means that the server accepted the request.
-    """
-    if not code:
+def _state(failure: server_requests.Failure | None) -> tuple[str, str]:
+    """Convert the result of a request to start a job into the state and the detail text of the run."""
+    if failure is None:
         return job_messages.WAITING, ""
-    if code == requests.UNREACHABLE:
+    if failure.code == requests.UNREACHABLE:
         return jobs.OFFLINE, ""
-    if code in {requests.LOST, requests.TIMED_OUT}:
+    if failure.is_unconfirmed:
         return jobs.UNKNOWN, "the server did not confirm the request"
-    return jobs.REJECTED, _REJECTIONS.get(code, f"the server rejected the request ({code})")
+    return jobs.REJECTED, _REJECTIONS.get(failure.code, f"the server rejected the request ({failure.code})")
 
 
 def _jobs(ctx: context.RequestContext, caller: context.Caller, names: Iterable[str]) -> list[servers.Job]:
@@ -136,37 +137,26 @@ async def results(
     unknown role, and `RefusedError` if a role is not a job that can run.
     """
     selected = _jobs(ctx, caller, request.runs)
-    until = ctx.clock.monotonic() + min(max(request.wait_s, 0.0), WAIT_S)
-    responses: dict[str, tuple[str, bytes]] = {}
+    wait_s = min(max(request.wait_s, 0.0), WAIT_S)
+    per_site = collections.Counter(job.site for job in selected)
 
-    async def ask(job: servers.Job) -> None:
-        wanted = job_messages.ResultRequest(
-            job.role, request.runs[job.role], max(0.0, until - ctx.clock.monotonic())
-        )
-        responses[job.role] = await ctx.servers.ask(
-            job.server_id, job_messages.RESULT, msgspec.json.encode(wanted)
-        )
+    def wanted(job: servers.Job) -> job_messages.ResultRequest:
+        share = min(1.0, WAITING_PER_SITE / per_site[job.site])
+        return job_messages.ResultRequest(job.role, request.runs[job.role], wait_s * share)
 
-    await servers.each(selected, ask, WITHIN_S)
-    missing = (requests.TIMED_OUT, b"")
-    return jobs.RunsView(
-        tuple(_view(job, request.runs[job.role], *responses.get(job.role, missing)) for job in selected)
-    )
+    targets = {job: (job.server_id, wanted(job)) for job in selected}
+    responses = await ctx.servers.call_each(operations.JOB_RESULT, targets, WITHIN_S)
+    return jobs.RunsView(tuple(_view(job, request.runs[job.role], responses[job]) for job in selected))
 
 
-def _view(job: servers.Job, run_id: str, code: str, data: bytes) -> jobs.RunView:
+def _view(
+    job: servers.Job, run_id: str, result: job_messages.Result | server_requests.Failure
+) -> jobs.RunView:
     identity = (job.role, job.server, job.site, run_id)
-    if code:
-        detail = (
-            "the server has no record of the run"
-            if code == job_messages.NO_RUN
-            else "the server did not respond"
+    if isinstance(result, server_requests.Failure):
+        return jobs.RunView(
+            *identity, jobs.UNKNOWN, _NO_RESULT.get(result.code, "the server did not respond")
         )
-        return jobs.RunView(*identity, jobs.UNKNOWN, detail)
-    try:
-        result = msgspec.json.decode(data, type=job_messages.Result)
-    except (msgspec.DecodeError, UnicodeDecodeError):
-        return jobs.RunView(*identity, jobs.UNKNOWN, "the server's response cannot be read")
     run = result.run
     if run is None:
         return jobs.RunView(*identity, job_messages.WAITING)

@@ -1,24 +1,17 @@
-"""Sends requests about jobs to many servers concurrently, while leaving each connection enough capacity for other
-requests.
-"""
+"""Sends requests about jobs to their servers."""
 
-import collections
-import contextlib
-from collections.abc import Awaitable, Callable, Iterable
+import functools
+from collections.abc import Iterable, Sequence
 
-import anyio
 import msgspec
 
 from coordinator import names
 from coordinator.config import expansion, references
-from coordinator.mic.request import context
+from coordinator.mic.request import context, server_requests
 from coordinator.mic.state import job_table
-from coordinator.propagation.parent import requests
+from coordinator.propagation import operations
 from coordinator.propagation.protocol import messages, orders
 from coordinator.support import job_messages
-
-PER_SITE = 16  # a quarter of what one connection accepts
-PROTOCOL = 4
 
 
 class Job(msgspec.Struct, frozen=True):
@@ -51,22 +44,6 @@ def ack(ctx: context.RequestContext, job: Job) -> messages.AckState | None:
     return facts.ack if facts is not None and facts.links else None
 
 
-async def each(jobs: Iterable[Job], action: Callable[[Job], Awaitable[None]], within_s: float) -> None:
-    """Call `action` for every job concurrently, with at most `PER_SITE` calls at a time per site. Calls that have
-    not finished after `within_s` seconds are cancelled.
-    """
-    slots = collections.defaultdict[str, anyio.Semaphore](lambda: anyio.Semaphore(PER_SITE))
-
-    async def limited(job: Job) -> None:
-        async with slots[job.site]:
-            await action(job)
-
-    with anyio.move_on_after(within_s):
-        async with anyio.create_task_group() as tasks:
-            for job in jobs:
-                tasks.start_soon(limited, job)
-
-
 def known(ctx: context.RequestContext) -> job_table.Table:
     """Return the in-memory table of job reports and queued runs, without reading the store. The table is empty
     until the function `table` has loaded it.
@@ -83,33 +60,32 @@ async def table(ctx: context.RequestContext) -> job_table.Table:
     return jobs
 
 
-async def refresh(ctx: context.RequestContext, job: Job) -> None:
-    """Ask the job's server for the state of all its jobs. If the server does not respond, the last known state is
-    kept.
+async def refresh(ctx: context.RequestContext, jobs: Iterable[Job], within_s: float) -> None:
+    """Ask the servers of these jobs for the state of all their jobs. If a server does not respond, the last known
+    state is kept.
     """
-    state = ack(ctx, job)
-    if state is None or state.speaks < PROTOCOL:
-        return
-    code, data = await ctx.servers.ask(job.server_id, job_messages.STATUS)
-    if code:
-        return
-    with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError):
-        report = msgspec.json.decode(data, type=job_messages.Report)
-        declared = {role.name for role in ctx.state.expanded.by_server.get(job.server, ())}
-        jobs = {role: status for role, status in report.jobs.items() if role in declared}
-        known(ctx).take(job.server, job_messages.Report(report.now, jobs), ctx.clock.monotonic())
+    targets = {
+        job.server: (job.server_id, None)
+        for job in jobs
+        if (state := ack(ctx, job)) is not None and state.speaks >= operations.JOBS.since
+    }
+    for server, report in (await ctx.servers.call_each(operations.JOBS, targets, within_s)).items():
+        if not isinstance(report, server_requests.Failure):
+            declared = {role.name for role in ctx.state.expanded.by_server.get(server, ())}
+            statuses = {role: status for role, status in report.jobs.items() if role in declared}
+            known(ctx).take(server, job_messages.Report(report.now, statuses), ctx.clock.monotonic())
 
 
-async def start(ctx: context.RequestContext, job: Job, run: str) -> str:
-    """Send the job's server a signed instruction to run the job, and return the error code, which is empty on
-    success. `run` is the id of the run; sending the same id again does not run the job twice.
+async def start(
+    ctx: context.RequestContext, jobs: Sequence[Job], run: str, within_s: float
+) -> dict[Job, server_requests.Failure | None]:
+    """Send each job's server a signed instruction to run the job, and return the failures. `run` is the id of the
+    run; sending the same id again does not run a job twice.
     """
-    state = ack(ctx, job)
-    if state is None or ctx.office is None:
-        return requests.UNREACHABLE
-    known(ctx).orders += 1
-    number = orders.Number(ctx.state.version.generation, ctx.office.term, known(ctx).orders)
-    order = orders.JobOrder(job.server_id, state.epoch.boot, number, job.role, run)
-    code, _ = await ctx.servers.ask(job.server_id, job_messages.START, orders.signed(ctx.signer, order))
-    known(ctx).expect(job.server, ctx.clock.monotonic())
-    return code
+    targets = {
+        job: (job.server_id, functools.partial(orders.JobOrder, role=job.role, run=run)) for job in jobs
+    }
+    failures = await ctx.servers.call_each(operations.JOB_START, targets, within_s)
+    for job in jobs:
+        known(ctx).expect(job.server, ctx.clock.monotonic())
+    return failures

@@ -12,6 +12,7 @@ Invariants:
 - Whenever the certificate authority's keys leave this coordinator, they are encrypted for a single server.
 """
 
+import functools
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -24,7 +25,7 @@ from coordinator.host import logs
 from coordinator.mic.request import context
 from coordinator.mic.servers import rotate_keys, unplaced
 from coordinator.mic.state import keys, membership, moves
-from coordinator.propagation.parent import requests
+from coordinator.propagation import operations
 from coordinator.propagation.protocol import messages, objects, orders
 from coordinator.store import commands, port
 from coordinator.store import membership as seats
@@ -37,18 +38,6 @@ _LOG = logs.Log("mic")
 
 Wanted = Mapping[names.ServerName, str]
 """Maps the server of each future member to the member's address."""
-
-
-class _Orders:
-    """Numbers this coordinator's instructions to copy or delete the store, so that a server can ignore an outdated
-    instruction.
-    """
-
-    _sent = 0
-
-    def next_number(self) -> int:
-        self._sent += 1
-        return self._sent
 
 
 class _CurrentMembers(msgspec.Struct, frozen=True):
@@ -372,23 +361,20 @@ async def order(ctx: context.RequestContext, server: names.ServerId, address: st
 
     Return the reason why the server has not finished, or an empty string.
     """
-    ack = unplaced.ack(ctx, server)
-    if ack is None:
+    if unplaced.ack(ctx, server) is None:
         return "has not reported its state yet"
-    number = orders.Number(
-        ctx.state.version.generation, ctx.may_change().term, ctx.component(_Orders).next_number()
-    )
+    ctx.may_change()
     known = sorted(
         topology.coordinator_parents(ctx.state.expanded), key=lambda one: one.server != ctx.deps.server
     )
     parents = tuple((one.address, one.port) for one in known) if address else ()
-    store_order = orders.StoreOrder(server, ack.epoch.boot, number, address, parents)
-    code, data = await ctx.servers.ask(server, requests.STORE, orders.signed(ctx.signer, store_order))
-    if code == "not_allowed":
+    store_order = functools.partial(orders.StoreOrder, address=address, parents=parents)
+    response = await ctx.servers.try_call(operations.STORE, server, store_order)
+    if isinstance(response, bytes):
+        return response.decode(errors="replace")[:200]
+    if response.is_unsupported:
         return "runs a version that is too old to move the store, and must be upgraded first"
-    if code:
-        return f"rejected the request: {data.decode(errors='replace')[:200] or code}"
-    return data.decode(errors="replace")[:200]
+    return f"rejected the request: {response.detail or response.code}"
 
 
 async def left(ctx: context.RequestContext, server: names.ServerId) -> str:

@@ -2,16 +2,12 @@
 
 from collections.abc import Mapping
 
-import anyio
-import msgspec
-
-from coordinator import names
 from coordinator.config import expansion, model
 from coordinator.config.migration import free_ports, reduction
 from coordinator.mic.config import plan
 from coordinator.mic.request import context
 from coordinator.mic.state import membership
-from coordinator.propagation.parent import requests
+from coordinator.propagation import operations
 from coordinator.propagation.protocol import port_messages
 from coordinator.support import endpoints
 
@@ -27,19 +23,20 @@ async def fact(ctx: context.RequestContext, goal: model.Document) -> Mapping[str
     respond are omitted.
     """
     places = await plan.beside(ctx.state, _needed, ctx, goal)
-    known, result = membership.by_name(ctx.state.content), dict[str, str]()
-
-    async def ask(server: names.ServerName, wanted: frozenset[endpoints.Endpoint]) -> None:
-        with anyio.move_on_after(ASK_S):
-            for place, occupant in (await _ports_in_use(ctx, known[server].server_id, wanted)).items():
-                result[free_ports.fact(server, place)] = occupant
-
-    async with anyio.create_task_group() as tasks:
-        for server in sorted(places.keys() & known.keys())[:SERVERS]:
-            facts = ctx.master.convergence.facts.get(known[server].server_id)
-            if facts is not None and facts.links:
-                tasks.start_soon(ask, server, places[server])
-    return result
+    known = membership.by_name(ctx.state.content)
+    targets = {
+        server: (
+            known[server].server_id,
+            port_messages.Asked(tuple(sorted((one.host, one.port) for one in places[server]))),
+        )
+        for server in sorted(places.keys() & known.keys())[:SERVERS]
+    }
+    return {
+        free_ports.fact(server, endpoints.Endpoint(place.address, place.port)): place.why
+        for server, response in (await ctx.servers.call_each(operations.PORTS, targets, ASK_S)).items()
+        if isinstance(response, port_messages.Held)
+        for place in response.places
+    }
 
 
 def _needed(ctx: context.RequestContext, goal: model.Document) -> free_ports.Places:
@@ -47,17 +44,3 @@ def _needed(ctx: context.RequestContext, goal: model.Document) -> free_ports.Pla
     left_out = reduction.of((active, goal))
     before, after = (expansion.expand(left_out.reduced(one)) for one in (active, goal))
     return free_ports.needed(before, after, ctx.catalogue)
-
-
-async def _ports_in_use(
-    ctx: context.RequestContext, server: names.ServerId, wanted: frozenset[endpoints.Endpoint]
-) -> Mapping[endpoints.Endpoint, str]:
-    request = port_messages.Asked(tuple(sorted((one.host, one.port) for one in wanted)))
-    code, answer = await ctx.servers.ask(server, requests.PORTS, msgspec.json.encode(request))
-    if code:  # an older server does not support this request
-        return {}
-    try:
-        response = msgspec.json.decode(answer, type=port_messages.Held)
-    except (msgspec.DecodeError, UnicodeDecodeError):
-        return {}
-    return {endpoints.Endpoint(one.address, one.port): one.why for one in response.places}

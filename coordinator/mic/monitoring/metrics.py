@@ -4,30 +4,24 @@ No system metric has a label per server, so the number of series grows only with
 the scheduled jobs.
 """
 
-import contextlib
 from collections import Counter
 from collections.abc import Iterator
 
-import anyio
-import msgspec
-
-from coordinator import errors, limits, names, program
+from coordinator import limits, names, program
 from coordinator.apitypes import views
 from coordinator.mic.jobs import listing
 from coordinator.mic.programs import places
-from coordinator.mic.request import context
+from coordinator.mic.request import context, server_requests
 from coordinator.mic.request import rollout as request_rollout
 from coordinator.mic.servers import unplaced
 from coordinator.mic.state import server_counts
 from coordinator.mic.views import lists, status
-from coordinator.propagation import convergence
-from coordinator.propagation.parent import requests
+from coordinator.propagation import convergence, operations
 from coordinator.store import port
 from coordinator.support import measurements
 from coordinator.trust import certificates
 
 COUNTED = 200  # servers asked for one answer; the next answer goes on with the others
-COUNTED_AT_ONCE = 16  # a quarter of what one link takes
 COUNTED_WITHIN_S = 1.0  # Prometheus waits 10 s by default
 
 _value, _values, _labelled = measurements.value, measurements.values, measurements.labelled
@@ -71,22 +65,7 @@ async def metrics(
 
 
 async def _of_server(ctx: context.RequestContext, name: names.ServerName) -> tuple[measurements.Family, ...]:
-    server = places.server(ctx, name)
-    code, data = await ctx.servers.ask(server, requests.METRICS)
-    if code in places.AWAY:
-        raise errors.UnreachableError(
-            f"{name} is not responding ({code})",
-            hint=f"run `tiercast describe {name}` to see the server's state",
-        )
-    if code:
-        release = places.version(ctx, server) or "0.1.0"
-        raise errors.RefusedError(
-            f"{name} runs Tiercast {release}, which cannot show its metrics", hint=f"upgrade {name} first"
-        )
-    try:
-        families = msgspec.json.decode(data, type=tuple[measurements.Family, ...])
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise errors.ProtocolError(f"the metrics that server {name} sent cannot be read") from error
+    families = await ctx.servers.call(operations.METRICS, places.server(ctx, name), None)
     return tuple(family for family in families if family.usable)
 
 
@@ -95,26 +74,22 @@ async def _count(ctx: context.RequestContext) -> None:
     seconds.
     """
     facts, totals = ctx.master.convergence.facts, ctx.component(server_counts.Totals)
-    limiter = anyio.CapacityLimiter(COUNTED_AT_ONCE)
-
-    async def count(server: names.ServerId) -> None:
-        async with limiter:
-            ack = facts[server].ack
-            code, data = await ctx.servers.ask(server, requests.COUNTS)
-            now = ctx.clock.monotonic()
-            if ack is None or code in places.AWAY:
-                totals.missed(server, now)
-                return
-            counts = measurements.Counts()
-            if not code:  # a server of an older release does not know
-                with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError):
-                    counts = msgspec.json.decode(data, type=measurements.Counts)
-            totals.take(server, ack.epoch, counts, now)
-
-    with anyio.move_on_after(COUNTED_WITHIN_S):
-        async with anyio.create_task_group() as tasks:
-            for server in totals.due(facts, ctx.clock.monotonic())[:COUNTED]:
-                tasks.start_soon(count, server)
+    acks = {server: facts[server].ack for server in totals.due(facts, ctx.clock.monotonic())[:COUNTED]}
+    targets = {server: (server, None) for server in acks}
+    for server, counts in (await ctx.servers.call_each(operations.COUNTS, targets, COUNTED_WITHIN_S)).items():
+        ack, now = acks[server], ctx.clock.monotonic()
+        failure = counts if isinstance(counts, server_requests.Failure) else None
+        if failure is not None and failure.is_abandoned:
+            continue  # the server is still due
+        if ack is None or (failure is not None and failure.is_temporary):
+            totals.missed(server, now)
+        else:  # a server of an older release does not know the request
+            totals.take(
+                server,
+                ack.epoch,
+                counts if isinstance(counts, measurements.Counts) else measurements.Counts(),
+                now,
+            )
 
 
 # --- the system -------------------------------------------------------------------------------------------------------

@@ -11,18 +11,16 @@ no machine accounts for is attributed to the network.
 import collections
 from collections.abc import Iterable, Sequence
 
-import anyio
 import msgspec
 
 from coordinator import errors, names
 from coordinator.apitypes import traces
 from coordinator.host import logs
 from coordinator.mic.config import revision_traces
-from coordinator.mic.request import context
+from coordinator.mic.request import context, server_requests
 from coordinator.mic.request import rollout as request_rollout
 from coordinator.mic.state import records
-from coordinator.propagation import convergence, stopwatch
-from coordinator.propagation.parent import requests
+from coordinator.propagation import convergence, operations, stopwatch
 from coordinator.propagation.protocol import messages
 from coordinator.support import trace_context
 
@@ -198,24 +196,19 @@ async def _request_timings(
     observed = ctx.master.convergence
     ways: dict[str, Way] = {}
 
-    async def ask(server: names.ServerId, timing: Way) -> None:
-        code, data = await ctx.servers.ask(server, requests.TRACE, _encode_request(version))
-        ways[timing.server] = msgspec.structs.replace(ways[timing.server], at_server=_read(code, data))
-
-    async def ask_relay(link: names.LinkId, server: names.ServerId, timing: Way) -> None:
-        code, data = await ctx.servers.ask_relay(link, requests.TRACE, _encode_request(version, server))
-        ways[timing.server] = msgspec.structs.replace(ways[timing.server], at_ic=_read(code, data))
-
-    with anyio.move_on_after(ASKED_WITHIN_S):
-        async with anyio.create_task_group() as tasks:
-            for server in servers:
-                facts, name = observed.facts[server], observed.asked[server].name
-                heard_ms = max(0.0, facts.since - observed.activated) * 1000
-                link, ic = _relay(ctx, facts.links)
-                timing = ways[name] = Way(name, heard_ms, ic)
-                tasks.start_soon(ask, server, timing)
-                if link is not None:
-                    tasks.start_soon(ask_relay, link, server, timing)
+    targets: dict[tuple[str, str], tuple[server_requests.Peer, stopwatch.Asked]] = {}
+    for server in servers:
+        facts, name = observed.facts[server], observed.asked[server].name
+        link, ic = _relay(ctx, facts.links)
+        ways[name] = Way(name, max(0.0, facts.since - observed.activated) * 1000, ic)
+        targets[name, "at_server"] = (server, stopwatch.Asked(version))
+        if link is not None:
+            targets[name, "at_ic"] = (link, stopwatch.Asked(version, server))
+    for (server_name, field), took in (
+        await ctx.servers.call_each(operations.TRACE, targets, ASKED_WITHIN_S)
+    ).items():
+        if isinstance(took, stopwatch.Took):
+            ways[server_name] = msgspec.structs.replace(ways[server_name], **{field: took})
     return ways
 
 
@@ -226,16 +219,3 @@ def _relay(ctx: context.RequestContext, links: Iterable[names.LinkId]) -> tuple[
         if link in children and children[link].hello.kind is messages.ChildKind.IC:
             return link, children[link].hello.name
     return None, ""
-
-
-def _encode_request(version: names.Version, child: str = "") -> bytes:
-    return msgspec.json.encode(stopwatch.Asked(version, child))
-
-
-def _read(code: str, data: bytes) -> stopwatch.Took | None:
-    if code:
-        return None
-    try:
-        return msgspec.json.decode(data, type=stopwatch.Took)
-    except (msgspec.DecodeError, UnicodeDecodeError):
-        return None

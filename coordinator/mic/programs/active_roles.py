@@ -14,11 +14,11 @@ import msgspec
 from coordinator import names
 from coordinator.config import expansion, standby, topology
 from coordinator.host import logs
-from coordinator.mic.request import change_events, context
+from coordinator.mic.request import change_events, context, server_requests
 from coordinator.mic.state import failover, keys, leadership, membership
 from coordinator.mic.state import records as stored
+from coordinator.propagation import operations
 from coordinator.propagation.failover import coordinating, electorate, older, records, succession
-from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import activity, orders
 from coordinator.store import commands
 from coordinator.support import redaction
@@ -51,7 +51,6 @@ class ActiveRoles:
         self._boots: dict[names.ServerName, int] = {}
         self._polled_at: dict[names.ServerName, float] = {}
         self._polling: set[names.ServerName] = set()
-        self._count = 0
         self._next_turn = 0.0
 
     @property
@@ -70,13 +69,6 @@ class ActiveRoles:
             await self.turn(tasks)
             self._next_turn = anyio.current_time() + (TURN_S if self._machine.sets_of else EVERY_S)
         return max(0.0, self._next_turn - anyio.current_time())
-
-    def number(self, office: leadership.Office) -> orders.Number:
-        """Return the sequence number for the next message to a server. The server uses the number to recognise
-        outdated messages.
-        """
-        self._count += 1
-        return orders.Number(self._ctx.state.version.generation, office.term, self._count)
 
     async def turn(self, tasks: anyio.abc.TaskGroup) -> None:
         """Make the failover decisions, store them, and start the polls that are due. Raises the error of the store
@@ -175,28 +167,20 @@ class ActiveRoles:
         return None if facts is None or facts.ack is None else facts.ack.epoch.boot
 
     async def _poll(self, contact: records.Contact, boot: int, message: coordinating.Message) -> None:
-        ctx, leader, server = self._ctx, self._ctx.office, contact.server
-        code, data = requests.TIMED_OUT, b""
-        if leader is not None and leader.left_s:
-            decisions = tuple(
-                decision for group_decisions in message.decisions for decision in group_decisions
+        ctx, server = self._ctx, contact.server
+        decisions = tuple(decision for group_decisions in message.decisions for decision in group_decisions)
+
+        def request(server_id: names.ServerId, _boot: int, number: orders.Number) -> activity.Decisions:
+            # `heard_s` is valid only for the run of the agent that `boot` identifies.
+            return activity.Decisions(
+                server_id, boot, number, message.heard_s, decisions, reports=records.encode(message.reports)
             )
-            request = activity.Decisions(
-                contact.server_id, boot, self.number(leader), message.heard_s, decisions,
-                reports=records.encode(message.reports),
-            )  # fmt: skip
-            with anyio.move_on_after(ANSWER_S):
-                code, data = await ctx.servers.ask(
-                    contact.server_id, requests.ACTIVITY, activity.signed(ctx.signer, request)
-                )
+
+        answer = await ctx.servers.try_call(operations.ACTIVITY, contact.server_id, request, ANSWER_S)
         self._polling.discard(server)
-        if code == "not_allowed":  # release 0.1.0 does not know the request
-            self._machine.can_vote[server], self._boots[server] = False, boot
-        if code:
-            return
-        try:
-            answer = msgspec.msgpack.decode(data, type=activity.Answer)
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        if isinstance(answer, server_requests.Failure):
+            if answer.is_unsupported:  # release 0.1.0 does not know the request
+                self._machine.can_vote[server], self._boots[server] = False, boot
             return
         self._boots[server] = boot
         self._machine.receive(server, boot, message, answer, ctx.clock.monotonic())

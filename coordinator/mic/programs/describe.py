@@ -8,15 +8,12 @@ from coordinator import errors
 from coordinator.apitypes import base, programs
 from coordinator.config import expansion, standby
 from coordinator.mic.programs import places
-from coordinator.mic.request import context, visibility
+from coordinator.mic.request import context, server_requests, visibility
 from coordinator.mic.state import failover
 from coordinator.mic.views import histories
+from coordinator.propagation import operations
 from coordinator.propagation.failover import records
-from coordinator.support import redaction
-
-
-class _Status(msgspec.Struct, frozen=True):
-    nodes: tuple[base.NodeView, ...] = ()
+from coordinator.support import program_messages, redaction
 
 
 async def describe(
@@ -24,7 +21,7 @@ async def describe(
 ) -> programs.RoleDescribed:
     """Request a role's state from its server. Raises `NotFoundError` if the role does not exist."""
     placed = places.role(ctx, caller, asked.role)
-    node, state, history, reason = "", None, programs.History(), ""
+    node, state, history, reason = "", None, program_messages.History(), ""
     try:
         place = places.find(ctx, caller, asked.role)
     except errors.NotFoundError as error:
@@ -53,17 +50,13 @@ async def _state(ctx: context.RequestContext, place: places.Place) -> tuple[str,
     """Ask a server about one role. Return the name of the role's worker process, the role's state, and the reason
     if the state is not available.
     """
-    code, data = await ctx.servers.ask(place.server_id, "status")
-    if code:
-        return "", None, f"{place.server} is offline or did not respond ({code})"
-    try:
-        status = msgspec.json.decode(data, type=_Status)
-    except (msgspec.DecodeError, UnicodeDecodeError):
-        return "", None, f"the response from {place.server} cannot be read"
+    status = await ctx.servers.try_call(operations.STATUS, place.server_id, None)
+    if isinstance(status, server_requests.Failure):
+        return "", None, status.error.message
     for node in status.nodes:
         for one in node.roles:
             if one.role == place.role:
-                return node.node, one, ""
+                return node.node, msgspec.convert(one, base.RoleView, from_attributes=True), ""
     return "", None, ""
 
 
@@ -71,7 +64,7 @@ def _build_description(
     ctx: context.RequestContext,
     placed: expansion.PlacedRole,
     report: tuple[str, base.RoleView | None, str],
-    history: programs.History,
+    history: program_messages.History,
 ) -> programs.RoleDescribed:
     node, state, reason = report
     instances = tuple(_instances(ctx, placed))

@@ -6,9 +6,9 @@ coordinator repeats the message until the server has saved it. While the coordin
 keeps using the saved instance.
 """
 
+import functools
 import math
 
-import anyio
 import msgspec
 
 from coordinator import names
@@ -16,14 +16,13 @@ from coordinator.config import active_references
 from coordinator.mic.programs import active_roles
 from coordinator.mic.request import context
 from coordinator.mic.state import membership
-from coordinator.propagation.parent import requests
+from coordinator.propagation import operations
 from coordinator.propagation.protocol import activity
 
 LOOK_S = 0.5
 ANSWER_S = 3.0
 AGAIN_S = 5.0
 """The interval between attempts for servers that were offline or did not confirm the update."""
-AT_ONCE = 64
 Followed = tuple[activity.Active, ...]
 
 
@@ -59,15 +58,29 @@ class Followers:
         if not self._followers or not self._deciding.recalled:
             return
         has_changed = self._refresh_instances() or has_changed
-        now, slots = self._ctx.clock.monotonic(), anyio.CapacityLimiter(AT_ONCE)
+        now = self._ctx.clock.monotonic()
         if not has_changed and now < self._looked + AGAIN_S:
             return
         self._looked = now
-        async with anyio.create_task_group() as tasks:
-            for follower in self._followers.values():
-                boot, followed = self._boot(follower.server_id), self._followed(follower.sets)
-                if boot is not None and follower.told != (boot, followed):
-                    tasks.start_soon(self._send_update, follower, (boot, followed), slots)
+        updates = {
+            name: (follower, (boot, self._followed(follower.sets)))
+            for name, follower in self._followers.items()
+            if (boot := self._boot(follower.server_id)) is not None
+        }
+        targets = {
+            name: (
+                follower.server_id,
+                functools.partial(activity.Decisions, heard_s=0.0, roles=(), followed=update[1]),
+            )
+            for name, (follower, update) in updates.items()
+            if follower.told != update
+        }
+        for name, answer in (
+            await self._ctx.servers.call_each(operations.ACTIVITY, targets, ANSWER_S)
+        ).items():
+            if isinstance(answer, activity.Answer) and answer.follows:
+                follower, update = updates[name]
+                follower.told = update
 
     def _refresh_followers(self) -> bool:
         """Update the list of servers whose programs refer to standby groups. Return whether the document has
@@ -106,28 +119,3 @@ class Followers:
         """Return the boot number of a server's agent, or None if the server is not connected."""
         facts = self._ctx.master.convergence.facts.get(server)
         return None if facts is None or not facts.links or facts.ack is None else facts.ack.epoch.boot
-
-    async def _send_update(
-        self, follower: Follower, update: tuple[int, Followed], slots: anyio.CapacityLimiter
-    ) -> None:
-        ctx, (boot, followed) = self._ctx, update
-        async with slots:
-            leader = ctx.office
-            if leader is None or not leader.left_s:
-                return
-            number = self._deciding.number(leader)
-            decisions = activity.Decisions(follower.server_id, boot, number, 0.0, (), followed)
-            code, data = requests.TIMED_OUT, b""
-            with anyio.move_on_after(ANSWER_S):
-                code, data = await ctx.servers.ask(
-                    follower.server_id, requests.ACTIVITY, activity.signed(ctx.signer, decisions)
-                )
-        if not code and _follows(data):
-            follower.told = update
-
-
-def _follows(data: bytes) -> bool:
-    try:
-        return msgspec.msgpack.decode(data, type=activity.Answer).follows
-    except (msgspec.DecodeError, UnicodeDecodeError):
-        return False

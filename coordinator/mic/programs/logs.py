@@ -12,8 +12,9 @@ from coordinator.apitypes import programs
 from coordinator.config import model
 from coordinator.domains import accounts
 from coordinator.mic.programs import places
-from coordinator.mic.request import context
-from coordinator.propagation.parent import requests
+from coordinator.mic.request import context, server_requests
+from coordinator.propagation import operations
+from coordinator.support import program_messages
 
 WAIT_S = 6.0  # below `server_requests.TIMEOUT_S`, after which an answer is given up
 WAITING = 16  # a connection allows 64 concurrent requests; additional followers get an immediate response
@@ -37,21 +38,26 @@ async def read(
     wait_s = (
         min(request.wait_s, WAIT_S) if request.follow and ctx.component(Followers).waiting < WAITING else 0.0
     )
-    wanted = msgspec.structs.replace(request, on="", wait_s=max(0.0, wait_s))
+    wanted = msgspec.convert(
+        msgspec.structs.replace(request, wait_s=max(0.0, wait_s)),
+        program_messages.LogRequest,
+        from_attributes=True,
+    )
     ctx.component(Followers).waiting += wait_s > 0
     try:
-        code, data = await ctx.servers.ask(place.server_id, requests.LOG, msgspec.json.encode(wanted))
+        page = await ctx.servers.try_call(operations.LOG, place.server_id, wanted)
     finally:
         ctx.component(Followers).waiting -= wait_s > 0
-    if code == requests.NO_LOG and request.follow and (request.after or _runs_there(ctx, place)):
-        # The log was deleted or renamed, or the program has not started yet. Its next output creates the log.
-        return programs.LogView(place.role, place.server, (), request.after, more=False, lost=False)
-    if code:
-        _refuse(ctx, place, code)
-    try:
-        page = msgspec.json.decode(data, type=programs.LogPage)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise errors.ProtocolError(f"the log page that server {place.server} sent cannot be read") from error
+    if isinstance(page, server_requests.Failure):
+        if (
+            page.code == program_messages.NO_LOG
+            and request.follow
+            and (request.after or _runs_there(ctx, place))
+        ):
+            # The log was deleted or renamed, or the program has not started yet. Its next output creates the log.
+            return programs.LogView(place.role, place.server, (), request.after, more=False, lost=False)
+        _explain_missing_page(ctx, place, page.code)
+        raise page.error
     return programs.LogView(place.role, place.server, page.lines, page.next, page.more, page.lost)
 
 
@@ -77,8 +83,9 @@ def _check_rank(ctx: context.RequestContext, caller: context.Caller, place: plac
         )
 
 
-def _refuse(ctx: context.RequestContext, place: places.Place, code: str) -> None:
-    if code == requests.NO_LOG:
+def _explain_missing_page(ctx: context.RequestContext, place: places.Place, code: str) -> None:
+    """If the error code says that the requested page does not exist, raise an error that explains why."""
+    if code == program_messages.NO_LOG:
         placed = ctx.state.expanded.roles.get(place.role)
         if placed is not None and placed.server == place.server and not placed.enabled:
             raise errors.NotFoundError(
@@ -89,14 +96,13 @@ def _refuse(ctx: context.RequestContext, place: places.Place, code: str) -> None
             f"{place.role} has no log on {place.server}: it has never run there, or its log was deleted",
             hint=f"run `tiercast describe {place.role}` to see the role's state",
         )
-    if code == requests.NO_RUN:
+    if code == program_messages.NO_RUN:
         raise errors.NotFoundError(
             f"{place.role} has no previous run on {place.server}, because it has been started only once",
             hint=f"run `tiercast logs {place.role}` to read the log of the current run",
         )
-    if code == requests.BAD_CURSOR:
+    if code == program_messages.BAD_CURSOR:
         raise errors.UsageError(
             "the value of `after` is not a valid cursor for this log",
             hint="use the value of `next` from the previous page",
         )
-    places.refuse(ctx, place, code, "send logs to the coordinator")

@@ -1,16 +1,13 @@
-"""Finds the server that can answer a request about a role, and turns that server's failures into errors."""
-
-from typing import NoReturn
+"""Finds the server that can answer a request about a role."""
 
 import msgspec
 
-from coordinator import errors, names, program
+from coordinator import errors, names
 from coordinator.config import expansion, findings, topology
 from coordinator.mic.request import context, other_names, visibility
 from coordinator.mic.state import membership
 
 SHOWN = 64
-AWAY = frozenset({"unreachable", "lost", "timed_out", "busy"})
 
 
 class Place(msgspec.Struct, frozen=True):
@@ -75,33 +72,3 @@ def find(ctx: context.RequestContext, caller: context.Caller, name: str, on: str
             hint=f"assign {name} to a server in the document, or use --on SERVER to read the log on a server where it ran before",
         )
     return Place(placed.name, placed.server, server(ctx, placed.server))
-
-
-def version(ctx: context.RequestContext, server_id: names.ServerId) -> str:
-    """Return the Tiercast version that the server reports."""
-    facts = ctx.master.convergence.facts.get(server_id)
-    return "" if facts is None or facts.ack is None else facts.ack.program
-
-
-def refuse(ctx: context.RequestContext, place: Place, code: str, what: str) -> NoReturn:
-    """Raise the error that corresponds to a server's error code: `UnreachableError` if the server did not respond,
-    `RefusedError` if its Tiercast version is too old, and `ProtocolError` otherwise. `what` describes the requested
-    action for the message, for example "restart a role on request".
-    """
-    if code in AWAY:
-        raise errors.UnreachableError(
-            f"{place.server} is offline or did not respond ({code})",
-            hint=f"run `tiercast describe {place.server}` to see the server's state",
-        )
-    if code == "not_allowed":
-        release = version(ctx, place.server_id) or "0.1.0"
-        if release == program.VERSION:
-            raise errors.RefusedError(
-                f"the worker process of {place.role} on {place.server} still runs an older version, which cannot {what}",
-                hint=f"on {place.server}, run `tiercast server refresh --all`",
-            )
-        raise errors.RefusedError(
-            f"{place.server} runs Tiercast {release}, which cannot {what}",
-            hint=f"upgrade {place.server} first",
-        )
-    raise errors.ProtocolError(f"{place.server} responded with the unexpected error {code[:SHOWN]}")

@@ -146,7 +146,7 @@ class RequestContext:
             self.bodies.add(past.content.digest, past.body)
         self.master = master.Master(deps.cluster, deps.server_id, self.served(), self.bodies)
         self._driver: Callable[[Iterable[object]], None] = _no_driver
-        self.servers = server_requests.ServerRequests(self.master, deps.clock, self.act)
+        self.servers = server_requests.ServerRequests(self.master, deps.clock, self.act, self._authority)
         self.settled = False
         """Whether the servers have had time to connect to this coordinator. Until then, no server counts as
         offline.
@@ -210,6 +210,11 @@ class RequestContext:
     @functools.cached_property
     def signer(self) -> signing.Signer:
         return self.deps.authority.signer()
+
+    def _authority(self) -> tuple[signing.Signer, int, int] | None:
+        if self.office is None or not self.office.left_s:
+            return None
+        return self.signer, self.state.version.generation, self.office.term
 
     def rekey(self, held: authority.Authority) -> None:
         """Start signing with a new certificate authority, `held`. Its keys are saved to disk before they sign

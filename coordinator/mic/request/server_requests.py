@@ -1,61 +1,282 @@
-"""Sends the coordinator's requests to server agents and site relays, and matches the responses to them."""
+"""Sends the coordinator's requests to server agents and site relays: `call` for one, and `call_each` for many. The
+requests are the rows of `propagation.operations`.
+
+Invariants:
+
+- No connection carries more requests than its peer accepts. A further request waits for its turn.
+- All calls of `call_each` together use at most half of a connection's capacity, so they do not delay a single call.
+- A signed request gets its number when it is sent, so requests reach a server in the order of their numbers.
+"""
 
 import itertools
-from collections.abc import Callable, Iterable
+import weakref
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, TypeVar, cast
 
 import anyio
+import msgspec
 
-from coordinator import effects, names
-from coordinator.propagation import master
+from coordinator import effects, errors, limits, names, program
+from coordinator.propagation import master, operations
+from coordinator.propagation.operations import Request, Response
 from coordinator.propagation.parent import requests
+from coordinator.propagation.protocol import messages, orders
+from coordinator.trust import signing
 
 TIMEOUT_S = 10.0  # the API request that waits for the response times out after 30 s
+DETAIL_CHARACTERS = 200
+
+Peer = names.ServerId | names.LinkId
+"""A server agent by its server's id, or a site relay by its connection."""
+Signed = Callable[[names.ServerId, int, orders.Number], Request]
+"""Builds a signed request from its first three fields, as in `functools.partial(orders.Order, role=role)`."""
+Authority = Callable[[], tuple[signing.Signer, int, int] | None]
+"""Returns the signer, the generation and the leadership term, or None if this coordinator is not the leader."""
+_Key = TypeVar("_Key")
+
+
+class Failure(msgspec.Struct, frozen=True):
+    """Why a request has no response. `code` is a code of `parent.requests`, or the error code of the handler."""
+
+    operation: operations.Operation[Any, Any]
+    code: str
+    detail: str = ""
+    server: str = "the server"
+    release: str = ""
+    """The version of Tiercast that the server reports."""
+    is_abandoned: bool = False
+    """Whether the caller's time ran out before the request had any result."""
+
+    @property
+    def is_temporary(self) -> bool:
+        """Whether the request or its response did not get through, as opposed to being rejected."""
+        return self.code in requests.UNANSWERED
+
+    @property
+    def is_unconfirmed(self) -> bool:
+        """Whether the request was sent, so that the server may have carried it out."""
+        return self.code in {requests.LOST, requests.TIMED_OUT}
+
+    @property
+    def is_unsupported(self) -> bool:
+        """Whether the server is too old for the operation."""
+        return self.code == errors.NotAllowedError.code
+
+    @property
+    def error(self) -> errors.TiercastError:
+        """The error to report to the user."""
+        server, code = self.server, self.code
+        see_state = f"run `tiercast describe {server}` to see the server's state"
+        if code == requests.BUSY:
+            return errors.UnreachableError(f"the connection to {server} is busy", hint="try again")
+        if self.is_unconfirmed and self.operation.signed:
+            return errors.UnknownOutcomeError(f"{server} did not confirm the request", hint=see_state)
+        if self.is_temporary:
+            return errors.UnreachableError(f"{server} is offline or did not respond ({code})", hint=see_state)
+        if self.is_unsupported and self.release == program.VERSION:
+            return errors.RefusedError(
+                f"a worker process on {server} still runs an older version, which cannot {self.operation.action}",
+                hint=f"on {server}, run `tiercast server refresh --all`",
+            )
+        if self.is_unsupported:
+            return errors.RefusedError(
+                f"{server} runs Tiercast {self.release or '0.1.0'}, which cannot {self.operation.action}",
+                hint=f"upgrade {server} first",
+            )
+        if code == errors.ConflictError.code and self.operation.signed:
+            return errors.ConflictError(f"the server agent on {server} has just restarted", hint="try again")
+        if code == errors.ProtocolError.code:
+            return errors.ProtocolError(f"the response from {server} cannot be read")
+        return errors.ProtocolError(f"{server} responded with the unexpected error {self.detail or code}")
+
+
+class _Budget:
+    """The request slots of one connection. A slot is in use until its request has finished, even if the caller has
+    stopped waiting.
+    """
+
+    def __init__(self) -> None:
+        self.slots = anyio.Semaphore(limits.ASKS_UNDER_WAY, fast_acquire=True)
+        self.bulk_slots = anyio.Semaphore(limits.ASKS_UNDER_WAY // 2, fast_acquire=True)
+
+
+class _Call:
+    """One request, from its wait for a slot until its response."""
+
+    def __init__(self, *, is_bulk: bool) -> None:
+        self.is_bulk = is_bulk
+        self.budget: _Budget | None = None
+        self.acquired: list[anyio.Semaphore] = []
+        self.is_sent = False
+        self.result = (requests.BUSY, b"")
+        self.done = anyio.Event()
+
+    def release(self) -> None:
+        while self.acquired:
+            self.acquired.pop().release()
 
 
 class ServerRequests:
     """The requests to servers and site relays that are waiting for a response."""
 
     def __init__(
-        self, machine: master.Master, clock: effects.Clock, act: Callable[[Iterable[object]], None]
+        self,
+        machine: master.Master,
+        clock: effects.Clock,
+        act: Callable[[Iterable[object]], None],
+        authority: Authority,
     ) -> None:
         """Create an empty table of pending requests. `machine` produces the messages for each request, and `act`
         sends those messages.
         """
-        self._machine, self._clock, self._act = machine, clock, act
+        self._machine, self._clock, self._act, self._authority = machine, clock, act, authority
         self._numbers = itertools.count(1)
-        self._waiting: dict[int, Callable[[str, bytes], None]] = {}
+        self._waiting: dict[int, _Call] = {}
+        self._budgets = weakref.WeakValueDictionary[names.LinkId, _Budget]()
 
     def __len__(self) -> int:
         return len(self._waiting)
 
-    async def ask(self, server: names.ServerId, verb: str, request: bytes = b"") -> tuple[str, bytes]:
-        """Send a request to a server, and return the error code and the data of its response. The code is empty
-        on success.
+    async def call(
+        self,
+        operation: operations.Operation[Request, Response],
+        peer: Peer,
+        request: Request | Signed[Request],
+    ) -> Response:
+        """Send a request and return the response. Raises `Failure.error` if the request fails."""
+        response = await self.try_call(operation, peer, request)
+        if isinstance(response, Failure):
+            raise response.error
+        return response
+
+    async def try_call(
+        self,
+        operation: operations.Operation[Request, Response],
+        peer: Peer,
+        request: Request | Signed[Request],
+        within_s: float | None = None,
+    ) -> Response | Failure:
+        """Send a request, and return the response or the failure."""
+        call = _Call(is_bulk=False)
+        with anyio.move_on_after(within_s or TIMEOUT_S):
+            await self._exchange(call, operation, peer, request)
+        return self._response(call, operation, peer)
+
+    async def call_each(
+        self,
+        operation: operations.Operation[Request, Response],
+        targets: Mapping[_Key, tuple[Peer, Request | Signed[Request]]],
+        within_s: float | None = None,
+    ) -> dict[_Key, Response | Failure]:
+        """Send many requests concurrently, and return the response or the failure of each one under its key. A
+        request that could not be sent within `within_s` seconds fails as `busy`.
         """
-        return await self._send(lambda number, now: self._machine.ask(number, server, verb, request, now))
-
-    async def ask_relay(self, link: names.LinkId, verb: str, request: bytes = b"") -> tuple[str, bytes]:
-        """Send a request to a site relay, and return the error code and the data of its response."""
-        return await self._send(lambda number, now: self._machine.ask_relay(number, link, verb, now, request))
-
-    async def _send(self, outputs: Callable[[int, float], Iterable[object]]) -> tuple[str, bytes]:
-        number, done = next(self._numbers), anyio.Event()
-        result: list[tuple[str, bytes]] = []
-
-        def answered(code: str, data: bytes) -> None:
-            result.append((code, data))
-            done.set()
-
-        self._waiting[number] = answered
-        try:
-            self._act(outputs(number, self._clock.monotonic()))
-            with anyio.move_on_after(TIMEOUT_S):
-                await done.wait()
-        finally:
-            self._waiting.pop(number, None)
-        return result[0] if result else (requests.TIMED_OUT, b"")
+        calls = {key: _Call(is_bulk=True) for key in targets}
+        with anyio.move_on_after(within_s or TIMEOUT_S):
+            async with anyio.create_task_group() as tasks:
+                for key, (peer, request) in targets.items():
+                    tasks.start_soon(self._exchange, calls[key], operation, peer, request)
+        responses: dict[_Key, Response | Failure] = {}
+        for key, call in calls.items():
+            response = self._response(call, operation, targets[key][0])
+            responses[key] = response
+        return responses
 
     def answered(self, number: int, code: str, data: bytes) -> None:
         """Deliver a response to the request that is waiting for it."""
-        if (deliver := self._waiting.pop(number, None)) is not None:
-            deliver(code, data)
+        if (call := self._waiting.pop(number, None)) is not None:
+            call.result = (code, data)
+            call.release()
+            call.done.set()
+
+    def ack(self, server: names.ServerId) -> messages.AckState | None:
+        """Return the server's last ack, whether it was sent to the coordinator directly or through a site relay."""
+        facts = self._machine.convergence.facts.get(server)
+        own = None if facts is None else facts.ack
+        return own if facts is not None and facts.links else self._machine.sightings.ack(server) or own
+
+    async def _exchange(
+        self,
+        call: _Call,
+        operation: operations.Operation[Request, Any],
+        peer: Peer,
+        request: Request | Signed[Request],
+    ) -> None:
+        number = next(self._numbers)
+        try:
+            link = await self._acquire(call, peer)
+            data = None if link is None else self._encode(operation, peer, request)
+            if link is None or data is None:
+                call.result = (requests.UNREACHABLE, b"")
+                call.done.set()
+                return
+            self._waiting[number], call.is_sent, call.result = call, True, (requests.TIMED_OUT, b"")
+            self.send(number, peer, operation.name, data)
+        finally:
+            if not call.is_sent:
+                call.release()
+        await call.done.wait()
+
+    def send(self, number: int, peer: Peer, verb: str, data: bytes) -> None:
+        """Pass an encoded request to the state machine. The result must be passed to `answered`."""
+        now = self._clock.monotonic()
+        if isinstance(peer, str):
+            self._act(self._machine.ask(number, peer, verb, data, now))
+        else:
+            self._act(self._machine.ask_relay(number, peer, verb, now, data))
+
+    async def _acquire(self, call: _Call, peer: Peer) -> names.LinkId | None:
+        """Wait for a slot on the connection that leads to the peer. Return None if there is no such connection."""
+        while (link := self._route(peer)) is not None:
+            budget = call.budget = self._budgets.get(link) or self._budgets.setdefault(link, _Budget())
+            for slots in (budget.bulk_slots, budget.slots) if call.is_bulk else (budget.slots,):
+                await slots.acquire()
+                call.acquired.append(slots)
+            if self._route(peer) == link:
+                break
+            call.release()
+        return link
+
+    def _route(self, peer: Peer) -> names.LinkId | None:
+        return self._machine.route_to(peer) if isinstance(peer, str) else peer
+
+    def _encode(
+        self, operation: operations.Operation[Request, Any], peer: Peer, request: Request | Signed[Request]
+    ) -> bytes | None:
+        """Encode a request. Return None if the request must be signed and cannot be, because the server has not
+        reported its boot counter or this coordinator's lease has expired.
+        """
+        if not operation.signed:
+            return operation.encode_request(cast("Request", request))
+        assert isinstance(peer, str)
+        assert callable(request)
+        ack, authority = self.ack(peer), self._authority()
+        if ack is None or authority is None:
+            return None
+        signer, generation, term = authority
+        number = orders.Number(generation, term, next(self._numbers))
+        return operation.encode_request(request(peer, ack.epoch.boot, number), signer)
+
+    def _response(
+        self, call: _Call, operation: operations.Operation[Any, Response], peer: Peer
+    ) -> Response | Failure:
+        code, data = call.result
+        if not code:
+            try:
+                return operation.decode_response(data)
+            except errors.ProtocolError as error:
+                code, data = error.code, b""
+        detail = data[: 4 * DETAIL_CHARACTERS].decode(errors="replace")[:DETAIL_CHARACTERS]
+        is_abandoned = not call.done.is_set()
+        if not isinstance(peer, str):
+            return Failure(operation, code, detail, "the site relay", is_abandoned=is_abandoned)
+        admission, ack = self._machine.served.content.admissions.get(peer), self.ack(peer)
+        expected = self._machine.convergence.asked.get(peer) or (admission and admission.content)
+        return Failure(
+            operation,
+            code,
+            detail,
+            expected.name if expected else peer,
+            ack.program if ack else "",
+            is_abandoned,
+        )

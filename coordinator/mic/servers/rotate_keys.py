@@ -16,11 +16,11 @@ import msgspec
 
 from coordinator import errors, names
 from coordinator.host import logs
-from coordinator.mic.request import context
+from coordinator.mic.request import context, server_requests
 from coordinator.mic.servers import revoke, unplaced
 from coordinator.mic.state import keys as state_keys
 from coordinator.mic.state import membership
-from coordinator.propagation import mirror, signed_revision
+from coordinator.propagation import mirror, operations, signed_revision
 from coordinator.propagation.protocol import objects
 from coordinator.store import commands
 from coordinator.trust import authority, certificates, sealing, signing
@@ -61,12 +61,6 @@ Publics = Mapping[names.ServerId, bytes]
 """The public key (PEM) of each coordinator server. New CA and signing keys are encrypted with these keys."""
 
 
-class _Shown(msgspec.Struct, frozen=True):
-    """The fields of a server agent's status that describe its key."""
-
-    public_key: str = ""
-
-
 async def publics(ctx: context.RequestContext, members: Iterable[names.ServerId], own_pem: bytes) -> Publics:
     """Request the public keys of all coordinator servers, and verify each key against the server's membership
     record. `own_pem` is this server's public key.
@@ -85,16 +79,16 @@ async def publics(ctx: context.RequestContext, members: Iterable[names.ServerId]
 async def _public_key(ctx: context.RequestContext, server: names.ServerId) -> bytes:
     admission = ctx.state.content.admissions.get(server)
     name = server if admission is None else admission.content.name
-    code, data = await ctx.servers.ask(server, "status")
-    if code:
+    status = await ctx.servers.try_call(operations.STATUS, server, None)
+    if isinstance(status, server_requests.Failure):
         raise errors.UnreachableError(
-            f"cannot encrypt the new keys for the coordinator server {name}: the request for its public key failed ({code})",
+            f"cannot encrypt the new keys for the coordinator server {name}: the request for its public key failed ({status.code})",
             hint="bring the server back online, or remove it from the store's members first",
         )
     try:
-        public = msgspec.json.decode(data, type=_Shown).public_key.encode()
+        public = status.public_key.encode()
         digest = certificates.key_digest(certificates.public_key(public))
-    except (msgspec.DecodeError, UnicodeDecodeError, errors.IdentityError) as error:
+    except errors.IdentityError as error:
         raise errors.IdentityError(
             f"{name} does not report its public key", hint="upgrade Tiercast on that server first"
         ) from error

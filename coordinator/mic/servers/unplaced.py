@@ -79,11 +79,7 @@ def away_s(ctx: context.RequestContext, server: names.ServerId) -> float | None:
 
 def ack(ctx: context.RequestContext, server: names.ServerId) -> messages.AckState | None:
     """Return the server's last ack, whether it was sent to the coordinator directly or through a site relay."""
-    facts = ctx.master.convergence.facts.get(server)
-    own = None if facts is None else facts.ack
-    if facts is not None and facts.links:
-        return own
-    return ctx.master.sightings.ack(server) or own
+    return ctx.servers.ack(server)
 
 
 def _remark(ctx: context.RequestContext, server: names.ServerId) -> str:

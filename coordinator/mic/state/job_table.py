@@ -49,7 +49,6 @@ class Table:
         self.news: list[tuple[names.ServerName, str, job_messages.Run]] = []
         """The job runs for which an event still has to be stored, each with its server and role."""
         self.queue: dict[str, Queued] = {}
-        self.orders = 0
         """The number of instructions to run a job that this leader has sent."""
         self._due: dict[names.ServerName, tuple[float, object]] = {}
 

@@ -3,20 +3,9 @@ kept only in this coordinator's memory.
 """
 
 import anyio
-import msgspec
 
 from coordinator import names
-from coordinator.apitypes import prepare
-
-
-class Answer(msgspec.Struct, frozen=True):
-    """A server agent's report on whether it has stored and checked the prepared revision."""
-
-    revision: int = 0
-    digest: str = ""
-    stage: str = ""
-    troubles: tuple[prepare.Trouble, ...] = ()
-    progress: str = ""
+from coordinator.propagation.child import prepared_body
 
 
 class Looks:
@@ -24,9 +13,9 @@ class Looks:
 
     def __init__(self) -> None:
         self.digest = ""
-        self.servers: dict[names.ServerId, Answer | str] = {}
+        self.servers: dict[names.ServerId, prepared_body.Told | str] = {}
         """Each server's response, or the reason why there is none."""
-        self.relays: dict[names.LinkId, Answer | str] = {}
+        self.relays: dict[names.LinkId, prepared_body.Told | str] = {}
         """Each connected site relay's response, or the reason why there is none."""
         self.time = float("-inf")
         """The monotonic time of the last request, in seconds."""

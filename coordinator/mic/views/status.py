@@ -17,12 +17,12 @@ from coordinator.host import compatibility
 from coordinator.mic.artifacts import usage
 from coordinator.mic.config import revision_traces
 from coordinator.mic.holds import verbs
-from coordinator.mic.request import context, long_poll, other_names
+from coordinator.mic.request import context, long_poll, other_names, server_requests
 from coordinator.mic.request import rollout as request_rollout
 from coordinator.mic.servers import unplaced
 from coordinator.mic.state import failover, holds, job_table, membership, records, rollout_record
 from coordinator.mic.views import histories
-from coordinator.propagation import convergence
+from coordinator.propagation import convergence, operations
 from coordinator.propagation.protocol import messages, objects
 
 NAMED = 50  # blocking and absent servers listed in one answer
@@ -31,15 +31,6 @@ DETAILED = 1_000  # servers listed by name in one roll-up, and parked ones; all 
 RANK = {sync: number for number, sync in enumerate(convergence.WORST_FIRST)}
 _WORDS = {str(sync): number for sync, number in RANK.items()}
 _WELL = str(convergence.Sync.CONVERGED)
-
-
-class _ShellStatus(msgspec.Struct, frozen=True):
-    """The status that a server agent reports about itself."""
-
-    accepted: str = ""
-    parent: str = ""
-    boot: int = 0
-    nodes: tuple[base.NodeView, ...] = ()
 
 
 # --- rollouts -------------------------------------------------------------------------------------------------------
@@ -410,24 +401,19 @@ async def describe(
     """Request the server's own status over its connection. Raises `NotFoundError` if there is no such server."""
     name = names.ServerName(request.server)
     summary, server = _find(ctx, name)
-    code, data = (
-        await ctx.servers.ask(server, "status") if membership.enrolled(server) else ("unreachable", b"")
-    )
-    shell_status, reason = _ShellStatus(), code and f"the status request to the server failed: {code}"
-    if not code:
-        try:
-            shell_status = msgspec.json.decode(data, type=_ShellStatus)
-        except (msgspec.DecodeError, UnicodeDecodeError):
-            reason = "the server's response cannot be read"
-    nodes = shell_status.nodes and await _with_programs(ctx, server, shell_status.nodes)
+    address, status = _address(ctx, name), await ctx.servers.try_call(operations.STATUS, server, None)
+    if isinstance(status, server_requests.Failure):
+        reason = f"the status request to the server failed: {status.code}"
+        return base.Described(summary, address, boot=0, accepted="", parent="", nodes=(), reason=reason)
+    nodes = msgspec.convert(msgspec.to_builtins(status.nodes), tuple[base.NodeView, ...])
     return base.Described(
         server=summary,
-        address=_address(ctx, name),
-        boot=shell_status.boot,
-        accepted=shell_status.accepted,
-        parent=shell_status.parent,
-        nodes=nodes,
-        reason=reason,
+        address=address,
+        boot=status.boot,
+        accepted=status.accepted,
+        parent=status.parent,
+        nodes=nodes and await _with_programs(ctx, server, nodes),
+        reason="",
     )
 
 

@@ -53,9 +53,9 @@ class Trouble(msgspec.Struct, frozen=True):
 class Told(msgspec.Struct, frozen=True):
     """The status of the prepared revision on one server or relay."""
 
-    revision: int
-    digest: str
-    stage: str
+    revision: int = 0
+    digest: str = ""
+    stage: str = ""
     """How far the download of the prepared document has come, as a value of `Stage`."""
     troubles: tuple[Trouble, ...] = ()
     progress: str = ""

@@ -14,53 +14,12 @@ Invariants:
 import msgspec
 
 from coordinator import limits, names
-from coordinator.propagation.protocol import events, join_messages, messages
+from coordinator.propagation.protocol import events, messages
 
 ASK_TIMEOUT_S = 30.0  # the slowest verb is validating 32 MiB in a child process
 DOWNWARD_BYTES = 1024 * 1024  # only uploads are larger than this
 WORD_CHARACTERS = 64  # of a verb, a code or a server id; longer ones are invalid
 
-RAISE_BOOT = "boot"
-"""Tells a server that reuses ack numbers to raise its boot counter. The data is the highest known counter in
-decimal.
-"""
-RETRY = "retry"
-"""Tells a server to retry everything that it has rejected or failed to apply. A local command sends this request to
-the server agent, which forwards it to its worker processes.
-"""
-
-CHECK = "check"
-"""Asks for the status of the prepared revision. A server agent also reports problems on its machine. A site relay
-reports any failure to store the document, because all its servers get the document from the relay.
-"""
-
-LOG = "log"
-"""Asks a server agent for a page of a role's output. If there is no such page, the request fails with `NO_LOG`,
-`NO_RUN` or `BAD_CURSOR`.
-"""
-NO_LOG, NO_RUN, BAD_CURSOR = "no_log", "no_run", "bad_cursor"
-EXITS = "exits"
-"""Asks a server agent for the recent exits of its roles' programs."""
-PORTS = "ports"
-"""Asks a server agent which of the given addresses and ports are unavailable, and what is using them."""
-METRICS = "metrics"
-"""Asks a server agent for its metrics."""
-COUNTS = "counts"
-"""Asks a server agent for the subset of its metrics that the coordinator aggregates."""
-TRACE = "trace"
-"""Asks a site relay or a server agent how long it took to process a revision (`stopwatch.Asked`)."""
-RESTART = "restart"
-"""Restarts a role. The coordinator sends a signed order to the server agent, which forwards the request to the
-role's worker.
-"""
-ACTIVITY = "activity"
-"""Sends a server agent the coordinator's signed decisions about which program instances are active. The response
-reports the state of those instances.
-"""
-STORE = "store"
-"""Sends a server agent a signed order to copy the coordinator's store, or to delete its local coordinator data."""
-PERMIT = "permit"
-"""Asks a site relay whether a server may restart its replicas now; see `restart_permits`."""
 NO_NODE = "no_node"
 """The error code for a role whose worker process is not running."""
 
@@ -75,10 +34,6 @@ SECRET = "servers.secret"  # noqa: S105 the name of an operation
 that server's key.
 """
 
-UPWARD_VERBS = frozenset({"servers.enroll", join_messages.JOIN, join_messages.LEAVE, RENEW, SECRET})
-"""The operations that a relay forwards from a child to the coordinator. The coordinator authorizes these requests
-by their content. The relay answers `PERMIT` itself, and denies all other operations.
-"""
 UNREACHABLE = "unreachable"
 LOST = "lost"
 """The error code for a request whose connection closed after the request was sent. The request may or may not have
@@ -87,6 +42,8 @@ been carried out (invariant I13).
 TIMED_OUT = "timed_out"
 TOO_LARGE = "too_large"
 BUSY = "busy"
+UNANSWERED = frozenset({UNREACHABLE, LOST, TIMED_OUT, BUSY})
+"""The error codes for a request that did not reach its handler, or whose response did not come back."""
 
 
 class Owner(msgspec.Struct, frozen=True):

@@ -11,10 +11,8 @@ the lease and never extends it.
 
 import msgspec
 
-from coordinator import errors, names
+from coordinator import names
 from coordinator.propagation.protocol import orders
-from coordinator.support import redaction
-from coordinator.trust import signing
 
 KIND = "activity"
 """The object kind under which the coordinator's failover message is signed. It differs from every `objects.Kind`."""
@@ -107,35 +105,3 @@ class Answer(msgspec.Struct, frozen=True, array_like=True):
     """Whether the server has stored `Decisions.followed`."""
     reports: bytes | None = None
     """The server's `failover.records.Report` for each set; None from an agent of release 0.2.0."""
-
-
-def signed(signer: signing.Signer, decisions: Decisions) -> bytes:
-    return signer.sign(KIND, msgspec.msgpack.encode(decisions))
-
-
-class Sequence:
-    """Ensures that a server agent accepts each of the coordinator's failover messages at most once and in order.
-    The state lasts until the agent restarts.
-    """
-
-    def __init__(self) -> None:
-        self._last = orders.Number()
-
-    def taken(self, raw: bytes, keyring: signing.Keyring, server_id: names.ServerId, boot: int) -> Decisions:
-        """Verify and decode a failover message from the coordinator. Raises `SignatureError` if the message is
-        invalid, and `ConflictError` if it is out of date or meant for another server.
-        """
-        payload = keyring.verify(raw, KIND)
-        try:
-            decisions = msgspec.msgpack.decode(payload, type=Decisions)
-        except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise errors.SignatureError(
-                f"the coordinator's failover message cannot be read: {redaction.reason(error)}"
-            ) from error
-        is_for_this_agent = (decisions.server_id, decisions.boot) == (server_id, boot)
-        if not is_for_this_agent or decisions.number <= self._last:
-            raise errors.ConflictError(
-                "the coordinator's failover message is out of date or was meant for another server"
-            )
-        self._last = decisions.number
-        return decisions

@@ -4,18 +4,16 @@ role. The coordinator signs each command, so a relay cannot forge commands.
 Invariants:
 
 - A command is valid for only one server, and becomes invalid when that server's agent restarts.
-- A command cannot be replayed, because its number must be higher than that of every earlier command.
+- A command cannot be replayed, because its number must be higher than that of every earlier command of its kind.
 """
 
-from typing import TypeVar
+from typing import Protocol, TypeVar
 
 import msgspec
 
 from coordinator import errors, names
 from coordinator.support import redaction
 from coordinator.trust import signing
-
-_Kind = TypeVar("_Kind")
 
 KIND = "order"
 """The object kind under which an `Order` is signed. It differs from every `objects.Kind`."""
@@ -76,59 +74,45 @@ class JobOrder(msgspec.Struct, frozen=True, array_like=True):
     """The id of the job run. If several commands have the same id, the job runs only once."""
 
 
-def signed(signer: signing.Signer, order: Order | StoreOrder | JobOrder) -> bytes:
-    kind = {Order: KIND, StoreOrder: STORE_KIND, JobOrder: JOB_KIND}[type(order)]
-    return signer.sign(kind, msgspec.msgpack.encode(order))
+class _Signed(Protocol):
+    """The first three fields of every signed request."""
+
+    @property
+    def server_id(self) -> names.ServerId: ...
+    @property
+    def boot(self) -> int: ...
+    @property
+    def number(self) -> Number: ...
+
+
+_Order = TypeVar("_Order", bound=_Signed)
 
 
 class Orders:
     """Verifies the coordinator's signed commands on a server. To prevent replays, it remembers the number of the
-    last command accepted since the server agent started.
+    last command of each kind that was accepted since the server agent started.
     """
 
-    def __init__(self) -> None:
-        self._last = Number()
+    def __init__(self, server_id: names.ServerId) -> None:
+        self._server_id = server_id
+        self._last: dict[str, Number] = {}
 
-    def taken(
-        self, raw: bytes, keyring: signing.Keyring, server_id: names.ServerId, boot: int
-    ) -> names.RoleName:
-        """Verify a signed command to restart a role, and return the role's name. Raises `SignatureError` if the
-        command is invalid, and `ConflictError` if it is out of date or meant for another server.
+    def accept(
+        self, raw: bytes, kind: str, fields: type[_Order], keyring: signing.Keyring, boot: int
+    ) -> _Order:
+        """Verify and return a command that was signed as `kind`. Raises `SignatureError` if the command is invalid,
+        and `ConflictError` if it is out of date or meant for another server.
         """
-        order = _decode(keyring.verify(raw, KIND), Order)
-        self._check_and_record(order, server_id, boot)
-        return order.role
-
-    def store(self, raw: bytes, keyring: signing.Keyring, server_id: names.ServerId, boot: int) -> StoreOrder:
-        """Verify and return a signed command to copy or delete the coordinator's store. Raises `SignatureError` if
-        the command is invalid, and `ConflictError` if it is out of date or meant for another server.
-        """
-        order = _decode(keyring.verify(raw, STORE_KIND), StoreOrder)
-        self._check_and_record(order, server_id, boot)
-        return order
-
-    def job(self, raw: bytes, keyring: signing.Keyring, server_id: names.ServerId, boot: int) -> JobOrder:
-        """Verify and return a signed command to run a job. Raises `SignatureError` if the command is invalid, and
-        `ConflictError` if it is out of date or meant for another server.
-        """
-        order = _decode(keyring.verify(raw, JOB_KIND), JobOrder)
-        self._check_and_record(order, server_id, boot)
-        return order
-
-    def _check_and_record(
-        self, order: Order | StoreOrder | JobOrder, server_id: names.ServerId, boot: int
-    ) -> None:
-        if (order.server_id, order.boot) != (server_id, boot) or order.number <= self._last:
+        try:
+            order = msgspec.msgpack.decode(keyring.verify(raw, kind), type=fields)
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise errors.SignatureError(
+                f"the coordinator's command cannot be read: {redaction.reason(error)}"
+            ) from error
+        is_for_this_agent = (order.server_id, order.boot) == (self._server_id, boot)
+        if not is_for_this_agent or order.number <= self._last.get(kind, Number()):
             raise errors.ConflictError(
                 "the coordinator's command is out of date or was meant for another server"
             )
-        self._last = order.number
-
-
-def _decode(payload: bytes, kind: type[_Kind]) -> _Kind:
-    try:
-        return msgspec.msgpack.decode(payload, type=kind)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise errors.SignatureError(
-            f"the coordinator's command cannot be read: {redaction.reason(error)}"
-        ) from error
+        self._last[kind] = order.number
+        return order

@@ -18,7 +18,7 @@ from coordinator import errors, limits, names, role
 from coordinator.config import core_params
 from coordinator.hop import courier, driver, enrollment, former_addresses, ledger, parent_requests, serve
 from coordinator.host import disk, logs, settings
-from coordinator.propagation import mirror, relay, timed_relay
+from coordinator.propagation import mirror, operations, relay, timed_relay
 from coordinator.propagation.child import intake, next_target
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import effective, events, join_messages, messages
@@ -218,8 +218,7 @@ class IcRole:
                 self._follow(body)
                 self._ready.set()
             case requests.Asked(link, number, verb, data=data):
-                traced = verb == requests.TRACE
-                code, answer = self._timed.watch.answer(data) if traced else ("not_allowed", b"")
+                code, answer = self._respond(verb, data)
                 now = self._context.clock.monotonic()
                 assert self._driver is not None
                 self._driver.act(self._relay.answer(link, number, code, answer, now))
@@ -229,6 +228,16 @@ class IcRole:
                 self._drained.set()
             case _:
                 raise AssertionError(f"unexpected output from the site relay: {output}")
+
+    def _respond(self, verb: str, data: bytes) -> tuple[str, bytes]:
+        """Respond to a request that the coordinator addresses to the relay itself."""
+        trace = operations.TRACE
+        if verb != trace.name:
+            return errors.NotAllowedError.code, b""
+        try:
+            return "", trace.encode_response(self._timed.watch.answer(trace.decode_request(data)))
+        except errors.TiercastError as error:
+            return operations.failure(error)
 
     def _body(self) -> bytes | None:
         assert self._relay is not None

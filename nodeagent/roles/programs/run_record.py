@@ -3,7 +3,7 @@ file next to the log.
 """
 
 from coordinator import effects
-from coordinator.support import redaction
+from coordinator.support import program_messages, redaction
 from nodeagent.roles import process_params
 from nodeagent.supervision import exits, output
 
@@ -37,7 +37,9 @@ class Record:
             code, name = exits.of_status(status)
             items = (problem,) if problem else self.last_lines()
             self._keep(
-                exits.ended(self._history, exits.Exit(self._clock.wall(), why, code, name, said=items))
+                exits.ended(
+                    self._history, program_messages.Exit(self._clock.wall(), why, code, name, said=items)
+                )
             )
 
     def last_lines(self) -> tuple[str, ...]:
@@ -45,7 +47,7 @@ class Record:
         lines = output.last_words(self._log, exits.SAID_BYTES)
         return tuple(redaction.without_secrets(line) for line in lines[-SAID_LINES:])
 
-    def _keep(self, history: exits.History) -> None:
+    def _keep(self, history: program_messages.History) -> None:
         self._history = history
         exits.write(self._log, history)
 

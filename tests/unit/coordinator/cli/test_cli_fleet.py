@@ -11,9 +11,9 @@ from coordinator.apitypes import base, jobs
 from coordinator.cli.commands import jobs as jobs_command
 from coordinator.cli.http import api_client
 from coordinator.config import model
-from coordinator.propagation.parent import requests
+from coordinator.propagation import operations
 from coordinator.support import job_messages
-from tests.support import builders, mic_world, terminal
+from tests.support import agent_status, builders, mic_world, terminal
 
 replace = msgspec.structs.replace
 FINISHED = job_messages.Run("0" * 16, "request", 1.0, "succeeded", 0.5, 0, output_bytes=13)
@@ -42,11 +42,17 @@ class Fleet:
         self.tree.leave(n1)
         role = base.RoleView("shop-c", "process", "healthy", "ready", "r2", "", "")
         self.tree.answers = {
-            "status": ("", msgspec.json.encode({"nodes": [base.NodeView("shop", "running", 7, 0, (role,))]})),
-            requests.LOG: ("", b'{"lines": [{"at": 1.0, "text": "shop is open"}], "next": "1.1"}'),
-            requests.RESTART: ("", b""),
-            job_messages.START: ("", b""),
-            job_messages.RESULT: ("", msgspec.json.encode(job_messages.Result(FINISHED, "disk is fine\n"))),
+            "status": (
+                "",
+                agent_status.encoded({"nodes": [base.NodeView("shop", "running", 7, 0, (role,))]}),
+            ),
+            operations.LOG.name: ("", b'{"lines": [{"at": 1.0, "text": "shop is open"}], "next": "1.1"}'),
+            operations.RESTART.name: ("", b""),
+            operations.JOB_START.name: ("", b""),
+            operations.JOB_RESULT.name: (
+                "",
+                msgspec.json.encode(job_messages.Result(FINISHED, "disk is fine\n")),
+            ),
         }
 
     def apply(self, document):

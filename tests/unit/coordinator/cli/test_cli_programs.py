@@ -8,6 +8,7 @@ import pytest
 
 from coordinator import errors
 from coordinator.apitypes import base, programs, views
+from coordinator.support import program_messages
 from tests.support import fake_mic, fake_mic_programs, terminal
 
 Verb = base.Verb
@@ -21,7 +22,7 @@ def driven(tmp_path: pathlib.Path) -> terminal.Terminal:
 
 
 def page(*texts: str, **changes: Any) -> programs.LogView:
-    lines = tuple(programs.LogLine(fake_mic_programs.WALL, text) for text in texts)
+    lines = tuple(program_messages.LogLine(fake_mic_programs.WALL, text) for text in texts)
     return msgspec.structs.replace(PAGE, lines=lines, **changes)
 
 

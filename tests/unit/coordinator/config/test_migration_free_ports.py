@@ -2,7 +2,7 @@
 
 import socket
 
-import msgspec
+import anyio
 
 from coordinator import names
 from coordinator.config import expansion
@@ -54,9 +54,6 @@ def test_a_server_names_what_listens_at_a_port() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listening:
         taken = listening.getsockname()[1]
         asked = port_messages.Asked((("127.0.0.1", taken), ("127.0.0.1", 0), ("203.0.113.9", 80)))
-        code, answer = port_check.answer(msgspec.json.encode(asked))
-    assert code == ""
-    busy, missing = msgspec.json.decode(answer, type=port_messages.Held).places
+        busy, missing = anyio.run(port_check.check, asked).places
     assert (busy.port, busy.why.endswith(" listens there"), "(pid " in busy.why) == (taken, True, True)
     assert missing.address == "203.0.113.9"
-    assert port_check.answer(b"{") == ("usage", b"")

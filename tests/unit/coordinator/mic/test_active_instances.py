@@ -120,10 +120,10 @@ def test_decisions_count_once_in_order_for_one_run_of_one_server() -> None:
         number = orders.Number(1, 1, count)
         return msgspec.msgpack.encode(protocol.Decisions(ID, boot, number, 0.0, ()))
 
-    taken = protocol.Sequence()
-    assert taken.taken(raw(2), keyring, ID, 7).number.count == 2
+    taken = orders.Orders(ID)
+    assert taken.accept(raw(2), protocol.KIND, protocol.Decisions, keyring, 7).number.count == 2
     for late in (raw(2), raw(1), raw(3, boot=6)):
         with pytest.raises(errors.ConflictError):
-            taken.taken(late, keyring, ID, 7)
+            taken.accept(late, protocol.KIND, protocol.Decisions, keyring, 7)
     with pytest.raises(errors.SignatureError):
-        taken.taken(b"\xc1", keyring, ID, 7)
+        taken.accept(b"\xc1", protocol.KIND, protocol.Decisions, keyring, 7)

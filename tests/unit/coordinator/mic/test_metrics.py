@@ -10,12 +10,10 @@ from coordinator.apitypes import base, views
 from coordinator.host import metrics, settings
 from coordinator.mic.monitoring import metrics as monitoring_metrics
 from coordinator.mic.state import server_counts
-from coordinator.propagation import convergence, sync_words
-from coordinator.propagation.parent import requests
-from coordinator.propagation.protocol import messages
-from coordinator.support import measurements
-from nodeagent.servershell import own_metrics, status
-from nodeagent.supervision import exits
+from coordinator.propagation import convergence, operations, sync_words
+from coordinator.propagation.protocol import messages, server_status
+from coordinator.support import measurements, program_messages
+from nodeagent.servershell import own_metrics
 from tests.support import builders, mic_world
 
 Verb = base.Verb
@@ -43,7 +41,10 @@ async def test_the_system_is_measured_without_a_label_for_servers() -> None:
     await world.enroll(served, "spare")
     await world.apply(served, builders.document())
     counts = {"web1": {"crash": 3, "another reason": 9}}
-    tree.answers[requests.COUNTS] = "", msgspec.json.encode(measurements.Counts(counts, 1_800_000_000.0))
+    tree.answers[operations.COUNTS.name] = (
+        "",
+        msgspec.json.encode(measurements.Counts(counts, 1_800_000_000.0)),
+    )
     for server in ids.values():
         tree.connect(server)
         tree.ack(server)
@@ -58,7 +59,10 @@ async def test_the_system_is_measured_without_a_label_for_servers() -> None:
 
     trouble = messages.RoleAck(WEB1, messages.Level.ACCEPTED, messages.Outcome.FAILED, "exited", "with 1")
     counts["web1"] = {"crash": 5, "another reason": 10}
-    tree.answers[requests.COUNTS] = "", msgspec.json.encode(measurements.Counts(counts, 1_800_000_000.0))
+    tree.answers[operations.COUNTS.name] = (
+        "",
+        msgspec.json.encode(measurements.Counts(counts, 1_800_000_000.0)),
+    )
     world.clock.now += 20
     tree.ack(ids["n1"], messages.Level.ACCEPTED, messages.Outcome.FAILED, roles=(trouble,))
     sick = await scraped(world, served)
@@ -83,7 +87,7 @@ async def test_a_server_answers_for_itself_or_it_is_said_why_not() -> None:
     served, tree = await world.open()
     one = measurements.value("server_ready", "Whether", 1)
     strange = measurements.Family("up", "gauge", "of another system", ())
-    tree.answers[requests.METRICS] = "", msgspec.json.encode((one, strange))
+    tree.answers[operations.METRICS.name] = "", msgspec.json.encode((one, strange))
     code, answer = await world.ask(served, Verb.METRICS, views.Metrics(server="c1"))
     assert (code, answer["code"]) == ("unreachable", "unreachable")
     tree.connect(mic_world.FIRST)
@@ -93,7 +97,7 @@ async def test_a_server_answers_for_itself_or_it_is_said_why_not() -> None:
         (("", b"[{"), "protocol"),
         (("", b"\xff"), "protocol"),
     ):
-        tree.answers[requests.METRICS] = told
+        tree.answers[operations.METRICS.name] = told
         code, answer = await world.ask(served, Verb.METRICS, views.Metrics(server="c1"))
         assert code == expected, answer
     code, answer = await world.ask(served, Verb.METRICS, views.Metrics(server="c2"))
@@ -132,18 +136,18 @@ def test_a_total_never_falls_and_counts_from_the_first_answer() -> None:
 
 
 ROLES = (
-    status.RoleStatus("web1", "process", "failed", "accepted", "r7", "exited", "with 1"),
-    status.RoleStatus('we"b\n2', "process", "healthy", "ready", "r7", "", ""),
+    server_status.RoleStatus("web1", "process", "failed", "accepted", "r7", "exited", "with 1"),
+    server_status.RoleStatus('we"b\n2', "process", "healthy", "ready", "r7", "", ""),
 )
 NO_SUCH_PID = 2**22 + 1  # above the largest process id that Linux allows
-NOW = status.Status(
+NOW = server_status.Status(
     "n1", "north", "placed", "g2.r7", "d" * 64, "accepted", "failed", "", 3, "icn1 10.0.0.1:7402", "", 12.5,
-    (status.NodeStatus("web1@a", "running", NO_SUCH_PID, 2, ROLES),), 1_800_000_000.0, program="0.2.0",
+    (server_status.NodeStatus("web1@a", "running", NO_SUCH_PID, 2, ROLES),), 1_800_000_000.0, program="0.2.0",
 )  # fmt: skip
 
 
 def test_a_server_names_its_nodes_roles_and_programs() -> None:
-    histories = {"web1": exits.History(1_700_000_000.0, {"crash": 4, "change": 1})}
+    histories = {"web1": program_messages.History(1_700_000_000.0, {"crash": 4, "change": 1})}
     machine = own_metrics.Machine(1.5, 10**9, {NO_SUCH_PID: 4096})
     found = tuple(own_metrics.families(NOW, histories, machine))
     assert all(family.usable for family in found)
@@ -156,7 +160,7 @@ def test_a_server_names_its_nodes_roles_and_programs() -> None:
     assert shown['tiercast_role_restarts_total{reason="probe",role="web1"}'] == 0
     assert shown['tiercast_role_healthy{role="web1",type="process"}'] == 0
     assert shown['tiercast_role_healthy{role="we\\"b\\n2",type="process"}'] == 1
-    assert own_metrics.counts(NOW, {**histories, "web2": exits.History()}) == measurements.Counts(
+    assert own_metrics.counts(NOW, {**histories, "web2": program_messages.History()}) == measurements.Counts(
         {"web1": {"crash": 4, "change": 1}}, 1_800_000_000.0
     )
 

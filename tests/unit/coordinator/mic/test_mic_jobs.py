@@ -7,6 +7,7 @@ from coordinator.apitypes import base, jobs, people, programs, routes, views
 from coordinator.config import model
 from coordinator.mic.jobs import collector
 from coordinator.mic.request import permissions
+from coordinator.propagation import operations
 from coordinator.propagation.protocol import messages, orders
 from coordinator.support import job_messages
 from coordinator.trust import signing
@@ -46,8 +47,8 @@ class System:
         )
         report = job_messages.Report(0.0, {"backup-n1": job_messages.Status(runs, last_success=7.0)})
         self.tree.answers = {
-            job_messages.STATUS: ("", msgspec.json.encode(report)),
-            job_messages.START: ("", b""),
+            operations.JOBS.name: ("", msgspec.json.encode(report)),
+            operations.JOB_START.name: ("", b""),
         }
         self.tree.connect(self.n1)
         self.tree.ack(self.n1)
@@ -69,7 +70,9 @@ class System:
     def orders(self):
         keyring = signing.Keyring(mic_world.CLUSTER, self.mic.ctx.state.content.trust.content)
         asks = [sent.frame for sent in self.tree.sent if isinstance(sent.frame, messages.Ask)]
-        signed = [keyring.verify(ask.data, orders.JOB_KIND) for ask in asks if ask.verb == job_messages.START]
+        signed = [
+            keyring.verify(ask.data, orders.JOB_KIND) for ask in asks if ask.verb == operations.JOB_START.name
+        ]
         return [msgspec.msgpack.decode(payload, type=orders.JobOrder) for payload in signed]
 
 

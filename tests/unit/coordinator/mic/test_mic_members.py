@@ -5,7 +5,7 @@ import pytest
 from coordinator import names
 from coordinator.mic import service
 from coordinator.mic.members import finish, prepare
-from coordinator.propagation.parent import requests
+from coordinator.propagation import operations
 from coordinator.propagation.protocol import messages
 from tests.support import builders, mic_world
 
@@ -24,7 +24,7 @@ class Town:
         by_id = {server: name for name, server in self.servers.items()}
         frames = [one.frame for one in self.tree.sent if isinstance(one.frame, messages.Ask)]
         self.tree.sent.clear()
-        return [by_id[names.ServerId(one.server)] for one in frames if one.verb == requests.STORE]
+        return [by_id[names.ServerId(one.server)] for one in frames if one.verb == operations.STORE.name]
 
 
 async def town() -> Town:
@@ -36,7 +36,7 @@ async def town() -> Town:
     plain["structure"]["north"]["n2"] = []
     code, answer = await world.apply(served, builders.document(**plain))
     assert code == "", answer
-    tree.answers[requests.STORE] = ("", b"")
+    tree.answers[operations.STORE.name] = ("", b"")
     for server in (mic_world.FIRST, *servers.values()):
         tree.connect(server)
         tree.ack(server)

@@ -12,13 +12,13 @@ from coordinator.config import model
 from coordinator.mic import service
 from coordinator.mic.request import context
 from coordinator.mic.servers import rotate_keys, unplaced
-from coordinator.propagation import convergence
+from coordinator.propagation import convergence, operations
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import events, messages, objects
 from coordinator.runtime.server_commands import trust
 from coordinator.trust import certificates, signing
 from tests.security import cluster
-from tests.support import builders, mic_world
+from tests.support import agent_status, builders, mic_world
 
 pytestmark = pytest.mark.anyio
 CALLER = context.Caller("root", "here", "rotate", "")
@@ -96,8 +96,8 @@ async def test_one_behind_an_ic_is_shown_with_its_link_can_be_asked_and_ends_no_
             shown.reason
             == "certificate expired; not listed in the document; connected through icc1 at central"
         )
-        tree.answers["status"] = ("", b'{"accepted": "0.0"}')
-        assert await at.servers.ask(server, "status") == ("", b'{"accepted": "0.0"}')
+        tree.answers["status"] = ("", agent_status.encoded({"accepted": "0.0"}))
+        assert (await at.servers.call(operations.STATUS, server, None)).accepted == "0.0"
         await rotate_keys.rotate_ca(at, PUBLICS, CALLER)
         tree.say(mic_world.FIRST, holding(served, mic_world.FIRST, 1))
         (waited,) = rotate_keys.progress(at).waits_for
@@ -151,7 +151,9 @@ async def test_a_full_table_without_it_and_one_that_is_out_show_no_link() -> Non
         assert served.ctx.master.sightings.way(server) is None
         site.tell(messages.Row(server, True, holding(served, server, 1)))
         assert served.ctx.master.sightings.way(server) is None
-        assert await served.ctx.servers.ask(server, "status") == (requests.UNREACHABLE, b"")
+        assert (
+            await served.ctx.servers.try_call(operations.STATUS, server, None)
+        ).code == requests.UNREACHABLE
 
 
 async def test_linked_to_mic_itself_it_says_so() -> None:

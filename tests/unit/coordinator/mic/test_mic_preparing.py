@@ -13,7 +13,7 @@ from coordinator.config import model
 from coordinator.mic import service
 from coordinator.mic.request import server_requests
 from coordinator.mic.state import consistency_check, keys
-from coordinator.propagation.parent import requests
+from coordinator.propagation import operations
 from coordinator.propagation.protocol import messages, objects
 from tests.support import builders, mic_world
 
@@ -216,19 +216,19 @@ async def test_what_every_server_found_is_told_the_worst_first_and_the_absent_by
         view = await good(world, at, V.PREPARED, prepare.Look())
         assert [(one["server"], one["state"]) for one in view["servers"]] == [("c1", "absent")]
         tree.connect(mic_world.FIRST)
-        tree.answers[requests.CHECK] = ("", checked(told["digest"], "coming"))
+        tree.answers[operations.CHECK.name] = ("", checked(told["digest"], "coming"))
         assert await seen(world, at) == [("c1", "coming", [])]
-        tree.answers[requests.CHECK] = ("", checked(told["digest"], "held", ("ws1", "in use")))
+        tree.answers[operations.CHECK.name] = ("", checked(told["digest"], "held", ("ws1", "in use")))
         assert await seen(world, at) == [("c1", "refused", ["in use"])]
-        tree.answers[requests.CHECK] = ("unreachable", b"")
+        tree.answers[operations.CHECK.name] = ("unreachable", b"")
         assert await seen(world, at) == [("c1", "silent", [])]
-        tree.answers[requests.CHECK] = ("", b"junk")
+        tree.answers[operations.CHECK.name] = ("", b"junk")
         assert await seen(world, at) == [("c1", "silent", [])]
-        tree.answers[requests.CHECK] = ("", checked("0" * 64, "held"))
+        tree.answers[operations.CHECK.name] = ("", checked("0" * 64, "held"))
         assert await seen(world, at) == [("c1", "coming", [])], "what it holds is another one"
-        tree.answers[requests.CHECK] = ("", checked("0" * 64, "held", ("ws1", "in use")))
+        tree.answers[operations.CHECK.name] = ("", checked("0" * 64, "held", ("ws1", "in use")))
         assert await seen(world, at) == [("c1", "coming", [])], "what it complains of is another one"
-        tree.answers[requests.CHECK] = ("", checked(told["digest"], "held"))
+        tree.answers[operations.CHECK.name] = ("", checked(told["digest"], "held"))
         assert await seen(world, at) == [("c1", "held", [])]
 
 
@@ -253,7 +253,7 @@ async def test_an_ic_that_cannot_hold_it_is_named_and_nobody_waits_for_those_beh
         source = base.Source(files=(mic_world.file(other),))
         told = await good(world, at, V.PREPARE, base.Apply(source=source))
         digest = told["digest"]
-        tree.answers[requests.CHECK] = ("", checked(digest, "coming"))
+        tree.answers[operations.CHECK.name] = ("", checked(digest, "coming"))
         tree.relayed = ("", checked(digest, "coming"))
         assert await relayed(world, at) == ([("icn1", "n1", "coming", "")], {"c1": "coming", "n1": "coming"})
         tree.relayed = ("timed_out", b"")
@@ -268,7 +268,7 @@ async def test_an_ic_that_cannot_hold_it_is_named_and_nobody_waits_for_those_beh
             [("icn1", "n1", "refused", "no space left")],
             {"c1": "coming", "n1": "blocked"},
         )
-        tree.relayed = tree.answers[requests.CHECK] = ("", checked(digest, "held"))
+        tree.relayed = tree.answers[operations.CHECK.name] = ("", checked(digest, "held"))
         assert await relayed(world, at) == ([], {"c1": "held", "n1": "held"})
 
 

@@ -11,23 +11,28 @@ from coordinator.domains import accounts
 from coordinator.mic import dispatch, service
 from coordinator.mic.programs import logs
 from coordinator.mic.request import context, program_output
+from coordinator.propagation import operations
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import messages, orders
+from coordinator.support import program_messages
 from coordinator.trust import signing
 from nodeagent.roles.programs import captured
-from tests.support import builders, mic_world
+from tests.support import agent_status, builders, mic_world
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb
-LINE = programs.LogLine(1700000000.5, "started")
-PAGE = programs.LogPage((LINE,), "1.8")
-HISTORY = programs.History(
+LINE = program_messages.LogLine(1700000000.5, "started")
+PAGE = program_messages.LogPage((LINE,), "1.8")
+HISTORY = program_messages.History(
     5.0,
     {"crash": 2},
-    (programs.Exit(1.0, "crash", 1, said=("fatal",)), programs.Exit(4.0, "crash", signal="SIGSEGV")),
+    (
+        program_messages.Exit(1.0, "crash", 1, said=("fatal",)),
+        program_messages.Exit(4.0, "crash", signal="SIGSEGV"),
+    ),
 )
 ROLE = base.RoleView("web1", "process", "healthy", "ready", "r2", "", "")
-STATUS = msgspec.json.encode({"nodes": [base.NodeView("web1@n1", "running", 7, 0, (ROLE,))]})
+STATUS = agent_status.encoded({"nodes": [base.NodeView("web1@n1", "running", 7, 0, (ROLE,))]})
 
 
 async def placed() -> tuple[mic_world.World, service.Mic, mic_world.Tree]:
@@ -41,9 +46,9 @@ async def placed() -> tuple[mic_world.World, service.Mic, mic_world.Tree]:
         tree.ack(server)
     tree.answers = {
         "status": ("", STATUS),
-        requests.EXITS: ("", msgspec.json.encode({"web1": HISTORY})),
-        requests.LOG: ("", msgspec.json.encode(PAGE)),
-        requests.RESTART: ("", b""),
+        operations.EXITS.name: ("", msgspec.json.encode({"web1": HISTORY})),
+        operations.LOG.name: ("", msgspec.json.encode(PAGE)),
+        operations.RESTART.name: ("", b""),
     }
     return world, served, tree
 
@@ -84,7 +89,7 @@ async def test_a_log_is_asked_of_the_server_that_has_it_with_all_that_was_wanted
         [{"at": 1700000000.5, "text": "started"}],
         "1.8",
     )
-    sent = msgspec.json.decode(last_ask(tree, requests.LOG).data)
+    sent = msgspec.json.decode(last_ask(tree, operations.LOG.name).data)
     assert (sent["role"], sent["tail"], sent["previous"], sent["wait_s"]) == ("web1", 5, True, 0.0)
     code, found = await world.ask(served, Verb.LOG, programs.ReadLog(role="moved-away", on="c1"))
     assert (code, found["server"]) == ("", "c1")
@@ -96,7 +101,7 @@ async def test_only_so_many_wait_at_their_servers_and_the_others_are_answered_at
     for waiting, granted in ((0, logs.WAIT_S), (logs.WAITING, 0.0)):
         served.ctx.component(logs.Followers).waiting = waiting
         await world.ask(served, Verb.LOG, wanted)
-        assert msgspec.json.decode(last_ask(tree, requests.LOG).data)["wait_s"] == granted
+        assert msgspec.json.decode(last_ask(tree, operations.LOG.name).data)["wait_s"] == granted
         assert served.ctx.component(logs.Followers).waiting == waiting
 
 
@@ -107,9 +112,9 @@ async def test_only_so_many_wait_at_their_servers_and_the_others_are_answered_at
         (Verb.LOG, {"role": "web1", "on": "n11"}, None, "not_found", "did you mean 'n1'?"),
         (Verb.LOG, {"role": "web1"}, "not_allowed", "refused", "n1 runs Tiercast 0.1.0, which cannot send logs"),
         (Verb.LOG, {"role": "web1"}, "unreachable", "unreachable", "n1 is offline"),
-        (Verb.LOG, {"role": "web1"}, requests.NO_LOG, "not_found", "web1 has no log on n1"),
-        (Verb.LOG, {"role": "web1"}, requests.NO_RUN, "not_found", "has no previous run"),
-        (Verb.LOG, {"role": "web1"}, requests.BAD_CURSOR, "usage", "not a valid cursor"),
+        (Verb.LOG, {"role": "web1"}, program_messages.NO_LOG, "not_found", "web1 has no log on n1"),
+        (Verb.LOG, {"role": "web1"}, program_messages.NO_RUN, "not_found", "has no previous run"),
+        (Verb.LOG, {"role": "web1"}, program_messages.BAD_CURSOR, "usage", "not a valid cursor"),
         (Verb.LOG, {"role": "web1"}, "strange", "protocol", "unexpected error strange"),
         (Verb.ROLE, {"role": "wbe1"}, None, "not_found", "did you mean 'web1'?"),
         (Verb.RESTART, {"role": "web11"}, None, "not_found", "did you mean 'web1'?"),
@@ -124,7 +129,7 @@ async def test_what_cannot_be_answered_is_told_with_its_cause(
 ) -> None:
     world, served, tree = await placed()
     if answer is not None:
-        tree.answers |= dict.fromkeys((requests.LOG, requests.RESTART), (answer, b""))
+        tree.answers |= dict.fromkeys((operations.LOG.name, operations.RESTART.name), (answer, b""))
     kind = {Verb.LOG: programs.ReadLog, Verb.ROLE: programs.DescribeRole, Verb.RESTART: programs.Restart}[
         verb
     ]
@@ -137,19 +142,19 @@ async def test_a_restart_is_audited_and_ordered_by_a_signature_that_counts_once(
     world, served, tree = await placed()
     n1 = next(one for one in tree.links if one != mic_world.FIRST)
     keyring = signing.Keyring(mic_world.CLUSTER, served.ctx.state.content.trust.content)
-    followed = orders.Orders()
+    followed = orders.Orders(n1)
     for _ in range(2):
         code, found = await world.ask(served, Verb.RESTART, programs.Restart("web1"))
         assert (code, found) == ("", {"role": "web1", "server": "n1"})
-        raw = last_ask(tree, requests.RESTART).data
-        assert followed.taken(raw, keyring, n1, 1) == "web1"
+        raw = last_ask(tree, operations.RESTART.name).data
+        assert followed.accept(raw, orders.KIND, orders.Order, keyring, 1).role == "web1"
         with pytest.raises(errors.ConflictError):
-            followed.taken(raw, keyring, n1, 1)
+            followed.accept(raw, orders.KIND, orders.Order, keyring, 1)
     for server, boot in ((mic_world.FIRST, 1), (n1, 2)):
         with pytest.raises(errors.ConflictError):
-            orders.Orders().taken(raw, keyring, server, boot)
+            orders.Orders(server).accept(raw, orders.KIND, orders.Order, keyring, boot)
     with pytest.raises(errors.SignatureError):
-        orders.Orders().taken(raw[:-1] + bytes([raw[-1] ^ 1]), keyring, n1, 1)
+        orders.Orders(n1).accept(raw[:-1] + bytes([raw[-1] ^ 1]), orders.KIND, orders.Order, keyring, 1)
     code, found = await world.ask(served, Verb.AUDIT)
     assert [one["detail"] for one in found["entries"]][:2] == ["restart of web1 on n1"] * 2
 
@@ -164,14 +169,14 @@ async def test_a_disabled_role_is_named_so() -> None:
     assert code == "", answer
     code, problem = await world.ask(served, Verb.RESTART, programs.Restart("web1"))
     assert (code, problem["detail"]) == ("refused", "web1 is disabled, so it cannot be restarted")
-    tree.answers[requests.LOG] = (requests.NO_LOG, b"")
+    tree.answers[operations.LOG.name] = (program_messages.NO_LOG, b"")
     code, problem = await world.ask(served, Verb.LOG, programs.ReadLog(role="web1"))
     assert (code, problem["detail"]) == ("not_found", "web1 is disabled and has never run on n1")
 
 
 async def test_following_a_deleted_log_waits_for_the_next_output() -> None:
     world, served, tree = await placed()
-    tree.answers[requests.LOG] = (requests.NO_LOG, b"")
+    tree.answers[operations.LOG.name] = (program_messages.NO_LOG, b"")
     code, page = await world.ask(served, Verb.LOG, programs.ReadLog(role="web1", follow=True, after="1.8"))
     assert (code, page["lines"], page["next"]) == ("", [], "1.8")
     assert (await world.ask(served, Verb.LOG, programs.ReadLog(role="web1")))[0] == "not_found"
@@ -183,7 +188,7 @@ async def test_program_output_needs_the_permission_to_read_logs(rank, visible) -
     crashed = msgspec.structs.replace(ROLE, detail="exited with status 1; its log ends with: fatal")
     tree.answers["status"] = (
         "",
-        msgspec.json.encode({"nodes": [base.NodeView("n", "running", 7, 0, (crashed,))]}),
+        agent_status.encoded({"nodes": [base.NodeView("n", "running", 7, 0, (crashed,))]}),
     )
     person = msgspec.structs.replace(accounts.NOBODY, name="vic", rank=rank, domain=served.ctx.master_domain)
     caller = context.Caller("vic", "", "", "", person)

@@ -17,7 +17,7 @@ from coordinator.mic.views import last_seen
 from coordinator.propagation.protocol import events, messages, objects
 from coordinator.store import commands
 from coordinator.trust import tokens
-from tests.support import builders, mic_world
+from tests.support import agent_status, builders, mic_world
 
 Verb = base.Verb
 State = objects.AdmissionState
@@ -374,7 +374,7 @@ def test_a_server_describes_itself_over_its_link_and_says_why_it_cannot() -> Non
         node = base.NodeView("ws1@10.1.0.11", "running", 7, 0, ())
         said = {"accepted": "r1", "parent": "mic1", "boot": 3, "nodes": [msgspec.to_builtins(node)]}
         tree.connect(mic_world.FIRST)
-        tree.answers["status"] = ("", msgspec.json.encode(said))
+        tree.answers["status"] = ("", agent_status.encoded(said))
         _, there = await world.ask(served, Verb.DESCRIBE, asked)
         assert (there["boot"], there["nodes"][0]["pid"], there["reason"]) == (3, 7, "")
         assert there["address"] == "10.1.0.11"

@@ -15,7 +15,7 @@ from coordinator.propagation import convergence, mirror
 from coordinator.propagation.parent import children, requests
 from coordinator.propagation.protocol import events, join_messages, messages, objects
 from coordinator.trust import authority, certificate_renewal, certificates, sealing, signing
-from tests.support import mic_world
+from tests.support import agent_status, mic_world
 
 pytestmark = pytest.mark.anyio
 CALLER = context.Caller("root", "here", "rotate", "")
@@ -252,12 +252,12 @@ async def test_a_member_that_cannot_be_asked_stops_a_rotation_before_it_begins()
         tree.connect(server)
         tree.answers["status"] = (
             "",
-            msgspec.json.encode({"public_key": certificates.public_pem(OWN).decode()}),
+            agent_status.encoded({"public_key": certificates.public_pem(OWN).decode()}),
         )
         with pytest.raises(errors.IdentityError, match="key that differs"):
             await rotate_keys.publics(served.ctx, [server], PUBLICS[mic_world.FIRST])
         shown = certificates.public_pem(KEY)
-        tree.answers["status"] = ("", msgspec.json.encode({"public_key": shown.decode()}))
+        tree.answers["status"] = ("", agent_status.encoded({"public_key": shown.decode()}))
         found = await rotate_keys.publics(served.ctx, [server], PUBLICS[mic_world.FIRST])
         assert found == {mic_world.FIRST: PUBLICS[mic_world.FIRST], server: shown}
         assert served.ctx.state.content == before

@@ -5,13 +5,12 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator import names
+from coordinator import errors, names
 from coordinator.apitypes import base, traces, views
 from coordinator.cli.output import rollouts, trace_text
 from coordinator.mic import service
 from coordinator.mic.monitoring import rollout_trace
-from coordinator.propagation import stopwatch
-from coordinator.propagation.parent import requests
+from coordinator.propagation import operations, stopwatch
 from coordinator.support import trace_context
 from tests.support import builders, mic_world
 
@@ -69,16 +68,16 @@ def test_a_tier_counts_from_the_offer_and_only_the_first_time() -> None:
     assert watch.took(stopwatch.Asked(V2)) is None, "an ack for what never came"
 
 
-def test_a_tier_forgets_old_revisions_and_refuses_what_it_cannot_read() -> None:
+def test_a_tier_forgets_old_revisions() -> None:
     watch = stopwatch.Stopwatch()
     for revision in range(1, stopwatch.KEPT + 2):
         watch.stored(names.Version(1, revision), float(revision))
         watch.ready(names.Version(1, revision), "", revision + 1.0)
     assert watch.took(stopwatch.Asked(V1)) is None
     assert watch.took(stopwatch.Asked(V2)) == Took(0.0, 1000.0)
-    assert watch.answer(b"\xff") == ("usage", b"")
-    assert watch.answer(msgspec.json.encode(stopwatch.Asked(V1))) == ("not_found", b"")
-    assert watch.answer(msgspec.json.encode(stopwatch.Asked(V2)))[0] == ""
+    with pytest.raises(errors.NotFoundError):
+        watch.answer(stopwatch.Asked(V1))
+    assert watch.answer(stopwatch.Asked(V2)) == watch.took(stopwatch.Asked(V2))
 
 
 # --- put together -----------------------------------------------------------------------------------------------------
@@ -152,7 +151,7 @@ async def test_an_apply_is_traced_kept_and_found_by_the_pipeline_that_began_it()
         told = await applied(world, served, CAUSE)
         assert told["traceparent"] == trace_context.of_rollout(CAUSE, told["rollout"])
         assert (await applied(world, served, CAUSE))["traceparent"] == told["traceparent"], "said again"
-        tree.answers[requests.TRACE] = "", msgspec.json.encode(Took(100.0, 900.0, "web1", 800.0))
+        tree.answers[operations.TRACE.name] = "", msgspec.json.encode(Took(100.0, 900.0, "web1", 800.0))
         world.clock.now += 1.0
         tree.ack(ids["c1"])
         assert (await asked(world, served))["state"] == "running"

@@ -35,7 +35,7 @@ def test_a_copy_that_could_not_be_found_again_is_ended(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     launcher: Any = Launcher()
-    copies = store_orders.StoreOrders(settings.Layout(tmp_path), None, launcher, None)  # type: ignore[arg-type]
+    copies = store_orders.StoreOrders(settings.Layout(tmp_path), None, launcher)  # type: ignore[arg-type]
     order = orders.StoreOrder(names.ServerId("s1"), 1, (1, 1), "10.1.0.1", (("10.1.0.2", 7401),))
     write = pathlib.Path.write_bytes
 
@@ -59,7 +59,7 @@ async def test_a_copy_goes_on_after_its_machine_has_died_though_no_mic_can_order
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     launcher: Any = Launcher()
-    copies = store_orders.StoreOrders(settings.Layout(tmp_path), None, launcher, None)  # type: ignore[arg-type]
+    copies = store_orders.StoreOrders(settings.Layout(tmp_path), None, launcher)  # type: ignore[arg-type]
     monkeypatch.setattr(store_orders, "AGAIN_S", 0.001)
     has_mic = [False]
     monkeypatch.setattr(copies, "_has_mic", lambda: has_mic[0])

@@ -5,15 +5,16 @@ import pytest
 
 from coordinator import errors, names
 from coordinator.propagation import bundles
-from coordinator.propagation.protocol import messages
+from coordinator.propagation.protocol import messages, server_status
 from nodeagent.main import import_bundle, role_commands
-from nodeagent.servershell import status
 
 WAITING = "waiting for its secrets from the coordinator"
 
 
 def test_run_job_says_what_the_job_is_waiting_for(tmp_path, monkeypatch):
-    state = status.RoleStatus("backup", "job", "progressing", "accepted", "r4", "secret_missing", WAITING)
+    state = server_status.RoleStatus(
+        "backup", "job", "progressing", "accepted", "r4", "secret_missing", WAITING
+    )
     monkeypatch.setattr(role_commands._Server, "find", lambda _server, _name: ("node", state))
     with pytest.raises(errors.RefusedError, match=WAITING):
         role_commands.run_job.callback(str(tmp_path), "backup")

@@ -3,13 +3,11 @@
 from types import SimpleNamespace
 from typing import cast
 
-import msgspec
 import pytest
 
 from coordinator import names
 from coordinator.host import clock
 from coordinator.propagation.child import prepared_body
-from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import objects
 from nodeagent.servershell import prepare_check, rehearsal, shell
 
@@ -17,7 +15,6 @@ pytestmark = pytest.mark.anyio
 FIRST = objects.Pointer(1, names.Digest("1" * 64), 5)
 SECOND = objects.Pointer(2, names.Digest("2" * 64), 5)
 TROUBLE = prepared_body.Trouble("db", "port", "taken")
-ASKED = requests.Asked(names.LinkId(1), 7, requests.CHECK, "", b"")
 
 
 class Machine:
@@ -29,11 +26,6 @@ class Machine:
         self.admission = SimpleNamespace(name=names.ServerName("s1"))
         self.prepared = b"first"
         self.expanded = None
-        self.told: list[prepared_body.Told] = []
-
-    def answer(self, _link: names.LinkId, _number: int, _code: str, data: bytes, _now: float) -> tuple[()]:
-        self.told.append(msgspec.json.decode(data, type=prepared_body.Told))
-        return ()
 
 
 async def test_what_is_wrong_with_one_revision_is_not_said_of_the_one_prepared_meanwhile(
@@ -55,11 +47,10 @@ async def test_what_is_wrong_with_one_revision_is_not_said_of_the_one_prepared_m
     monkeypatch.setattr(rehearsal, "troubles", rehearsed)
     one = SimpleNamespace(
         machine=machine,
-        driver=SimpleNamespace(act=lambda _outputs: None),
         _catalogue={},
         _releases=SimpleNamespace(of_prepared=downloaded),
         _layout=None,
         _place=SimpleNamespace(ground=SimpleNamespace(clock=clock.SystemClock()), launcher=None),
     )
-    await shell.ServerShell._check(cast("shell.ServerShell", one), ASKED)
-    assert machine.told == [prepared_body.Told(1, FIRST.digest, "held", (TROUBLE,))]
+    told = await shell.ServerShell._check(cast("shell.ServerShell", one), None)
+    assert told == prepared_body.Told(1, FIRST.digest, "held", (TROUBLE,))

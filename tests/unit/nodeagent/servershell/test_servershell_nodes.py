@@ -7,6 +7,7 @@ import msgspec
 import pytest
 
 from coordinator import effects, limits, names
+from coordinator.propagation import operations
 from coordinator.propagation.child import subscriber
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import events, messages
@@ -58,7 +59,7 @@ def test_retry_is_asked_of_every_node_that_can_be_heard(made: cluster.Cluster) -
     assert asked == [(LINK,)]
     (ask,) = cluster.said(outputs, messages.Ask)
     assert isinstance(ask, messages.Ask)
-    assert ask.verb == requests.RETRY
+    assert ask.verb == operations.RETRY.name
     answered = cluster.hear(shell, 1, messages.Answer(ask.id, "", True, b""))
     assert [one for one in answered if isinstance(one, requests.Answered)] == [requests.Answered(0, "", b"")]
 

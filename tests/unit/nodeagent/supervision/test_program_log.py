@@ -7,6 +7,7 @@ import random
 import msgspec
 import pytest
 
+from coordinator.support import program_messages
 from nodeagent.supervision import exits, log_index, log_reader, log_writer
 
 LIMIT = 4000
@@ -23,12 +24,12 @@ def written(path: pathlib.Path, *runs: str, limit: int = LIMIT) -> log_writer.Wr
     return writer
 
 
-def texts(page: log_reader.Page) -> list[str]:
+def texts(page: program_messages.LogPage) -> list[str]:
     return [one.text for one in page.lines]
 
 
-def read(path: pathlib.Path, **wanted: object) -> log_reader.Page:
-    return log_reader.read(path, msgspec.convert(wanted, log_reader.Wanted))
+def read(path: pathlib.Path, **wanted: object) -> program_messages.LogPage:
+    return log_reader.read(path, msgspec.convert(wanted, program_messages.LogRange))
 
 
 def test_lines_have_the_time_at_which_they_came_and_the_file_is_as_it_was_written(
@@ -81,19 +82,19 @@ def test_pages_follow_one_another_over_rotations_and_say_what_is_lost(tmp_path: 
     writer = log_writer.Writer(path, LIMIT)
     writer.begin(1)
     seen: list[str] = []
-    page = log_reader.read(path, log_reader.Wanted(follow=True))
+    page = log_reader.read(path, program_messages.LogRange(follow=True))
     dice = random.Random(14)
     for number in range(2000):
         writer.write(f"{number}\n".encode(), number)
         if dice.random() < 0.1:
-            page = log_reader.read(path, log_reader.Wanted(follow=True, after=page.next))
+            page = log_reader.read(path, program_messages.LogRange(follow=True, after=page.next))
             assert not page.lost
             seen += texts(page)
     assert seen == [str(number) for number in range(len(seen))]
     assert len(seen) > 1900
     for number in range(5000):
         writer.write(f"{number}\n".encode(), number)
-    late = log_reader.read(path, log_reader.Wanted(follow=True, after=page.next))
+    late = log_reader.read(path, program_messages.LogRange(follow=True, after=page.next))
     assert late.lost
     assert texts(late)[-1] == "4999"
 
@@ -103,7 +104,7 @@ def test_a_page_is_bounded_and_a_secret_is_in_none(tmp_path: pathlib.Path) -> No
     token = "tca_0123456789ab_" + "c" * 64
     long = "x" * (log_reader.PAGE_BYTES - 40) + f" {token} y"
     written(path, f"{long}\n" + "\n" * 5000 + "end\n", limit=10**7)
-    wanted, whole, pages = log_reader.Wanted(), [], 0
+    wanted, whole, pages = program_messages.LogRange(), [], 0
     while True:
         page = log_reader.read(path, wanted)
         pages += 1
@@ -112,7 +113,7 @@ def test_a_page_is_bounded_and_a_secret_is_in_none(tmp_path: pathlib.Path) -> No
         whole += texts(page)
         if not page.more:
             break
-        wanted = log_reader.Wanted(after=page.next)
+        wanted = program_messages.LogRange(after=page.next)
     assert pages > 2
     assert "".join(whole) == long.replace("c" * 64, "[hidden]") + "end"
     assert len(whole) == 5003
@@ -155,16 +156,18 @@ def test_restarts_are_counted_by_why_and_an_end_that_nobody_saw_is_noted(tmp_pat
     log = str(tmp_path / "a.log")
     known = exits.begun(exits.read(log), 10.0)
     assert known.restarts == {}
-    known = exits.ended(known, exits.Exit(12.5, exits.CRASH, 1, said=("fatal",)))
+    known = exits.ended(known, program_messages.Exit(12.5, exits.CRASH, 1, said=("fatal",)))
     assert known.exits[-1].ran_s == 2.5
     exits.write(log, exits.begun(known, 13.0))
     known = exits.begun(exits.read(log), 20.0)
     assert known.restarts == {"crash": 1, "lost": 1}
     assert [one.why for one in known.exits] == ["crash", "lost"]
-    known = exits.begun(exits.ended(known, exits.Exit(21.0, exits.STOP, 0)), 22.0)
+    known = exits.begun(exits.ended(known, program_messages.Exit(21.0, exits.STOP, 0)), 22.0)
     assert known.restarts == {"crash": 1, "lost": 1}
     for number in range(30):
-        known = exits.begun(exits.ended(known, exits.Exit(float(number), exits.CRASH, 1)), float(number))
+        known = exits.begun(
+            exits.ended(known, program_messages.Exit(float(number), exits.CRASH, 1)), float(number)
+        )
     assert len(known.exits) == exits.KEPT
     assert known.restarts["crash"] == 31
 

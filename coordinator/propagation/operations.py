@@ -1,0 +1,181 @@
+"""The table of operations: every request that an `ask` frame can carry, apart from those of the HTTP API.
+
+A row gives the types of the request and the response, who may send the request, who handles it, whether the
+coordinator signs it, and the first protocol version that has it. Encoding, permissions and the manual's page of
+protocol operations are derived from the table. A request that is not in the table is denied. The module is pure.
+"""
+
+import dataclasses
+import enum
+from collections.abc import Mapping
+from typing import Any, Generic, TypeVar, cast
+
+import msgspec
+
+from coordinator import errors
+from coordinator.propagation import bundles, stopwatch
+from coordinator.propagation.child import prepared_body
+from coordinator.propagation.parent import requests, restart_permits
+from coordinator.propagation.protocol import activity, join_messages, orders, port_messages, server_status
+from coordinator.support import job_messages, measurements, program_messages, redaction
+from coordinator.trust import signing
+
+Request = TypeVar("Request")
+Response = TypeVar("Response")
+_Value = TypeVar("_Value")
+
+
+class Sender(enum.Enum):
+    """The kind of connection on which a request arrives. The values are the manual's words."""
+
+    PARENT = "parent"
+    PEER = "peer"
+    """Another server, which uses this server as its parent because it has no other parent."""
+    LOCAL = "local command"
+    RELAY_CHILD = "any child of a site relay"
+    RELAY = "a site relay"
+    WEB_ROLE = "the `ws` role"
+    DOMAIN_CENTRE = "the `dc` role"
+
+
+class Handler(enum.Enum):
+    """The component that responds to a request. The other components forward the request."""
+
+    AGENT = "Server agent"
+    RELAY = "Site relay"
+    COORDINATOR = "Coordinator"
+
+
+class RejectedError(Exception):
+    """Raised by a handler to respond with an error code that belongs to its operation, such as `no_log`."""
+
+    def __init__(self, code: str, message: str = "") -> None:
+        super().__init__(message or code)
+        self.code, self.message = code, message
+
+
+@dataclasses.dataclass(frozen=True, eq=False)
+class Operation(Generic[Request, Response]):
+    """One row of the table. A message of the type `bytes` is sent as it is, and one of `NoneType` is empty."""
+
+    name: str
+    request: type[Request]
+    response: type[Response]
+    senders: tuple[Sender, ...]
+    since: int
+    """The first protocol version that has the operation. An older server responds with `not_allowed`."""
+    handler: Handler = Handler.AGENT
+    signed: str = ""
+    """The object kind under which the coordinator signs the request; see `orders`. Every request from a parent that
+    changes a server must be signed, because a site relay could otherwise forge the request.
+    """
+    binary: bool = False
+    """Whether the messages are MessagePack instead of JSON. A signed request is always MessagePack."""
+    action: str = "respond to this request"
+    """Completes the error message "the server runs Tiercast 0.1.0, which cannot ..."."""
+
+    def encode_request(self, request: Request, signer: signing.Signer | None = None) -> bytes:
+        """Encode a request. A signed operation needs the `signer`."""
+        if not self.signed:
+            return self._encode(request)
+        assert signer is not None
+        return signer.sign(self.signed, msgspec.msgpack.encode(request))
+
+    def decode_request(self, data: bytes) -> Request:
+        """Decode a request that is not signed. Raises `UsageError` if the request cannot be read."""
+        assert not self.signed
+        return self._decode(data, self.request, errors.UsageError)
+
+    def encode_response(self, response: Response) -> bytes:
+        return self._encode(response)
+
+    def decode_response(self, data: bytes) -> Response:
+        """Decode a response. Raises `ProtocolError` if the response cannot be read."""
+        return self._decode(data, self.response, errors.ProtocolError)
+
+    def _encode(self, value: object) -> bytes:
+        if value is None or isinstance(value, bytes):
+            return value or b""
+        return msgspec.msgpack.encode(value) if self.binary else msgspec.json.encode(value)
+
+    def _decode(self, data: bytes, kind: type[_Value], failure: type[errors.TiercastError]) -> _Value:
+        if kind in {bytes, _Empty}:
+            return cast("_Value", data if kind is bytes else None)
+        try:
+            return (
+                msgspec.msgpack.decode(data, type=kind)
+                if self.binary
+                else msgspec.json.decode(data, type=kind)
+            )
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise failure(f"a message of the operation {self.name} cannot be read") from error
+
+
+_Empty = type(None)
+_PARENT, _LOCAL = (Sender.PARENT,), (Sender.LOCAL,)
+_UPWARD = (Sender.LOCAL, Sender.RELAY_CHILD)
+_COORDINATOR = Handler.COORDINATOR
+
+# fmt: off
+# From the coordinator to a server
+STATUS = Operation("status", _Empty, server_status.Status, _PARENT + _LOCAL, 1)
+RAISE_BOOT = Operation("boot", bytes, _Empty, _PARENT, 1)
+CHECK = Operation("check", _Empty, prepared_body.Told, _PARENT, 1)
+TRACE = Operation("trace", stopwatch.Asked, stopwatch.Took, _PARENT, 3)
+PORTS = Operation("ports", port_messages.Asked, port_messages.Held, _PARENT, 3)
+COUNTS = Operation("counts", _Empty, measurements.Counts, _PARENT, 3)
+METRICS = Operation("metrics", _Empty, tuple[measurements.Family, ...], _PARENT + _LOCAL, 3,
+                    action="show its metrics")
+LOG = Operation("log", program_messages.LogRequest, program_messages.LogPage, _PARENT, 3,
+                action="send logs to the coordinator")
+EXITS = Operation("exits", program_messages.ExitsRequest, dict[str, program_messages.History], _PARENT, 3)
+RESTART = Operation("restart", orders.Order, _Empty, _PARENT + _LOCAL, 3, signed=orders.KIND,
+                    action="restart a role on request")
+STORE = Operation("store", orders.StoreOrder, bytes, _PARENT, 3, signed=orders.STORE_KIND)
+ACTIVITY = Operation("activity", activity.Decisions, activity.Answer, _PARENT, 3, signed=activity.KIND, binary=True)
+JOBS = Operation("jobs", _Empty, job_messages.Report, _PARENT, 4)
+JOB_START = Operation("job-start", orders.JobOrder, _Empty, _PARENT, 4, signed=orders.JOB_KIND, action="run jobs")
+JOB_RESULT = Operation("job-result", job_messages.ResultRequest, job_messages.Result, _PARENT, 4)
+
+# From a local command to the server agent
+STOP = Operation("stop", _Empty, _Empty, _LOCAL, 1)
+REST = Operation("rest", _Empty, _Empty, _LOCAL, 1)
+RETRY = Operation("retry", _Empty, _Empty, _LOCAL, 1)
+REFRESH = Operation("refresh", _Empty, _Empty, _LOCAL, 3)
+REFRESH_ALL = Operation("refresh-all", _Empty, _Empty, _LOCAL, 3)
+RENEW_NOW = Operation("renew", bytes, _Empty, _LOCAL, 3)
+IMPORT = Operation(bundles.IMPORT, _Empty, bytes, _LOCAL, 4)
+PROMOTE = Operation("promote", bytes, bytes, _LOCAL, 4)
+
+# Towards the coordinator, which authenticates a forwarded request by the request's content
+PERMIT = Operation("permit", restart_permits.Request, bytes, (Sender.RELAY_CHILD,), 4, Handler.RELAY, binary=True)
+ENROLL = Operation("servers.enroll", bytes, bytes, _UPWARD, 1, _COORDINATOR)
+JOIN = Operation(join_messages.JOIN, bytes, bytes, _UPWARD, 3, _COORDINATOR)
+LEAVE = Operation(join_messages.LEAVE, bytes, bytes, (Sender.PEER, *_UPWARD), 3, _COORDINATOR)
+RENEW = Operation(requests.RENEW, bytes, bytes, _UPWARD, 3, _COORDINATOR)
+SECRET = Operation(requests.SECRET, bytes, bytes, (Sender.PEER, *_UPWARD), 4, _COORDINATOR)
+WS_CERTIFICATE = Operation("ws.certificate", bytes, bytes, (Sender.WEB_ROLE,), 1, _COORDINATOR)
+ROSTER = Operation("dc.roster", bytes, bytes, (Sender.DOMAIN_CENTRE,), 1, _COORDINATOR)
+# fmt: on
+
+TABLE: Mapping[str, Operation[Any, Any]] = {
+    row.name: row for row in tuple(globals().values()) if isinstance(row, Operation)
+}
+
+
+def permitted(name: str, sender: Sender | None) -> Operation[Any, Any] | None:
+    """Return the operation with this name, or None if it does not exist or `sender` may not request it."""
+    operation = TABLE.get(name)
+    return operation if operation is not None and sender in operation.senders else None
+
+
+FAILURES = (RejectedError, errors.TiercastError, OSError)
+"""The exceptions of a handler that `failure` turns into a response."""
+
+
+def failure(error: RejectedError | errors.TiercastError | OSError) -> tuple[str, bytes]:
+    """Return the error code and the message with which to respond after a handler has raised `error`."""
+    if isinstance(error, OSError):
+        code = errors.NoSpaceError.code if errors.lacking(error) else errors.RefusedError.code
+        return code, redaction.reason(error).encode()
+    return error.code, error.message.encode()
