@@ -239,6 +239,8 @@ class EventsView(msgspec.Struct, frozen=True):
     reset: bool
     events: tuple[Event, ...]
     state: base.StatusView | None = None
+    output_hidden: bool = False
+    """Whether the caller may not read logs, so that the output of programs was left out."""
 
 
 class PastEvents(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -41,6 +41,7 @@ class Mic:
         self.asked: list[tuple[str, views.Events]] = []
         self.away = False
         self.revoked: set[str] = set()
+        self.restricted: set[str] = set()
         self._news = anyio.Event()
 
     @property
@@ -82,7 +83,9 @@ class Mic:
         self.asked.append((call.token, asked))
         term, _, number = asked.after.partition(".")
         if term != str(self.term):
-            view = views.EventsView(self.last, bool(asked.after), (), fake_mic.STATUS)
+            view = views.EventsView(
+                self.last, bool(asked.after), (), fake_mic.STATUS, call.token in self.restricted
+            )
             return "", msgspec.json.encode(view)
         if asked.wait_s and int(number) >= len(self.events):
             with anyio.move_on_after(asked.wait_s):
@@ -91,8 +94,12 @@ class Mic:
                 raise AWAY
             if term != str(self.term):
                 return await self.ask(verb, data)
-        found = tuple(self.events[int(number) :])
-        return "", msgspec.json.encode(views.EventsView(self.last, False, found))
+        hidden = call.token in self.restricted
+        found = tuple(
+            msgspec.structs.replace(event, reason="" if hidden else "output")
+            for event in self.events[int(number) :]
+        )
+        return "", msgspec.json.encode(views.EventsView(self.last, False, found, output_hidden=hidden))
 
 
 @contextlib.asynccontextmanager
@@ -166,6 +173,36 @@ async def test_a_stream_begins_with_the_state_and_goes_on_with_what_happens() ->
         ("1.1", "server", "n1"),
         ("1.2", "server", "n2"),
     ]
+
+
+@pytest.mark.parametrize("tokens", [("operator", "viewer"), ("viewer", "operator")])
+async def test_listeners_with_different_rights_never_get_each_others_events(tokens) -> None:
+    mic = Mic()
+    mic.restricted.add("viewer")
+    async with serving(mic) as session, contextlib.AsyncExitStack() as stack:
+        streams = {}
+        for token in tokens:
+            streams[token] = await stack.enter_async_context(following(session, token=token))
+            await streams[token].next()
+        await until(lambda: mic.waiting)
+        mic.happens("n1")
+        reasons = {token: (await stream.next())[2].get("reason") for token, stream in streams.items()}
+    assert reasons == {"operator": "output", "viewer": None}
+
+
+async def test_the_poll_of_a_promoted_listener_does_not_reach_the_other_viewers() -> None:
+    mic = Mic()
+    mic.restricted |= {"promoted", "viewer"}
+    async with serving(mic) as session, following(session, token="promoted") as promoted:
+        await promoted.next()
+        await until(lambda: mic.waiting)
+        async with following(session) as viewer:
+            await viewer.next()
+            mic.restricted.remove("promoted")
+            mic.happens("n1")
+            assert "reason" not in (await viewer.next())[2]
+        with pytest.raises(EOFError):
+            await promoted.next()
 
 
 async def test_a_stream_is_resumed_after_the_last_event_that_was_seen() -> None:

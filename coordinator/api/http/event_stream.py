@@ -1,5 +1,6 @@
-"""Streams events to many clients as server-sent events. Each event is encoded once, and a single long poll to the
-coordinator serves all clients.
+"""Streams events to many clients as server-sent events. The clients that may see the same form of an event share
+one feed, in which each event is encoded once and a single long poll to the coordinator serves them all. The
+coordinator states in each response which form it holds, so a response never reaches the feed of other rights.
 
 If no long poll is pending, the next client that needs events sends the poll with its own token. The coordinator
 still checks the token of every client at these times:
@@ -9,13 +10,14 @@ still checks the token of every client at these times:
 - every `RECHECK_S` seconds,
 - after each request through this web role that may have revoked a token.
 
-All clients share one buffer of the last `RING` events, so the server stores only the ID of each client's last
+Each feed has one buffer of the last `RING` events, so the server stores only the ID of each client's last
 event. A client that has fallen further behind receives a `reset` event with the current state. A client that stops
 reading is disconnected after `WRITE_S`.
 """
 
+import contextlib
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 
 import anyio
 import msgspec
@@ -103,18 +105,12 @@ def _parse_event_id(last: str) -> tuple[str, int]:
 
 
 class Hub:
-    """Distributes events to all clients of the event stream. The hub owns the shared buffer of events and the long
-    poll that fills the buffer.
-    """
+    """Admits the clients of the event stream, and assigns each client to the feed that matches its rights."""
 
     def __init__(self, clock: effects.Clock, meters: metrics.Metrics) -> None:
         self._clock = clock
-        self._ring = Ring()
+        self._feeds = {hidden: _Feed(output_hidden=hidden) for hidden in (False, True)}
         self._viewers = 0
-        self._asking = False
-        self._away = False
-        self._news = anyio.Event()
-        self._pending = anyio.CancelScope()
         self.doubts = 0
         """The number of requests so far that may have revoked a token. When it increases, every client's token is
         checked again.
@@ -139,7 +135,7 @@ class Hub:
             response = web.StreamResponse(headers={**headers, "X-Accel-Buffering": "no"})
             response.content_type = CONTENT_TYPE
             await response.prepare(request)
-            await _Viewer(self, response, ask).follow(first)
+            await _Viewer(self, self._feeds[first.output_hidden], response, ask).follow(first)
             if request.transport is not None and response.keep_alive is False:
                 request.transport.abort()  # discard what it has not read
             return response
@@ -150,17 +146,45 @@ class Hub:
     def doubt(self) -> None:
         """Recheck every client's token immediately, because a token may have been revoked."""
         self.doubts += 1
-        self._pending.cancel()  # its answer is asked for again
+        for feed in self._feeds.values():
+            feed.pending.cancel()  # its answer is asked for again
 
-    # --- called by clients ----------------------------------------------------------------------------------------
+    @property
+    def now(self) -> float:
+        return self._clock.monotonic()
 
-    def joined(self, last: str) -> None:
-        """Prepare the shared event buffer for a client that has just connected. `last` is the ID of the last event
-        that the client has received. If no other client is using the buffer, the buffer is emptied and continues
-        from that event.
+
+class _Feed:
+    """The buffer of events and the long poll that the clients with the same rights share."""
+
+    def __init__(self, *, output_hidden: bool) -> None:
+        self._output_hidden = output_hidden
+        self._ring = Ring()
+        self._viewers = 0
+        self._asking = False
+        self._away = False
+        self._news = anyio.Event()
+        self.pending = anyio.CancelScope()
+
+    @contextlib.contextmanager
+    def joined(self, last: str) -> Iterator[None]:
+        """Count a client while it follows the feed. `last` is the ID of the last event that the client has
+        received. If no other client is using the buffer, the buffer is emptied and continues from that event.
         """
-        if not self._ring.last or (self._viewers == 1 and not self._asking):
+        if not self._viewers:
             self._ring.begin(last)
+        self._viewers += 1
+        try:
+            yield
+        finally:
+            self._viewers -= 1
+
+    def check(self, view: views.EventsView) -> None:
+        """Raise `NotAllowedError` if a response was made for other rights than those of this feed. The error ends
+        the stream of the client that asked, and the client joins the other feed when it reconnects.
+        """
+        if view.output_hidden != self._output_hidden:
+            raise errors.NotAllowedError("the rights of the token have changed")
 
     def after(self, last: str) -> tuple[bytes | None, str]:
         """Return the events that a client has missed (None if they are no longer available), and the id of the
@@ -172,10 +196,6 @@ class Hub:
     def away(self) -> bool:
         return self._away
 
-    @property
-    def now(self) -> float:
-        return self._clock.monotonic()
-
     async def news(self, ask: Ask) -> None:
         """Wait until new events may be available, or until a keep-alive is due. If no long poll to the coordinator
         is pending, send one with `ask` on behalf of all clients.
@@ -186,7 +206,7 @@ class Hub:
             return
         self._asking = True
         try:
-            with anyio.CancelScope() as self._pending:
+            with anyio.CancelScope() as self.pending:
                 await self._request(ask)
         finally:
             self._asking = False
@@ -205,6 +225,7 @@ class Hub:
             self._away = problem.code in answer_cache.AWAY
             await anyio.sleep(AGAIN_S)
             return
+        self.check(view)
         self._away = False
         if view.state is not None:
             self._ring.begin(view.last, encoded("reset", view.last, msgspec.json.encode(view.state)))
@@ -217,8 +238,9 @@ class _Viewer:
     token was last checked.
     """
 
-    def __init__(self, hub: Hub, response: web.StreamResponse, ask: Ask) -> None:
+    def __init__(self, hub: Hub, feed: _Feed, response: web.StreamResponse, ask: Ask) -> None:
         self._hub = hub
+        self._feed = feed
         self._response = response
         self._ask = ask
         self._last = ""
@@ -231,23 +253,23 @@ class _Viewer:
         """Send events until the client disconnects, or loses its permission."""
         try:
             await self._send_view(first)
-            self._hub.joined(self._last)
-            while True:
-                await self._hub.news(self._ask)
-                await self._send_new()
-                await self._check()
+            with self._feed.joined(self._last):
+                while True:
+                    await self._feed.news(self._ask)
+                    await self._send_new()
+                    await self._check()
         except (errors.TiercastError, ConnectionError):
             return
 
     async def _send_new(self) -> None:
-        data, last = self._hub.after(self._last)
+        data, last = self._feed.after(self._last)
         if data is None:
             await self._ask_again()
         elif data:
             self._last = last
             await self._write(data)
-        if self._hub.away != self._away:
-            self._away = self._hub.away
+        if self._feed.away != self._away:
+            self._away = self._feed.away
             await self._write(_AWAY if self._away else _BACK)
         if self._hub.now - self._wrote >= KEEP_ALIVE_S - AGAIN_S:
             await self._write(_ALIVE)
@@ -269,6 +291,7 @@ class _Viewer:
                 raise
             await anyio.sleep(AGAIN_S)
             return
+        self._feed.check(view)
         self._checked = self._hub.now
         await self._send_view(view)
 

@@ -24,14 +24,20 @@ _STATUS_FIELDS = frozenset({"reason", "detail", "waits", "message", "problem"})
 _Value = TypeVar("_Value")
 
 
-def visible_part(ctx: context.RequestContext, caller: context.Caller, response: _Value) -> _Value:
-    """Return the response unchanged if the caller may read logs, and without program output otherwise."""
+def is_hidden(ctx: context.RequestContext, caller: context.Caller) -> bool:
+    """Return whether program output is hidden from the caller, which is the case unless the caller may read logs."""
     try:
         permissions.check(caller.person, routes.BY_VERB[base.Verb.LOG], ctx.master_domain)
     except errors.NotAllowedError:
-        # Searching the encoded response is much faster than visiting the status of thousands of servers.
-        if _ANY_OUTPUT.search(msgspec.json.encode(response)):
-            return cast("_Value", without_output(response))
+        return True
+    return False
+
+
+def visible_part(ctx: context.RequestContext, caller: context.Caller, response: _Value) -> _Value:
+    """Return the response unchanged if the caller may read logs, and without program output otherwise."""
+    # Searching the encoded response is much faster than visiting the status of thousands of servers.
+    if is_hidden(ctx, caller) and _ANY_OUTPUT.search(msgspec.json.encode(response)):
+        return cast("_Value", without_output(response))
     return response
 
 

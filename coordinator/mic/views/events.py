@@ -15,7 +15,7 @@ from coordinator.apitypes import base, views
 from coordinator.config.changes import diff, excerpt
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import document_source, kept_source, plan
-from coordinator.mic.request import context, long_poll, rollout
+from coordinator.mic.request import context, long_poll, program_output, rollout
 from coordinator.mic.state import event_log
 from coordinator.mic.views import status
 from coordinator.propagation import convergence
@@ -86,16 +86,16 @@ async def events(
     ctx: context.RequestContext, caller: context.Caller, request: views.Events
 ) -> views.EventsView:
     """Return the events after a given event, waiting up to `wait_s` for the first one."""
-    journal = await _refresh_journal(ctx)
+    journal, hidden = await _refresh_journal(ctx), program_output.is_hidden(ctx, caller)
     result = journal.after(request.after) if request.after else None
     if result is None:
         state = await status.status(ctx, caller, base.Status())
-        return views.EventsView(journal.last, bool(request.after), (), state)
+        return views.EventsView(journal.last, bool(request.after), (), state, hidden)
     with anyio.move_on_after(min(max(request.wait_s, 0.0), long_poll.WAIT_S)):
         while not result and ctx.step_down_reason is None:
             await long_poll.until_above(ctx, ctx.component(event_log.Book).seen, long_poll.WAIT_S)
             result = (await _refresh_journal(ctx)).after(request.after) or ()
-    return views.EventsView(journal.last, False, tuple(result))
+    return views.EventsView(journal.last, False, tuple(result), output_hidden=hidden)
 
 
 # --- documents --------------------------------------------------------------------------------------------------------
