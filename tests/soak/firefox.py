@@ -27,7 +27,8 @@ PAGES = {
     "join": ".empty", "people": "tbody tr", "audit": "tbody tr",
 }  # fmt: skip
 """For each page, an element that appears only after the page has loaded its data."""
-LOG_IN = """return fetch("/session", {method: "POST", headers: {"Content-Type": "application/json"},
+LOG_IN = """const headers = {"Content-Type": "application/json", "X-Session-Key": localStorage.getItem("tiercast.session-key")};
+  return fetch("/session", {method: "POST", headers,
   body: JSON.stringify({name: "ada", password: "secret words"})}).then((response) => response.status)"""
 
 

@@ -2,11 +2,15 @@
 
 - The coordinator authorises every request with the token from the cookie, so a session has the user's permissions
   and ends when the token expires or is revoked.
+- Browsers send a cookie to every port of a host. The web UI therefore keeps a random key in the storage of its own
+  origin and sends it in the header `KEY`, and the cookie holds the token encrypted with that key. A client that
+  logs in without the header gets a cookie that works alone.
 - The cookie is ignored if the browser reports that the request comes from a page of another origin.
 - A request that makes a change must also carry an anti-forgery header, whose value other websites cannot read.
 - A login link can be used once, and expires after `LINK_S`.
 """
 
+import base64
 import collections
 import hashlib
 import hmac
@@ -15,6 +19,8 @@ from typing import TypeVar
 
 import msgspec
 from aiohttp import hdrs, web
+from cryptography import exceptions
+from cryptography.hazmat.primitives.ciphers import aead
 
 from coordinator import effects, errors
 from coordinator.api.http import answer_cache, forwarding
@@ -24,11 +30,14 @@ from coordinator.apitypes import base, kv, people, routes, sessions
 
 COOKIE = "__Host-tiercast"
 FORGERY = "X-CSRF-Token"
+KEY = "X-Session-Key"
 LINK_S = 60.0
 LINKS = 100
 """The maximum number of unused login links. The oldest is dropped first."""
 CODE_BYTES = 16
 _BEARER = re.compile(r"bearer +([\x21-\x7e]+) *", re.ASCII | re.IGNORECASE)
+_KEY = re.compile(r"[0-9a-f]{64}", re.ASCII)
+_NONCE_BYTES = 12
 _OWN, _LENT = "own.", "lent."
 """The prefixes that mark the origin of the token in a cookie.
 
@@ -67,7 +76,29 @@ def _cookie_token(request: web.Request) -> str:
     """
     if request.headers.get("Sec-Fetch-Site", "same-origin") not in _HERE:
         return ""
-    return request.cookies.get(COOKIE, "").removeprefix(_OWN).removeprefix(_LENT)
+    return _cookie_content(request).removeprefix(_OWN).removeprefix(_LENT)
+
+
+def _cipher(request: web.Request) -> aead.AESGCM | None:
+    """Return the cipher for the request's session key, or None if the request has no key. Raises `UsageError` if
+    the key is malformed.
+    """
+    key = request.headers.get(KEY)
+    if key is not None and not _KEY.fullmatch(key):
+        raise errors.UsageError(f"the header {KEY} must consist of 64 hexadecimal digits in lower case")
+    return None if key is None else aead.AESGCM(bytes.fromhex(key))
+
+
+def _cookie_content(request: web.Request) -> str:
+    """Return the content of the session cookie, or an empty string if the request's key does not decrypt it."""
+    value, cipher = request.cookies.get(COOKIE, ""), _cipher(request)
+    if cipher is None:
+        return value
+    try:
+        encrypted = base64.urlsafe_b64decode(value + "==")
+        return cipher.decrypt(encrypted[:_NONCE_BYTES], encrypted[_NONCE_BYTES:], None).decode()
+    except (ValueError, exceptions.InvalidTag):
+        return ""
 
 
 def _csrf_token(text: str) -> str:
@@ -91,15 +122,23 @@ class Sessions:
         from_here = request.headers.get("Sec-Fetch-Site", "none") in _HERE
         if request.content_type != parameters.JSON or not from_here:
             raise errors.NotAllowedError("logins are only accepted from this server's own web UI")
-        arguments = await _login(request)
+        arguments, cipher = await _login(request), _cipher(request)
         if arguments.code:
-            return _session_response(_LENT + self._redeem_link(arguments.code), 0.0)
+            return _session_response(self._cookie(cipher, _LENT + self._redeem_link(arguments.code)), 0.0)
         verb = base.Verb.LOGIN if arguments.sso is None else base.Verb.SSO_FINISH
         password = people.Login(name=arguments.name, domain=arguments.domain, password=arguments.password)
         issued = await self._forward(
             verb, request, ("", request_id), arguments.sso or password, people.Issued
         )
-        return _session_response(_OWN + issued.token, issued.expires - self._upward.clock.wall())
+        left_s = issued.expires - self._upward.clock.wall()
+        return _session_response(self._cookie(cipher, _OWN + issued.token), left_s)
+
+    def _cookie(self, cipher: aead.AESGCM | None, content: str) -> str:
+        if cipher is None:
+            return content
+        nonce = bytes.fromhex(self._random.token(_NONCE_BYTES))
+        encrypted = nonce + cipher.encrypt(nonce, content.encode(), None)
+        return base64.urlsafe_b64encode(encrypted).decode().rstrip("=")
 
     async def link(self, request: web.Request, request_id: str) -> web.Response:
         """Create a one-time code with which a browser can log in with the caller's token. Raises `TiercastError`
@@ -129,7 +168,7 @@ class Sessions:
         expires. Raises `TiercastError` if the coordinator rejects the logout.
         """
         caller_token = token(request)
-        if request.cookies.get(COOKIE, "").startswith(_OWN):
+        if _cookie_content(request).startswith(_OWN):
             try:
                 await self._forward(
                     base.Verb.LOGOUT, request, (caller_token, request_id), people.Logout(), people.Done

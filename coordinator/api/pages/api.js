@@ -1,10 +1,22 @@
-// Sends API requests with the session's cookie. Changes also carry a CSRF token.
+// Sends API requests with the session's cookie and the key that decrypts the cookie. Changes also carry a CSRF token.
 // In responses, a version is [generation, revision].
 
 export const ADMIN = "/api/admin/v1";
 export const CFG = `${ADMIN}/cfg`;
 let forgeryToken = "";
 let person = "";
+const KEY = "tiercast.session-key";
+const keyOfThisTab = Array.from(crypto.getRandomValues(new Uint8Array(32)), (byte) => byte.toString(16).padStart(2, "0")).join("");
+
+// Other ports of this host receive the cookie too, but cannot read the storage of this origin.
+function sessionKey() {
+  try {
+    if (!localStorage.getItem(KEY)) localStorage.setItem(KEY, keyOfThisTab);
+    return localStorage.getItem(KEY);
+  } catch {
+    return keyOfThisTab; // without storage, the session ends with the page
+  }
+}
 
 export class Problem extends Error {
   constructor(status, body) {
@@ -28,6 +40,7 @@ async function ask(method, path, { query = {}, body, headers = {}, signal, again
       credentials: "same-origin",
       cache: "no-store", // otherwise Firefox holds a request back while another one for the same URL is open
       headers: {
+        "X-Session-Key": sessionKey(),
         ...(body === undefined ? {} : { "Content-Type": "application/json" }),
         ...(method === "GET" ? {} : { "X-CSRF-Token": forgeryToken }),
         ...headers,

@@ -175,3 +175,26 @@ async def test_a_browser_gets_pages_that_run_nothing_from_elsewhere_and_a_progra
     for name in ("missing.js", "..%2Fopenapi.py", "%2Fetc%2Fpasswd"):
         answer = await client.get(f"/pages/{name}")
         assert (answer.status, json.loads(await answer.text())["code"]) == (404, "not_found")
+
+
+@pytest.mark.anyio
+async def test_the_cookie_of_the_web_ui_is_useless_without_the_key_of_its_origin(page, mic):
+    key = {session.KEY: "a" * 64}
+    await page.ask("POST", "/session", {"name": "ada", "password": "secret words"}, **key)
+    issued = mic.answers[base.Verb.LOGIN].token
+    assert issued not in page.cookie
+    for headers in ({}, {session.KEY: "b" * 64}):
+        await page.ask("GET", STATUS, **headers)
+        assert mic.calls[-1][1].token != issued
+    assert (await page.ask("GET", STATUS, **{session.KEY: "short"})).status == 400
+    word = (await (await page.ask("GET", "/session", **key)).json())["forgery_token"]
+    await page.ask("DELETE", "/session", **key, **{session.FORGERY: word})
+    assert (mic.calls[-1][0], mic.calls[-1][1].token) == (base.Verb.LOGOUT, issued)
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("cookie", [f"own.{TOKEN}", "A", "A" * 8, "%%%"])
+async def test_the_web_ui_ignores_a_cookie_that_another_port_has_set(page, mic, cookie):
+    page.cookie = cookie
+    await page.ask("GET", STATUS, **{session.KEY: "a" * 64})
+    assert mic.calls[-1][1].token == ""
