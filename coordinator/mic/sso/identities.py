@@ -6,6 +6,7 @@ import msgspec
 
 from coordinator import errors, limits
 from coordinator.domains import sso
+from coordinator.mic.request import authentication
 
 
 class Identity(msgspec.Struct, frozen=True):
@@ -29,12 +30,19 @@ def claim(claims: Mapping[str, object], name: str) -> object:
 
 
 def is_complete(claims: Mapping[str, object], settings: sso.Settings) -> bool:
-    """Return whether the claims contain both the user's name and the user's groups."""
-    return all(claim(claims, name) is not None for name in (settings.username_claim, settings.groups_claim))
+    """Return whether the claims contain the user's name and the user's groups. If the name is an email address, the
+    claims must also say whether the address is verified.
+    """
+    needed = [settings.username_claim, settings.groups_claim]
+    if settings.username_claim == "email":
+        needed.append("email_verified")
+    return all(claim(claims, name) is not None for name in needed)
 
 
 def identity(claims: Mapping[str, object], settings: sso.Settings) -> Identity:
-    """Return the user whom the claims describe. Raises `UnauthenticatedError` if they contain no usable name."""
+    """Return the user whom the claims describe. Raises `UnauthenticatedError` if they contain no usable name,
+    and `DeniedError` if the provider has left out the groups.
+    """
     name = claim(claims, settings.username_claim)
     hint = "ask an administrator to check --username-claim and --oidc-scope of `tiercast sso configure`"
     if not isinstance(name, str) or not name.strip():
@@ -50,9 +58,18 @@ def identity(claims: Mapping[str, object], settings: sso.Settings) -> Identity:
     if settings.username_claim == "email" and claims.get("email_verified") in (False, "false"):
         raise errors.UnauthenticatedError(
             f"the identity provider has not verified the email address {name}",
-            hint="verify the address with the provider, then log in again",
+            hint="verify the address with the provider, then log in again; if the provider marks every address as "
+            "unverified, as authentik does by default, an administrator must change that or choose another "
+            "--username-claim",
         )
-    groups = claim(claims, settings.groups_claim)
+    groups, elsewhere = claim(claims, settings.groups_claim), claims.get("_claim_names")
+    if groups is None and isinstance(elsewhere, Mapping) and settings.groups_claim in elsewhere:
+        raise authentication.DeniedError(
+            sso.NAME_PREFIX + name,
+            f"the identity provider left out the groups of {name}, because they are too many for a token",
+            "ask an administrator to make the provider send only the groups that are assigned to the application, "
+            "or to use app roles with --groups-claim roles",
+        )
     listed = groups if isinstance(groups, list) else [groups]
     names = tuple(dict.fromkeys(group for group in listed if isinstance(group, str)))
     return Identity(sso.NAME_PREFIX + name, str(claims["sub"]), names)

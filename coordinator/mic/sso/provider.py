@@ -83,7 +83,8 @@ class Provider:
         keys = id_tokens.signing_keys(await self._published_keys())
         claims = id_tokens.verify(tokens.id_token, keys, self._settings, pending.nonce, wall)
         if not identities.is_complete(claims, self._settings):
-            claims = {**await self._user_information(tokens.access_token, claims["sub"]), **claims}
+            known = {name: value for name, value in claims.items() if value is not None}
+            claims = {**await self._user_information(tokens.access_token, claims["sub"]), **known}
         return identities.identity(claims, self._settings)
 
     async def _published_keys(self) -> tuple[dict[str, Any], ...]:
