@@ -10,6 +10,7 @@ from coordinator.support import job_messages
 BATCH = 100  # jobs in one request; each result can have 64 KiB of output
 WHEN_BACK_MAX_S = 30 * 24 * 3600.0
 QUEUED, OFFLINE, REJECTED, UNKNOWN = "queued", "offline", "rejected", "unknown"
+CANCELLED = "cancelled"
 
 
 class ListJobs(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -21,6 +22,14 @@ class ListJobs(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     like: str = ""
     after: str = ""
     limit: int = 1000
+
+
+class QueuedRun(msgspec.Struct, frozen=True):
+    """A requested run that waits for its offline server until the Unix time `until`."""
+
+    id: str
+    author: str
+    until: float
 
 
 class JobRow(msgspec.Struct, frozen=True):
@@ -41,6 +50,7 @@ class JobRow(msgspec.Struct, frozen=True):
     """When a scheduled run was last skipped, because the machine was off or the previous run had not finished."""
     queued_until: float = 0.0
     """If a requested run is waiting for an offline server, the time until which that run stays queued."""
+    queued: tuple[QueuedRun, ...] = ()
 
 
 class JobsView(msgspec.Struct, frozen=True):
@@ -56,6 +66,14 @@ class StartRuns(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     roles: Annotated[tuple[str, ...], msgspec.Meta(min_length=1, max_length=BATCH)]
     when_back_s: Annotated[float, msgspec.Meta(ge=0, le=WHEN_BACK_MAX_S)] = 0.0
     """How many seconds a run stays queued if its server is offline."""
+
+
+class CancelRuns(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Cancels the queued runs of the listed jobs. A run that has started is not affected."""
+
+    roles: Annotated[tuple[str, ...], msgspec.Meta(min_length=1, max_length=BATCH)]
+    id: str = ""
+    """Cancel only the run with this id."""
 
 
 class ReadRuns(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -75,8 +93,8 @@ class RunView(msgspec.Struct, frozen=True):
     id: str
     state: str
     """The state of the run: `waiting` for an earlier run, `running`, or one of the results `succeeded`, `failed`,
-    `timed-out` and `interrupted`. A run that has not started is `queued` (until its server reconnects), `offline`
-    or `rejected`. `unknown` means that the server did not respond, so the run may have started.
+    `timed-out` and `interrupted`. A run that has not started is `queued` (until its server reconnects), `offline`,
+    `rejected` or `cancelled`. `unknown` means that the server did not respond, so the run may have started.
     """
     detail: str = ""
     exit_code: int | None = None

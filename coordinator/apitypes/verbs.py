@@ -63,6 +63,7 @@ class Verb(enum.StrEnum):
     JOBS = "cfg.jobs"
     JOB_START = "programs.run"
     JOB_RESULTS = "programs.results"
+    JOB_CANCEL = "programs.cancel"
     BUNDLE = "servers.bundle"
     RECEIPT = "servers.receipt"
     SWITCHOVER = "programs.switchover"

@@ -252,7 +252,7 @@ async def authenticate(
             "the request has no valid Tiercast token",
             hint="run `tiercast login`, or select a context with --context",
         )
-    record = await _token(store, identifier, fallback)
+    record = await find_token(store, identifier, fallback)
     if record is None or record.id != identifier or not tokens.matches(text, record.digest):
         raise _unknown()
     return _person(record, wall)
@@ -262,7 +262,7 @@ async def of_certificate(store: port.Store, identifier: str, wall: float) -> Per
     """Authenticate a client certificate, and return its account. The certificate stands for the token with the id
     `identifier`. Raises `UnauthenticatedError` if that token is unknown or expired.
     """
-    record = await _token(store, identifier, None)
+    record = await find_token(store, identifier)
     if record is None:
         raise _unknown()
     return _person(record, wall)
@@ -286,7 +286,10 @@ def _person(record: TokenRecord, wall: float) -> Person:
     return record.person
 
 
-async def _token(store: port.Store, identifier: str, fallback: TokenRecord | None) -> TokenRecord | None:
+async def find_token(
+    store: port.Store, identifier: str, fallback: TokenRecord | None = None
+) -> TokenRecord | None:
+    """Return the token with this id, or None. `fallback` is returned if the store contains no tokens at all."""
     item = await store.get(token_key(identifier)) or await store.get(SSO_SESSIONS + identifier.encode())
     if item is not None:
         return TOKEN.decode(item.value)

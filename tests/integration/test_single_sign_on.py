@@ -16,7 +16,7 @@ from playwright.async_api import expect
 
 from coordinator import limits
 from coordinator.apitypes import base, people, secrets, sso
-from coordinator.domains import accounts
+from coordinator.domains import accounts, requesters
 from coordinator.mic.sso import id_tokens
 from coordinator.propagation.protocol import messages
 from tests.support import browser, identity_provider, people_world
@@ -145,6 +145,31 @@ async def test_an_id_token_with_a_wrong_claim_is_rejected(system):
     ):
         system.provider.claims = claims
         await system.rejects(await system.redirected(), words)
+
+
+async def test_an_address_that_only_the_user_information_marks_as_unverified_is_rejected(system):
+    system.provider.add_user("new", email="new@example.com", email_verified=False, groups=["platform"])
+    system.provider.claims = {"email_verified": None}
+    await system.rejects(await system.redirected("new"), "not verified")
+
+
+async def test_a_user_with_too_many_groups_is_not_told_to_join_another_one(system):
+    system.provider.add_user("many", email="many@example.com")
+    system.provider.claims = {"_claim_names": {"groups": "src1"}}
+    code, answer = await system.login("many")
+    assert (code, "assigned to the application" in answer["hint"]) == ("not_allowed", True)
+
+
+async def test_a_queued_run_ends_with_a_revoked_session_or_an_unmapped_group_but_not_by_expiry(system):
+    store, wall = system.world.store, system.world.clock.wall()
+    person = await accounts.authenticate(store, await system.token(), wall)
+    requester = await requesters.remember(store, person, wall)
+    assert (await requesters.current_rights(store, requester, person.expires)).rank == person.rank
+    await system.ok(Verb.SSO_REVOKE, sso.Revoke(everyone=True))
+    assert await requesters.current_rights(store, requester, wall) is None
+    for group in requester.groups:
+        await system.ok(Verb.SSO_UNMAP, sso.UnmapGroup(group=group))
+    assert await requesters.current_rights(store, requester, person.expires) is None
 
 
 async def test_a_rotated_key_works_at_once_and_other_signatures_are_rejected(system):

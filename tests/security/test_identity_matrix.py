@@ -73,6 +73,7 @@ EXPECTED: dict[Verb, Who] = {
     Verb.RESTART: Who(O, True, True),
     Verb.JOBS: Who(V, False, False),
     Verb.JOB_START: Who(O, True, True),
+    Verb.JOB_CANCEL: Who(O, True, True),
     Verb.JOB_RESULTS: Who(O, True, False),
     Verb.BUNDLE: Who(A, True, True),
     Verb.RECEIPT: Who(O, True, True),

@@ -47,6 +47,7 @@ API_MATRIX: dict[tuple[str, str], routes.Permission] = {
     ("GET", "/api/admin/v1/cfg/jobs"): Permission.VIEWER,
     ("POST", "/api/admin/v1/cfg/jobs/runs"): Permission.OPERATOR,
     ("POST", "/api/admin/v1/cfg/jobs/results"): Permission.OPERATOR,
+    ("POST", "/api/admin/v1/cfg/jobs/cancel"): Permission.OPERATOR,
     ("POST", "/api/admin/v1/cfg/bundles"): Permission.ADMINISTRATOR,
     ("POST", "/api/admin/v1/cfg/bundles/receipts"): Permission.OPERATOR,
     ("POST", "/api/admin/v1/cfg/diff"): Permission.OPERATOR,

@@ -38,6 +38,7 @@ GOOD: dict[str, Any] = {
     base.Verb.RESTART: programs.Restarted("web1", "n1"),
     base.Verb.JOBS: jobs.JobsView((jobs.JobRow("backup", "n1", "north", "0 2 * * *", online=True),)),
     base.Verb.JOB_START: jobs.RunsView((jobs.RunView("backup", "n1", "north", "0" * 16, "waiting"),)),
+    base.Verb.JOB_CANCEL: jobs.RunsView((jobs.RunView("backup", "n1", "north", "0" * 16, jobs.CANCELLED),)),
     base.Verb.JOB_RESULTS: jobs.RunsView(
         (jobs.RunView("backup", "n1", "north", "0" * 16, "succeeded", "", 0),)
     ),

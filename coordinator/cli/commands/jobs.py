@@ -9,6 +9,7 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import jobs as api
 from coordinator.cli import completion, empty_list, exits, fleet, options, session
+from coordinator.cli.commands import queued_runs
 from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
 from coordinator.config import findings, selection
@@ -19,19 +20,34 @@ HEAD = ("JOB", "RESULT", "SERVER", "LAST RUN", "DURATION", "NEXT RUN", "DETAIL")
 
 
 @click.command(
-    epilog=options.examples("tiercast jobs", "tiercast jobs 'backup*' --failed", "tiercast jobs --site b001")
+    epilog=options.examples(
+        "tiercast jobs",
+        "tiercast jobs 'backup*' --failed",
+        "tiercast jobs --queued",
+        "tiercast jobs --site b001 --cancel",
+    )
 )
 @click.argument("names", nargs=-1, metavar="[JOB]...", shell_complete=completion.roles)
 @click.option("--failed", is_flag=True, help="Show only the jobs whose last run did not succeed.")
+@click.option(
+    "--queued", is_flag=True, help="List the runs that wait for offline servers, instead of the jobs."
+)
+@click.option("--cancel", is_flag=True, help="Cancel the queued runs of the selected jobs.")
 @options.system
 @printing.output("table", "json", "yaml", "name")
 @fleet.selectors
-def jobs(names: Sequence[str], selector: selection.Selector, form: str, *, failed: bool) -> int:
+def jobs(
+    names: Sequence[str], selector: selection.Selector, form: str, *, failed: bool, queued: bool, cancel: bool
+) -> int:
     """List jobs with the result and duration of their last run, and the time of their next run.
 
     If a job's server is offline, the list shows the last known result. Newer results arrive when the server
     reconnects.
     """
+    if cancel and not names and selector == selection.Selector():
+        raise errors.UsageError(
+            "no job was specified", hint="name a job or a pattern, such as '*' for all jobs"
+        )
     console = session.current()
     client = console.client()
     rows = select(client, names, selector)
@@ -39,6 +55,9 @@ def jobs(names: Sequence[str], selector: selection.Selector, form: str, *, faile
         empty_list.explain(console, client, selector)
     offline = sorted({row.server for row in rows if not row.online})
     rows = [row for row in rows if not failed or _has_failed(row)]
+    if queued or cancel:
+        rows = [row for row in rows if row.queued_until]
+        return (queued_runs.cancel if cancel else queued_runs.show)(console, rows, form)
     structured = printing.structured(form, msgspec.json.encode({"jobs": rows}))
     if structured is not None:
         console.say(structured)

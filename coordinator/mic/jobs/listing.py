@@ -31,9 +31,11 @@ async def listed(
     )
     page, table = matching[: min(max(request.limit, 1), PAGE)], await servers.table(ctx)
     await servers.refresh(ctx, page, REFRESH_S)
-    queued = sorted((queued.until, role) for queued in table.queue.values() for role in queued.servers)
-    queued_until = {role: until for until, role in queued}
-    rows = tuple(_row(ctx, job, queued_until.get(job.role, 0.0)) for job in page)
+    queued: dict[str, list[jobs.QueuedRun]] = {}
+    for run in sorted(table.queue.values(), key=lambda waiting: waiting.until):
+        for role in run.servers:
+            queued.setdefault(role, []).append(jobs.QueuedRun(run.run, run.author, run.until))
+    rows = tuple(_row(ctx, job, tuple(queued.get(job.role, ()))) for job in page)
     return jobs.JobsView(rows, _cursor(page[-1]) if len(page) < len(matching) else "")
 
 
@@ -41,7 +43,7 @@ def _cursor(job: servers.Job) -> str:
     return f"{job.site}/{job.server}/{job.role}"
 
 
-def _row(ctx: context.RequestContext, job: servers.Job, queued_until: float) -> jobs.JobRow:
+def _row(ctx: context.RequestContext, job: servers.Job, queued: tuple[jobs.QueuedRun, ...]) -> jobs.JobRow:
     reported = servers.known(ctx).status(job.server, job.role)
     status = reported or job_messages.Status()
     return jobs.JobRow(
@@ -55,7 +57,8 @@ def _row(ctx: context.RequestContext, job: servers.Job, queued_until: float) -> 
         last_success=status.last_success,
         next_run=status.next_run,
         skipped=status.skipped,
-        queued_until=queued_until,
+        queued_until=queued[-1].until if queued else 0.0,
+        queued=queued,
     )
 
 

@@ -11,18 +11,14 @@ import collections
 import hashlib
 from collections.abc import Iterable, Sequence
 
-import msgspec
-
 from coordinator import errors
 from coordinator.apitypes import jobs
 from coordinator.config import references
-from coordinator.mic.jobs import servers
+from coordinator.mic.jobs import run_queue, servers
 from coordinator.mic.programs import places
 from coordinator.mic.request import context, server_requests
-from coordinator.mic.state import job_table
 from coordinator.propagation import operations
 from coordinator.propagation.parent import requests
-from coordinator.store import commands
 from coordinator.support import job_messages, wording
 
 WITHIN_S = 15.0  # a request to the coordinator times out after 30 s
@@ -58,7 +54,7 @@ async def start(
     states = {job.role: _state(failure) for job, failure in failures.items()}
     if request.when_back_s:
         missed = [job for job, failure in failures.items() if failure is not None and failure.is_temporary]
-        await _queue(ctx, caller, run, missed, request.when_back_s)
+        await run_queue.add(ctx, caller, run, missed, request.when_back_s)
         states |= {job.role: (jobs.QUEUED, "") for job in missed}
     return jobs.RunsView(
         tuple(jobs.RunView(job.role, job.server, job.site, run, *states[job.role]) for job in selected)
@@ -114,20 +110,6 @@ async def _record(
     detail = f"run {run} of {wording.count(len(selected), 'job')}{waiting}: {wording.listing((job.role for job in selected), 12)}"
     async with ctx.write_lock:
         await ctx.commit(context.Change((), ctx.state, caller=caller, detail=detail))
-
-
-async def _queue(
-    ctx: context.RequestContext, caller: context.Caller, run: str, missed: Sequence[servers.Job], for_s: float
-) -> None:
-    if not missed:
-        return
-    queued = job_table.Queued(
-        run, caller.name, ctx.clock.wall() + for_s, {job.role: job.server for job in missed}
-    )
-    async with ctx.write_lock:
-        put = commands.put(job_table.QUEUE + run.encode(), msgspec.msgpack.encode(queued))
-        await ctx.commit(context.Change((put,), ctx.state))
-        servers.known(ctx).queue[run] = queued
 
 
 async def results(

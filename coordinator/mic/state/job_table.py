@@ -11,6 +11,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.config import expansion, references
+from coordinator.domains import requesters
 from coordinator.support import job_messages
 
 REPORTS = b"/private/jobs/reports/"
@@ -34,6 +35,7 @@ class Queued(msgspec.Struct, frozen=True):
     """Maps each job that has not been sent yet to the server on which the job was placed when the run was
     requested.
     """
+    requester: requesters.Requester | None = None
 
 
 Jobs = Mapping[str, job_messages.Status]

@@ -111,6 +111,66 @@ async def test_a_queued_run_survives_a_new_leader_and_is_sent_once_unless_it_has
     assert await system.events() == [("n1", "expired")]
 
 
+async def queued_by_an_operator():
+    system = await System().begin()
+    await system.world.add(system.mic, "local", "operator", sites=people.SiteLimit(site="north"))
+    token = (await system.world.login(system.mic, "local"))[1]["token"]
+    await system.ask(Verb.JOB_START, jobs.StartRuns(roles=("backup-n1",), when_back_s=86400), token=token)
+    return system, token
+
+
+@pytest.mark.parametrize("change", ["removed", "created again", "demoted", "moved", "logged out"])
+async def test_a_queued_run_starts_only_if_its_requester_may_still_start_it(change):
+    system, token = await queued_by_an_operator()
+    system.world.clock.now += 1
+    if change in {"removed", "created again"}:
+        await system.ask(Verb.PERSON_REMOVE, people.RemovePerson(name="local", domain="acme"))
+    if change == "created again":
+        await system.world.add(system.mic, "local", "operator")
+    if change == "demoted":
+        await system.ask(Verb.PERSON_ROLE, people.SetRole(name="local", role="viewer"))
+    if change == "moved":
+        limit = people.SiteLimit(site="central")
+        await system.ask(Verb.PERSON_ROLE, people.SetRole(name="local", role="operator", sites=limit))
+    if change == "logged out":
+        await system.ask(Verb.LOGOUT, people.Logout(), token=token)
+    await system.change_leader()
+    system.connect()
+    await system.collect()
+    expected = (1, []) if change == "logged out" else (0, [("n1", "cancelled")])
+    assert (len(system.orders()), await system.events()) == expected
+    assert not any(job["queued"] for job in (await system.ask(Verb.JOBS))["jobs"])
+
+
+async def test_a_queued_run_is_listed_with_its_requester_and_stays_cancelled_under_a_new_leader():
+    system, token = await queued_by_an_operator()
+    ((run,),) = (job["queued"] for job in (await system.ask(Verb.JOBS, token=token))["jobs"])
+    assert run["author"] == "local"
+    assert (
+        await system.ask(Verb.JOB_CANCEL, jobs.CancelRuns(roles=("backup-c1",)), token=token) == "not_found"
+    )
+    assert await system.ask(Verb.JOB_CANCEL, jobs.CancelRuns(roles=("backup-n1",), id="other")) == {
+        "runs": []
+    }
+    (cancelled,) = (await system.ask(Verb.JOB_CANCEL, jobs.CancelRuns(roles=("backup-n1",)), token=token))[
+        "runs"
+    ]
+    assert (cancelled["id"], cancelled["state"]) == (run["id"], "cancelled")
+    await system.change_leader()
+    system.connect()
+    await system.collect()
+    assert (system.orders(), await system.events()) == ([], [("n1", "cancelled")])
+
+
+@pytest.mark.parametrize("role", ["mic1", "dc1", "ws1"])
+async def test_an_operator_of_the_master_site_cannot_restart_what_serves_every_site(role):
+    system = await System().begin()
+    await system.world.add(system.mic, "local", "operator", sites=people.SiteLimit(site="central"))
+    token = (await system.world.login(system.mic, "local"))[1]["token"]
+    assert await system.ask(Verb.RESTART, programs.Restart(role), token=token) == "not_allowed"
+    assert await system.ask(Verb.RESTART, programs.Restart("backup-c1"), token=token) != "not_allowed"
+
+
 async def test_a_repeated_request_names_the_same_run_and_only_jobs_can_be_run():
     system = await System().begin()
     system.connect()

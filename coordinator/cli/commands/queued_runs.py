@@ -1,0 +1,52 @@
+"""Lists and cancels the runs that wait for offline servers, for `tiercast jobs --queued` and `--cancel`."""
+
+from collections.abc import Sequence
+
+import msgspec
+
+from coordinator.apitypes import jobs as api
+from coordinator.cli import exits, session
+from coordinator.cli.http import api_client
+from coordinator.cli.output import printing
+
+CANCEL = f"{api_client.CFG}/jobs/cancel"
+_NONE = "no run of the selected jobs is queued"
+
+
+def show(console: session.Session, rows: Sequence[api.JobRow], form: str) -> int:
+    """Print the queued runs of the jobs in `rows`."""
+    structured = printing.structured(form, msgspec.json.encode({"jobs": rows}))
+    if structured is not None:
+        console.say(structured)
+    elif not rows:
+        console.message(_NONE)
+    elif form == "name":
+        console.say("\n".join(row.role for row in rows))
+    else:
+        cells = [
+            (row.role, row.server, run.id, run.author, printing.moment(run.until))
+            for row in rows
+            for run in row.queued or (api.QueuedRun("-", "-", row.queued_until),)  # an older coordinator
+        ]
+        console.say("\n".join(printing.table(("JOB", "SERVER", "RUN", "REQUESTED BY", "EXPIRES"), cells)))
+    return exits.Exit.OK
+
+
+def cancel(console: session.Session, rows: Sequence[api.JobRow], form: str) -> int:
+    """Cancel the queued runs of the jobs in `rows`, and print the result of each."""
+    client, roles = console.client(), [row.role for row in rows]
+    runs: list[api.RunView] = []
+    for start in range(0, len(roles), api.BATCH):
+        request = api.CancelRuns(roles=tuple(roles[start : start + api.BATCH]))
+        ask = api_client.post(CANCEL, msgspec.json.encode(request), console.random.token(16))
+        runs += client.call(ask).as_(api.RunsView).runs
+    structured = printing.structured(form, msgspec.json.encode(api.RunsView(tuple(runs))))
+    if structured is not None:
+        console.say(structured)
+    elif not runs:
+        console.message(_NONE)
+    elif form == "name":
+        console.say("\n".join(run.role for run in runs))
+    else:
+        console.say("\n".join(f"{run.role}: {run.detail or f'cancelled run {run.id}'}" for run in runs))
+    return exits.Exit.OK

@@ -1,0 +1,43 @@
+"""Stores the events of jobs in the same transaction as the change that causes them."""
+
+from collections.abc import Sequence
+
+from coordinator import names
+from coordinator.apitypes import views
+from coordinator.config import topology
+from coordinator.mic.request import context
+from coordinator.mic.state import event_log, kept_events, records
+from coordinator.mic.views import past_events
+from coordinator.store import commands
+
+
+async def commit(
+    ctx: context.RequestContext,
+    operations: Sequence[commands.Operation],
+    event_fields: Sequence[tuple[names.ServerName, str, str]],
+    caller: context.Caller | None = None,
+    detail: str = "",
+) -> None:
+    """Commit the operations, together with one event for each combination of server, state and reason. If `caller`
+    is given, the change is audited with `detail`. The write lock must be held.
+    """
+    log, wall, version = await past_events.log(ctx), ctx.clock.wall(), ctx.state.version
+    sites = topology.places(ctx.state.document) if event_fields else {}
+    events = tuple(
+        records.Event(wall, "job", version, sites.get(server, ""), server, now=state, reason=reason)
+        for server, state, reason in event_fields
+    )
+    writes = (*operations, *kept_events.writes(log, events))
+    await ctx.commit(context.Change(writes, ctx.state, caller=caller, detail=detail))
+    if not events:
+        return
+    log.take((log.next, events))
+    journal = ctx.component(event_log.Book).journal
+    if journal is not None:
+        for event in events:
+            journal.add(
+                views.Event(
+                    "", "job", wall, version, event.site, event.server, now=event.now, reason=event.reason
+                )
+            )
+    ctx.views_changed()

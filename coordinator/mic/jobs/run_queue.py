@@ -1,0 +1,200 @@
+"""Keeps the runs that wait for offline servers, and sends each run when its server has returned.
+
+A run is sent only if its requester still has the right to start it. Every run that leaves the queue without being
+sent causes an event.
+"""
+
+from collections.abc import Collection, Sequence
+
+import anyio.abc
+import msgspec
+
+from coordinator import errors, names
+from coordinator.apitypes import base, jobs, routes
+from coordinator.domains import requesters
+from coordinator.mic.jobs import job_events, servers
+from coordinator.mic.programs import places
+from coordinator.mic.request import context, permissions, visibility
+from coordinator.mic.state import job_table
+from coordinator.propagation.protocol import messages
+from coordinator.store import commands
+from coordinator.support import wording
+
+EXPIRED = "expired"
+
+
+class _Deliveries:
+    """The attempts to send queued runs. All entries are keyed by run and role."""
+
+    def __init__(self) -> None:
+        self.next_attempt: dict[tuple[str, str], float] = {}
+        self.sent: set[tuple[str, str]] = set()
+        self.confirmed: set[tuple[str, str]] = set()
+        self.denied: set[tuple[str, str]] = set()
+
+    def forget(self, key: tuple[str, str]) -> None:
+        self.next_attempt.pop(key, None)
+        for keys in (self.sent, self.confirmed, self.denied):
+            keys.discard(key)
+
+
+async def add(
+    ctx: context.RequestContext, caller: context.Caller, run: str, missed: Sequence[servers.Job], for_s: float
+) -> None:
+    """Queue a run of the jobs in `missed` for `for_s` seconds."""
+    if not missed:
+        return
+    wall = ctx.clock.wall()
+    requester = await requesters.remember(ctx.store, caller.person, wall)
+    placed = {job.role: job.server for job in missed}
+    queued = job_table.Queued(run, caller.name, wall + for_s, placed, requester)
+    async with ctx.write_lock:
+        await ctx.commit(context.Change((_put(queued),), ctx.state))
+        servers.known(ctx).queue[run] = queued
+
+
+def deliver(ctx: context.RequestContext, placed: Sequence[servers.Job], tasks: anyio.abc.TaskGroup) -> None:
+    """Start sending the queued runs whose servers are connected and have processed the active revision."""
+    for queued in tuple(servers.known(ctx).queue.values()):
+        if ctx.clock.wall() < queued.until:
+            _deliver_run(ctx, queued, placed, tasks)
+
+
+def _deliver_run(
+    ctx: context.RequestContext,
+    queued: job_table.Queued,
+    placed: Sequence[servers.Job],
+    tasks: anyio.abc.TaskGroup,
+) -> None:
+    deliveries, now = ctx.component(_Deliveries), ctx.clock.monotonic()
+    due = [
+        job
+        for job in placed
+        if queued.servers.get(job.role) == job.server
+        and now >= deliveries.next_attempt.get((queued.run, job.role), now)
+        and _has_caught_up(ctx, job)
+    ]
+
+    async def send() -> None:
+        sites = await _allowed_sites(ctx, queued)
+        keys = {job: (queued.run, job.role) for job in due}
+        waiting = [
+            job for job in due if keys[job] in deliveries.next_attempt
+        ]  # not cancelled in the meantime
+        allowed = [job for job in waiting if sites is None or job.site in sites]
+        deliveries.denied.update(keys[job] for job in waiting if job not in allowed)
+        deliveries.sent.update(keys[job] for job in allowed)
+        failures = await servers.start(ctx, allowed, queued.run, job_table.RETRY_S)
+        deliveries.confirmed.update(keys[job] for job in allowed if failures[job] is None)
+
+    deliveries.next_attempt |= {(queued.run, job.role): now + job_table.RETRY_S for job in due}
+    if due:
+        tasks.start_soon(send)
+
+
+def _has_caught_up(ctx: context.RequestContext, job: servers.Job) -> bool:
+    """Return whether the job's server is connected and has processed the active revision. A queued run waits for
+    this, because the job must run with the active revision's parameters.
+    """
+    ack = servers.ack(ctx, job)
+    if ack is None or ack.version < ctx.state.version:
+        return False
+    return ack.level >= messages.Level.APPLIED or ack.outcome is not messages.Outcome.OK
+
+
+async def _allowed_sites(
+    ctx: context.RequestContext, queued: job_table.Queued
+) -> frozenset[names.SiteName] | None:
+    """Return the sites at which the requester of a queued run could start a job now, or None for all sites."""
+    requester = queued.requester or requesters.from_name(queued.author, ctx.master_domain)
+    person = await requesters.current_rights(ctx.store, requester, ctx.clock.wall())
+    if person is None:
+        return frozenset()
+    try:
+        permissions.check(person, routes.BY_VERB[base.Verb.JOB_START], ctx.master_domain)
+    except errors.NotAllowedError:
+        return frozenset()
+    return visibility.sites(ctx, person)
+
+
+async def settle(ctx: context.RequestContext) -> None:
+    """Remove the runs that were confirmed or denied, or that have expired."""
+    deliveries, queue = ctx.component(_Deliveries), servers.known(ctx).queue
+    finished = {run for run, _role in deliveries.confirmed | deliveries.denied}
+    for run in [run for run in queue if run in finished or ctx.clock.wall() >= queue[run].until]:
+        async with ctx.write_lock:
+            if run in queue:
+                await _remove(ctx, queue[run], _outcomes(ctx, queue[run]))
+    for key in deliveries.confirmed - {(run, role) for run in queue for role in queue[run].servers}:
+        deliveries.forget(key)  # confirmed after it was cancelled
+
+
+def _outcomes(ctx: context.RequestContext, queued: job_table.Queued) -> dict[names.RoleName, tuple[str, str]]:
+    """Return the state and the reason of each job that leaves the queue. Both are empty for a job that started."""
+    deliveries, outcomes = ctx.component(_Deliveries), {}
+    for role in queued.servers:
+        if (queued.run, role) in deliveries.confirmed:
+            outcomes[role] = "", ""
+        elif (queued.run, role) in deliveries.denied:
+            outcomes[role] = jobs.CANCELLED, f"was cancelled, because {queued.author} may no longer start it"
+        elif ctx.clock.wall() >= queued.until:
+            outcomes[role] = EXPIRED, "was not confirmed by the server in time"
+    return outcomes
+
+
+async def cancel(
+    ctx: context.RequestContext, caller: context.Caller, request: jobs.CancelRuns
+) -> jobs.RunsView:
+    """Remove the queued runs of the given jobs, and return those runs. Raises `NotFoundError` for an unknown role."""
+    sites = {name: places.role(ctx, caller, name).site or "" for name in request.roles}
+    queue, deliveries = (await servers.table(ctx)).queue, ctx.component(_Deliveries)
+    cancelled = []
+    async with ctx.write_lock:
+        for queued in [queued for queued in queue.values() if request.id in {"", queued.run}]:
+            roles = [role for role in queued.servers if role in sites]
+            roles = [role for role in roles if (queued.run, role) not in deliveries.confirmed]
+            for role in roles:
+                state = (jobs.CANCELLED, "")
+                if (queued.run, role) in deliveries.sent:
+                    state = (jobs.UNKNOWN, "the run had already been sent, and may have started")
+                cancelled.append(jobs.RunView(role, queued.servers[role], sites[role], queued.run, *state))
+                deliveries.next_attempt.pop((queued.run, role), None)
+            outcome = (jobs.CANCELLED, f"was cancelled by {caller.name}")
+            await _remove(ctx, queued, dict.fromkeys(roles, outcome), caller)
+    return jobs.RunsView(tuple(cancelled))
+
+
+async def _remove(
+    ctx: context.RequestContext,
+    queued: job_table.Queued,
+    outcomes: dict[names.RoleName, tuple[str, str]],
+    caller: context.Caller | None = None,
+) -> None:
+    """Remove jobs from a queued run, with an event for each job that has a state. The write lock must be held."""
+    if not outcomes:
+        return
+    events = [
+        (queued.servers[role], state, f"job {role}: the run that {queued.author} queued {reason}")
+        for role, (state, reason) in outcomes.items()
+        if state
+    ]
+    rest = _without(queued, outcomes)
+    operation = _put(rest) if rest.servers else commands.delete(job_table.QUEUE + queued.run.encode())
+    detail = f"cancelled run {queued.run} of {wording.listing(outcomes, 12)}" if caller else ""
+    await job_events.commit(ctx, [operation], events, caller, detail)
+    queue = servers.known(ctx).queue
+    if rest.servers:
+        queue[queued.run] = rest
+    else:
+        del queue[queued.run]
+    for role in outcomes:
+        ctx.component(_Deliveries).forget((queued.run, role))
+
+
+def _without(queued: job_table.Queued, roles: Collection[names.RoleName]) -> job_table.Queued:
+    rest = {role: server for role, server in queued.servers.items() if role not in roles}
+    return msgspec.structs.replace(queued, servers=rest)
+
+
+def _put(queued: job_table.Queued) -> commands.Operation:
+    return commands.put(job_table.QUEUE + queued.run.encode(), msgspec.msgpack.encode(queued))
