@@ -105,6 +105,8 @@ class Slot:
         self.wanted: events.WantedRole | None = None
         self.running: events.WantedRole | None = None
         self.good = good
+        self._earlier: events.WantedRole | None = None
+        """The parameters that were replaced in place, for as long as the role may still be using them."""
         self._remembered = good
         self._trying: events.WantedRole | None = None
         self._rejected: tuple[events.WantedRole, ...] = ()
@@ -219,7 +221,7 @@ class Slot:
                 self._reject_trying(event)
                 return self._stop("crash")
             case Action.GONE:
-                self.phase, self.running, self._report = Phase.DOWN, None, GONE
+                self.phase, self.running, self._earlier, self._report = Phase.DOWN, None, None, GONE
             case Action.HEALTH:
                 return self._handle_report(event, now)
         return self._steer(now)
@@ -257,7 +259,8 @@ class Slot:
     ) -> messages.RoleAck:
         as_wanted = self._verdict is None and self.phase is Phase.UP and self.running == self.wanted
         health = str(self._report.health) if as_wanted else ""
-        artifacts = () if self.running is None else tuple(map(str, self.running.artifacts))
+        in_use = [one for one in (self._earlier, self.running) if one is not None]
+        artifacts = tuple(dict.fromkeys(str(artifact) for one in in_use for artifact in one.artifacts))
         pins = () if as_wanted else self._running_pins()
         return messages.RoleAck(
             self.name, level, outcome, code, detail[: limits.DETAIL_CHARACTERS], health, artifacts, pins
@@ -339,6 +342,7 @@ class Slot:
     def _mark_running(self, event: events.RoleInput) -> None:
         assert isinstance(event, events.RoleStarted | events.RoleAppliedHot)
         self._patience_s = event.patience_s
+        self._earlier = self._earlier or self.running
         self.running, self._trying = self._trying, None
         self.phase, self._report, self._overdue = Phase.UP, STARTING, False
         if self.running == self.wanted:
@@ -373,6 +377,8 @@ class Slot:
     def _handle_report(self, event: events.RoleInput, now: float) -> tuple[events.RoleOutput, ...]:
         assert isinstance(event, events.Reported)
         self._report = report = event.report
+        if report.code != role.EARLIER_RUN:
+            self._earlier = None
         may_fall_back = self.phase is Phase.UP and self.running == self.wanted and self._has_fallback()
         if report.health is role.Health.FAILED and may_fall_back:
             assert self.wanted is not None

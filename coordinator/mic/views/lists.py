@@ -13,6 +13,7 @@ from typing import TypeVar
 import msgspec
 
 from coordinator import limits, names
+from coordinator import role as role_contract
 from coordinator.apitypes import base, views
 from coordinator.config import selection
 from coordinator.mic.artifacts import usage
@@ -305,7 +306,11 @@ async def state(
 
 
 def _reports_problems(facts: convergence.Facts) -> bool:
-    return facts.ack is not None and bool(facts.ack.roles)
+    return facts.ack is not None and any(map(_is_deviation, facts.ack.roles))
+
+
+def _is_deviation(reported: messages.RoleAck) -> bool:
+    return reported.level is not messages.Level.READY or reported.code != role_contract.EARLIER_RUN
 
 
 def _deviations(ctx: context.RequestContext, server: names.ServerId) -> Iterator[views.Deviation]:
@@ -316,4 +321,5 @@ def _deviations(ctx: context.RequestContext, server: names.ServerId) -> Iterator
         yield views.Deviation(item.site, item.name, "", str(facts.sync), reason, ago)
     place = _Place(item.site, item.name, facts)
     for name, trouble in sorted(_reported_problems(place).items()):
-        yield views.Deviation(item.site, item.name, name, *_state(place, trouble), ago)
+        if _is_deviation(trouble):
+            yield views.Deviation(item.site, item.name, name, *_state(place, trouble), ago)

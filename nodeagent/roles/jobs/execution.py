@@ -23,7 +23,7 @@ class Execution:
     """Performs one run of a job's program."""
 
     def __init__(self, target: program.Program, timeout: str) -> None:
-        self._program = target
+        self.program = target
         self._context = target.context
         self._timeout = timeout
         self._tree = process_tree.ProcessTree(target.context, target.params.stop)
@@ -68,7 +68,7 @@ class Execution:
         return finished, printed
 
     async def _run(self) -> int | None:
-        target, params = self._program, self._program.params
+        target, params = self.program, self.program.params
         start_timeout_s = units.seconds(params.start_timeout)
         await server_order.wait_for_dependencies(target, start_timeout_s)
         await startup.install(target)
@@ -86,7 +86,7 @@ class Execution:
         """Stop the processes that remain from the job's run, first with the stop signal and after `stop.timeout`
         with SIGKILL. Then run `post_stop`.
         """
-        launcher, params = self._context.launcher, self._program.params
+        launcher, params = self._context.launcher, self.program.params
         if self._process is not None:
             self._tree.begin_stop(self._process)
             launcher.kill(self._process, process_params.signal_number(params.stop.signal), group=False)
@@ -98,6 +98,6 @@ class Execution:
         await self._tree.clean_up()
         if params.post_stop is not None:
             try:
-                await startup.run_hook(self._program, params.post_stop, "post_stop", process.HOOK_TIMEOUT_S)
+                await startup.run_hook(self.program, params.post_stop, "post_stop", process.HOOK_TIMEOUT_S)
             except OSError as error:
                 _LOG.warning("post_stop failed", role=self._context.role, reason=redaction.reason(error))

@@ -95,8 +95,13 @@ class JobRole:
             self._program.files.discard()
 
     def report(self) -> role.Report:
+        is_earlier_run = self._execution is not None and self._execution.program is not self._program
         if self._cannot_save:
-            return role.Report(role.Health.DEGRADED, "cannot_write", self._cannot_save)
+            code = role.EARLIER_RUN if is_earlier_run else "cannot_write"
+            return role.Report(role.Health.DEGRADED, code, self._cannot_save)
+        if is_earlier_run:
+            detail = "the run in progress still uses the parameters with which it began"
+            return role.Report(role.Health.HEALTHY, role.EARLIER_RUN, detail)
         return role.Report(role.Health.HEALTHY)
 
     def _schedule(self, params: job_params.JobParams, view: role.View) -> schedule.Schedule | None:

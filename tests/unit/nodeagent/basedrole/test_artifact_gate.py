@@ -48,6 +48,18 @@ def test_the_old_version_runs_without_a_timeout_until_the_new_one_has_arrived():
     assert worker.feed(events.Awaiting({})) == [events.Apply(SHOP, OLD, NEW)]
 
 
+def test_a_role_reports_the_artifacts_of_an_earlier_run_until_that_run_has_ended():
+    worker, newest = Worker(), msgspec.structs.replace(NEW, params={"artifacts": {"app": "shop/3"}})
+    finishing = events.Reported(SHOP, role.Report(role.Health.HEALTHY, role.EARLIER_RUN))
+    worker.feed(configured(1, OLD), *STARTED)
+    for revision, wanted in ((2, NEW), (3, newest)):
+        worker.feed(configured(revision, wanted), events.RoleAppliedHot(SHOP), finishing)
+    assert worker.ack.level is messages.Level.READY
+    assert worker.ack.artifacts == (OLD.params["artifacts"]["app"], "shop/3")
+    worker.feed(STARTED[1])
+    assert worker.ack.artifacts == ("shop/3",)
+
+
 def test_a_restart_or_a_reboot_during_the_download_starts_the_old_version():
     worker = Worker()
     assert worker.feed(events.Recalled((OLD,)), configured(2, NEW, awaits=True), *STARTED) == [
