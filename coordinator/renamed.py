@@ -144,6 +144,8 @@ MODULES = {
     "coordinator.domains.tries": "coordinator.domains.login_limits",
     "coordinator.endpoints": "coordinator.support.endpoints",
     "coordinator.format_number": "coordinator.support.format_number",
+    "coordinator.hop.side_streams": "coordinator.hop.streams",
+    "coordinator.hop.store_stream": "coordinator.hop.streams",
     "coordinator.hop.door": "coordinator.hop.enrollment",
     "coordinator.hop.upward": "coordinator.hop.parent_requests",
     "coordinator.host.catalogue": "coordinator.host.role_types",
@@ -388,6 +390,7 @@ may use the same name for something else.
 """
 
 ATTRIBUTES: dict[str, str] = {
+    "coordinator.hop.voter_links:Connection": "coordinator.hop.streams:Stream",
     "nodeagent.servershell.port_check:answer": "nodeagent.servershell.port_check:check",
     "nodeagent.servershell.permissions:Asker": "coordinator.propagation.operations:Sender",
     "coordinator.apitypes.programs:Exit": "coordinator.support.program_messages:Exit",

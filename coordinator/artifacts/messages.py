@@ -6,7 +6,6 @@ from typing import Annotated
 
 import msgspec
 
-PREFACE = b"artifacts/1\n"
 CHUNK_BYTES = 256 * 1024
 BASES = 8
 

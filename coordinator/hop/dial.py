@@ -22,6 +22,12 @@ class BusyError(errors.UnreachableError):
     """The parent is running, but rejected the connection because it is overloaded with TLS handshakes."""
 
 
+def response_s(connected: socket.socket) -> float:
+    """Return how long the peer may take to respond to the TLS handshake on this connection."""
+    longest_s = max(limits.DIAL_TIMEOUT_S, limits.HANDSHAKE_S)
+    return min(longest_s, limits.DIAL_TIMEOUT_S + ROUND_TRIPS * tcp.round_trip_s(connected))
+
+
 async def dial(
     address: str,
     port: int,
@@ -40,9 +46,8 @@ async def dial(
     try:
         async with asyncio.timeout(timeout_s):
             connected = await tcp.connect(address, port, local_address)
-        longest_s = max(timeout_s, limits.HANDSHAKE_S)
-        timeout_s = min(longest_s, timeout_s + ROUND_TRIPS * tcp.round_trip_s(connected))
-        async with asyncio.timeout(longest_s):
+        timeout_s = response_s(connected)
+        async with asyncio.timeout(max(timeout_s, limits.HANDSHAKE_S)):
             await tls_transport.start(connected, client, connection, server_side=False, response_s=timeout_s)
     except tls_transport.BusyError as error:
         raise BusyError(f"the server at {address}:{port} is too busy to accept another connection") from error

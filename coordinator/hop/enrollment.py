@@ -1,7 +1,7 @@
 """Implements the join endpoint, which accepts join requests from machines that have no identity yet. The endpoint
 shares its port with the mutual-TLS listener.
 
-This module handles every connection that starts with `join_messages.PREFACE` instead of a TLS handshake. The
+This module handles every connection that starts with the preface of `streams.JOIN` instead of a TLS handshake. The
 preface is followed by TLS, in which only this server presents a certificate. The two ends then exchange one
 greeting, one request of at most 4 KiB, and one response. The endpoint relays the request to the coordinator, and
 the client can do nothing else.
@@ -17,12 +17,12 @@ Invariants:
 
 import asyncio
 import socket
-import ssl
 from collections.abc import Awaitable, Callable
 
 import msgspec
 
 from coordinator import effects, errors, limits
+from coordinator.hop import streams
 from coordinator.host import logs
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import join_messages
@@ -101,8 +101,10 @@ class Door:
         """
         presented, (ticket, until) = self._shown(), inside
         async with asyncio.timeout_at(until):
-            await _read_preface(connected)
-            reader, writer = await _start_tls(connected, tls.door_context(presented.identity))
+            await streams.read_preface(connected, streams.JOIN)
+            reader, writer = await streams.accept_tls(
+                connected, streams.JOIN, tls.door_context(presented.identity)
+            )
         try:
             async with asyncio.timeout_at(until):
                 roots = tuple(dict.fromkeys((presented.identity.ca_pem, *presented.roots)))
@@ -135,30 +137,6 @@ class Door:
             return await self._ask(join_messages.encode(join_messages.Carried(source, body)))
         finally:
             self._asking -= 1
-
-
-async def _read_preface(connected: socket.socket) -> None:
-    """Read the fixed bytes that start a join connection, and nothing more, because the TLS handshake follows
-    immediately. Raises `ProtocolError` if the client sent other bytes.
-    """
-    loop, data = asyncio.get_running_loop(), b""
-    while len(data) < len(join_messages.PREFACE):
-        piece = await loop.sock_recv(connected, len(join_messages.PREFACE) - len(data))
-        data += piece
-        if not piece or not join_messages.PREFACE.startswith(data):
-            raise errors.ProtocolError("the client sent neither a TLS handshake nor a join request")
-
-
-async def _start_tls(
-    connected: socket.socket, context: ssl.SSLContext
-) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    loop = asyncio.get_running_loop()
-    reader = asyncio.StreamReader(limit=2 * join_messages.REQUEST_BYTES)
-    protocol = asyncio.StreamReaderProtocol(reader)
-    transport, _ = await loop.connect_accepted_socket(
-        lambda: protocol, connected, ssl=context, ssl_handshake_timeout=limits.HELLO_S
-    )
-    return reader, asyncio.StreamWriter(transport, protocol, reader, loop)
 
 
 async def _read_request(reader: asyncio.StreamReader) -> bytes:

@@ -15,6 +15,7 @@ from typing import Self, TypeVar
 import msgspec
 
 from coordinator import errors, limits, names
+from coordinator.hop import streams
 from coordinator.propagation.protocol import join_messages
 from coordinator.support import endpoints, redaction
 from coordinator.trust import join_lines, tls
@@ -108,7 +109,7 @@ class Knock:
                     socket.create_connection((place.address, place.port), limits.DIAL_TIMEOUT_S, source)
                 )
                 self._plain.settimeout(limits.HELLO_S)
-                self._plain.sendall(join_messages.PREFACE)
+                self._plain.sendall(streams.JOIN.preface)
                 self._talk = _TlsSession(self._plain, tls.stranger_context())
                 self._talk.handshake()
                 self.greeting = join_messages.greeting(self._receive_frame())

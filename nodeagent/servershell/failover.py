@@ -18,7 +18,7 @@ import msgspec
 
 from coordinator import errors, names
 from coordinator.config import active_references, expansion, standby
-from coordinator.hop import driver, voter_links
+from coordinator.hop import driver, streams, voter_links
 from coordinator.host import logs, settings
 from coordinator.propagation.failover import records
 from coordinator.propagation.protocol import activity
@@ -186,7 +186,7 @@ class Failover:
                 try:
                     await self._talk(contact, connection)
                 finally:
-                    connection.close()
+                    connection.abort()
             except voter_links.PROBLEMS as problem:
                 if not is_reported:
                     _LOG.info(
@@ -196,11 +196,11 @@ class Failover:
                 await anyio.sleep(EVERY_S if has_responded else FOLLOW_RETRY_S)
         self._connected.discard(contact)
 
-    async def _talk(self, contact: records.Contact, connection: voter_links.Connection) -> None:
+    async def _talk(self, contact: records.Contact, connection: streams.Stream) -> None:
         while (sets := self._shared.get(contact)) is not None:
             advanced = self._advanced
             request = Request(tuple(sets), await self.votes.reports(sets if contact.server_id else ()))
-            reports = records.decode(await connection.exchange(msgspec.msgpack.encode(request)))
+            reports = records.decode(await voter_links.exchange(connection, msgspec.msgpack.encode(request)))
             self._check(connection.peer.server_id)
             if not contact.server_id:
                 await self._note_holders(reports, sets)

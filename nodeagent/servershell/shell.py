@@ -27,6 +27,7 @@ from coordinator.hop import (
     former_addresses,
     ledger,
     parent_requests,
+    streams,
     voter_links,
 )
 from coordinator.host import disk, logs, procfs, role_types, settings
@@ -173,7 +174,8 @@ class ServerShell:
         self._failover = failover.Failover(place.layout, self.machine, place.ground, boot)
         assert place.ground.own is not None
         join_endpoint = enrollment.Door(self._presented_identity, join, place.ground.clock)
-        self._door = voter_links.Listener(place.ground.own, self._failover.respond_to_server, join_endpoint)
+        self._voters = voter_links.Listener(place.ground.own, self._failover.respond_to_server)
+        self._streams = streams.Router({streams.JOIN: join_endpoint, streams.VOTES: self._voters})
         self._tasks: anyio.abc.TaskGroup
         self._stopped = anyio.Event()
         self._listeners = listeners.Listeners(self._listen_at, self._addresses)
@@ -218,7 +220,7 @@ class ServerShell:
             with anyio.CancelScope(shield=True):
                 if self._place.forks is not None:
                     self._place.forks.close()
-                self._door.close()
+                self._voters.close()
                 await self.driver.close("ServerShell stops")
                 await anyio.to_thread.run_sync(
                     node_folder.leave_links, self._layout.nodes, self._layout.state
@@ -348,7 +350,7 @@ class ServerShell:
         return () if own is None else listeners.addresses(self.machine.expanded, own.name)
 
     async def _listen_at(self, address: str) -> former_addresses.Listener:
-        return await self.driver.listen(address, limits.PORT_SHELL, self._door)
+        return await self.driver.listen(address, limits.PORT_SHELL, self._streams)
 
     # --- nodes ----------------------------------------------------------------------------------------------------
 

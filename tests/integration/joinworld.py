@@ -11,8 +11,8 @@ import msgspec
 from bench.demo import addresses, cluster, observe
 from coordinator import errors, limits
 from coordinator.cli.http import api_client, https
+from coordinator.hop import streams
 from coordinator.host import contexts, disk, settings
-from coordinator.propagation.protocol import join_messages
 from coordinator.trust import authority
 from nodeagent.main import control_client
 from tests.integration import town
@@ -208,7 +208,7 @@ class _Records:
 
     def __init__(self) -> None:
         self._data = b""
-        self._skip = len(join_messages.PREFACE)
+        self._skip = len(streams.JOIN.preface)
 
     def fed(self, data: bytes) -> int:
         self._data += data

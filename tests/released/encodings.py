@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from coordinator import names
 from coordinator.config import model
 from coordinator.domains import accounts
-from coordinator.hop import ledger
+from coordinator.hop import ledger, streams
 from coordinator.host import compatibility, contexts, lock, settings
 from coordinator.mic.state import bootstrap, chunks, high_water_mark, join_tokens
 from coordinator.mic.state import keys as state_keys
@@ -148,7 +148,7 @@ def _framing() -> dict[str, Any]:
         "hop frame": wire.encode(messages.Bye("reason", 1.5)).hex(),
         "raft header": [peer_connection.HEAD.format, peer_connection.LAST, peer_connection.BULK],
         "store command": commands.encode(commands.Txn(success=(commands.put(b"key", b"value"),))).hex(),
-        "door preface": join_messages.PREFACE.decode(),
+        "door preface": streams.JOIN.preface.decode(),
         "verb": sorted(
             {operations.RAISE_BOOT.name, operations.RETRY.name, operations.CHECK.name, *(name for name, row in operations.TABLE.items() if row.handler is operations.Handler.COORDINATOR)}
         ),

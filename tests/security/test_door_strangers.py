@@ -16,7 +16,7 @@ import msgspec
 import pytest
 
 from coordinator import errors, limits, names
-from coordinator.hop import credentials, enrollment, link, serve
+from coordinator.hop import credentials, enrollment, link, serve, streams
 from coordinator.host import clock
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import join_messages, messages, objects, wire
@@ -78,7 +78,7 @@ class Stage:
     def encrypted(self, source: str = ADDRESS) -> ssl.SSLSocket:
         """Inside: greeted."""
         made = self.connect(source)
-        made.sendall(join_messages.PREFACE)
+        made.sendall(streams.JOIN.preface)
         inside = tls.stranger_context().wrap_socket(made)
         size = int.from_bytes(exactly(inside, 4), "big")
         join_messages.greeting(exactly(inside, size))
@@ -184,10 +184,10 @@ def _hello() -> messages.Hello:
 
 SPEECHES: dict[str, tuple[bytes, bytes]] = {
     "nothing": (b"", b""),
-    "half a preface": (join_messages.PREFACE[:5], b""),
+    "half a preface": (streams.JOIN.preface[:5], b""),
     "another preface": (b"GET / HTTP/1.1\r\n\r\n", b""),
-    "a wrong end of the preface": (join_messages.PREFACE[:-1] + b"!", b""),
-    "a preface and noise": (join_messages.PREFACE + bytes(range(256)), b""),
+    "a wrong end of the preface": (streams.JOIN.preface[:-1] + b"!", b""),
+    "a preface and noise": (streams.JOIN.preface + bytes(range(256)), b""),
     "nothing behind tls": (b"", b"+"),
     "half a length": (b"", b"\0\0"),
     "a length and nothing": (b"", b"\0\0\0\x10"),
@@ -283,7 +283,7 @@ def test_whoever_comes_in_and_asks_nothing_gives_way_to_whoever_does() -> None:
         with contextlib.ExitStack() as held:
             for number in range(enrollment.ROOM + 4):
                 raw = held.enter_context(stage.connect(f"127.0.91.{number % 2 + 1}"))
-                raw.sendall(join_messages.PREFACE[: 1 + number % 3])
+                raw.sendall(streams.JOIN.preface[: 1 + number % 3])
             assert stage.knock("127.0.91.99").code == "unauthenticated"
 
     assert len(played(act, clock=Slow()).heard) == 1

@@ -5,7 +5,7 @@
 import collections
 import contextlib
 from collections.abc import Awaitable, Callable, Sequence
-from typing import IO, Final
+from typing import IO
 
 import anyio
 import anyio.to_thread
@@ -13,15 +13,13 @@ import msgspec
 
 from coordinator import effects, errors
 from coordinator.artifacts import content, messages, pack, store, transfer, worker
-from coordinator.hop import link, store_stream
+from coordinator.hop import link, streams
 from coordinator.host import logs
 from coordinator.support import endpoints
 
-SERVICE: Final = store_stream.Service(messages.PREFACE, 2 * messages.CHUNK_BYTES, 15.0)
-
 _LOG = logs.Log("artifacts")
 
-Address = tuple[str, int]
+Address = streams.Address
 Work = Callable[[store.Store, worker.Task], Awaitable[content.Summary]]
 
 
@@ -44,12 +42,12 @@ class Uplink(msgspec.Struct, frozen=True):
     clock: effects.Clock
 
 
-async def connect(uplink: Uplink, address: Address) -> store_stream.Stream:
+async def connect(uplink: Uplink, address: Address) -> streams.Stream:
     """Open an artifact connection. Raises `UnreachableError` if the connection fails, and `IdentityError` if the
     peer does not belong to this cluster.
     """
     try:
-        stream = await store_stream.dial(*address, uplink.own, uplink.local_address, SERVICE)
+        stream = await streams.dial(*address, uplink.own, uplink.local_address, streams.ARTIFACTS)
     except errors.UnreachableError as error:
         raise errors.UnreachableError(f"cannot connect to {endpoints.Endpoint(*address)}") from error
     try:
@@ -60,12 +58,12 @@ async def connect(uplink: Uplink, address: Address) -> store_stream.Stream:
     return stream
 
 
-async def send(stream: store_stream.Stream, message: messages.Message) -> None:
+async def send(stream: streams.Stream, message: messages.Message) -> None:
     """Encode and send a message. Raises `UnreachableError` if the connection fails."""
     await stream.send(msgspec.msgpack.encode(message))
 
 
-async def receive(stream: store_stream.Stream) -> messages.Response:
+async def receive(stream: streams.Stream) -> messages.Response:
     """Receive and decode a response. Raises `UnreachableError` if the connection fails, or `ProtocolError` if the
     response is invalid.
     """
@@ -85,7 +83,7 @@ class Download:
         self._uplink = uplink
         self._work = work
         self._want = want
-        self._stream: store_stream.Stream | None = None
+        self._stream: streams.Stream | None = None
         self._file: IO[bytes] | None = None
         self._received_bytes = 0
         self._logged = ""

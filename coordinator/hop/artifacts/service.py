@@ -18,7 +18,7 @@ import msgspec
 
 from coordinator import errors, names
 from coordinator.artifacts import messages, pack, store
-from coordinator.hop import serve, side_streams, store_stream
+from coordinator.hop import streams
 from coordinator.hop.artifacts import depot, download
 from coordinator.host import logs
 from coordinator.propagation import mirror
@@ -59,10 +59,6 @@ class Service:
         self._scopes: set[anyio.CancelScope] = set()
         self._line_free_at: dict[str, float] = {}
 
-    def beside(self, others: serve.Strangers) -> serve.Strangers:
-        """Return a handler that serves artifact connections and passes all other connections to `others`."""
-        return side_streams.Router(messages.PREFACE, self, others)
-
     def cut(self) -> None:
         """Close all artifact connections. The clients will reconnect and resume their downloads."""
         for scope in tuple(self._scopes):
@@ -73,7 +69,7 @@ class Service:
         with anyio.CancelScope() as scope:
             self._scopes.add(scope)
             try:
-                stream = await store_stream.accept(connected, until, self._depot.uplink.own, download.SERVICE)
+                stream = await streams.accept(connected, until, self._depot.uplink.own, streams.ARTIFACTS)
                 try:
                     await self._serve(stream)
                 finally:
@@ -86,20 +82,18 @@ class Service:
             finally:
                 self._scopes.discard(scope)
 
-    async def _authorize_client(
-        self, stream: store_stream.Stream, hello: messages.Request
-    ) -> objects.Admission:
+    async def _authorize_client(self, stream: streams.Stream, hello: messages.Request) -> objects.Admission:
         """Authorize a client of the artifact service, and return its membership record. Raises `NotAllowedError` if
         the client is not authorized.
         """
         if not isinstance(hello, messages.Hello):
             raise errors.NotAllowedError("the client did not send its membership record")
         is_expected = self._policy.serves_unassigned(stream.peer.server_id)
-        return side_streams.admitted(
+        return streams.admitted(
             await self._policy.content(), stream.peer, hello.admission, may_be_unassigned=is_expected
         )
 
-    async def _serve(self, stream: store_stream.Stream) -> None:
+    async def _serve(self, stream: streams.Stream) -> None:
         hello, request = await _request(stream), await _request(stream)
         try:
             client = await self._authorize_client(stream, hello)
@@ -122,7 +116,7 @@ class Service:
             await download.send(stream, messages.Refused(error.message))
         await stream.receive()  # the client closes first, so that it gets the whole response
 
-    async def _wait_for_job(self, stream: store_stream.Stream, job: depot.Job) -> bool:
+    async def _wait_for_job(self, stream: streams.Stream, job: depot.Job) -> bool:
         """Wait briefly for a background job, and return whether the job has ended. If the job is still running,
         send the client its progress. If the job has failed, send the client the error.
         """
@@ -141,7 +135,7 @@ class Service:
         return has_ended
 
     async def _send_pack(
-        self, stream: store_stream.Stream, client: objects.Admission, want: messages.Want
+        self, stream: streams.Stream, client: objects.Admission, want: messages.Want
     ) -> None:
         base = await self._prepare(stream, want)
         path = self._depot.store.pack(want.digest, base)
@@ -153,7 +147,7 @@ class Service:
                 await self._pace(client, request.length)
                 await download.send(stream, messages.Data(await _read(file, request)))
 
-    async def _prepare(self, stream: store_stream.Stream, want: messages.Want) -> str:
+    async def _prepare(self, stream: streams.Stream, want: messages.Want) -> str:
         """Wait until the requested artifact has been packed for transfer.
 
         If the pack is a patch, return the digest of its base version. If the pack contains the whole artifact,
@@ -185,7 +179,7 @@ class Service:
             await anyio.sleep_until(start)
 
 
-async def _request(stream: store_stream.Stream) -> messages.Request:
+async def _request(stream: streams.Stream) -> messages.Request:
     request: messages.Request = messages.REQUEST.decode(await stream.receive())
     return request
 

@@ -1,4 +1,4 @@
-"""Implements a connection for published keys, which uses the framing of `store_stream` and invokes a callback for
+"""Implements a connection for published keys, which uses the framing of `streams` and invokes a callback for
 each message.
 
 A site relay has one such connection for each of its servers. Callbacks need no task and no per-message timeouts, so
@@ -6,21 +6,14 @@ distributing a change takes a fraction of the CPU time that a stream would need.
 """
 
 import asyncio
-import contextlib
-import socket
 import time
 import typing
 from collections.abc import Callable
 
-from coordinator import errors, limits
-from coordinator.hop import link, store_stream, tls_transport
-from coordinator.propagation.keys import messages
-from coordinator.support import redaction
+from coordinator import errors
+from coordinator.hop import link, streams, tls_transport
 
-SERVICE: typing.Final = store_stream.Service(messages.PREFACE, 4 * limits.STORE_VALUE_BYTES, 20.0)
-_HEADER_BYTES = store_stream.HEADER_BYTES
-
-Address = tuple[str, int]
+_HEADER_BYTES = streams.HEADER_BYTES
 
 
 def framed(message: bytes) -> bytes:
@@ -46,7 +39,7 @@ class Connection(asyncio.Protocol):
     @property
     def patience_s(self) -> float:
         """Return how much longer the peer may stay silent before the connection counts as lost."""
-        return self._heard_at + SERVICE.silent_s + self.pause_s - time.monotonic()
+        return self._heard_at + streams.KEYS.silent_s + self.pause_s - time.monotonic()
 
     def send(self, message: bytes) -> None:
         self.transport.write(framed(message))
@@ -62,7 +55,7 @@ class Connection(asyncio.Protocol):
         buffer += data
         while len(buffer) >= _HEADER_BYTES:
             end = _HEADER_BYTES + int.from_bytes(buffer[:_HEADER_BYTES], "big")
-            if end > SERVICE.message_bytes:
+            if end > streams.KEYS.message_bytes:
                 self.transport.abort()
             if len(buffer) < end or self.transport.is_closing():
                 return
@@ -73,26 +66,12 @@ class Connection(asyncio.Protocol):
     def connection_lost(self, _error: Exception | None) -> None:
         self.on_lost()
 
-    async def dial(self, address: Address, own: link.Own, local_address: str | None = None) -> None:
+    async def dial(self, address: streams.Address, own: link.Own, local_address: str | None = None) -> None:
         """Connect to a parent and authenticate it. Raises `UnreachableError` or `IdentityError`."""
-        loop, (host, port) = asyncio.get_running_loop(), address
+        async with streams.connecting(address, streams.KEYS, local_address) as connected:
+            await tls_transport.start(connected, own.client, self, server_side=False)
         try:
-            with contextlib.ExitStack() as on_failure:
-                plain = on_failure.enter_context(
-                    socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET)
-                )
-                plain.setblocking(False)
-                if local_address is not None:
-                    plain.bind((local_address, 0))
-                async with asyncio.timeout(limits.DIAL_TIMEOUT_S):
-                    await loop.sock_connect(plain, address)
-                    await loop.sock_sendall(plain, SERVICE.preface)
-                    on_failure.pop_all()  # the transport owns the socket from here on
-                    await tls_transport.start(plain, own.client, self, server_side=False)
-                on_failure.callback(self.transport.abort)
-                own.peer(self.transport)
-                on_failure.pop_all()
-        except OSError as error:
-            raise errors.UnreachableError(
-                f"{host}:{port} cannot be reached: {redaction.reason(error)}"
-            ) from error
+            own.peer(self.transport)
+        except errors.IdentityError:
+            self.transport.abort()
+            raise

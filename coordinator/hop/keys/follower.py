@@ -11,7 +11,7 @@ import anyio
 import msgspec
 
 from coordinator import errors, names
-from coordinator.hop import driver
+from coordinator.hop import driver, streams
 from coordinator.hop.keys import connection, replica
 from coordinator.host import logs
 from coordinator.propagation import mirror
@@ -33,7 +33,7 @@ The time exceeds the longest `heartbeat` interval that a site can have.
 _LOG = logs.Log("keys")
 _FAILURES = (errors.TiercastError, OSError, msgspec.DecodeError, UnicodeDecodeError)
 
-Address = connection.Address
+Address = streams.Address
 
 
 class Route(msgspec.Struct, frozen=True):

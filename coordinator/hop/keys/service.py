@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator
 import msgspec
 
 from coordinator import effects, errors, limits, names
-from coordinator.hop import link, serve, side_streams, store_stream, tls_transport
+from coordinator.hop import link, streams, tls_transport
 from coordinator.hop.keys import connection
 from coordinator.host import logs
 from coordinator.propagation import mirror
@@ -91,10 +91,6 @@ class Service:
         self._timer: asyncio.TimerHandle | None = None
         self.stored: dict[names.ServerName, messages.Stored] = {}
         """The generation and revision that each server last confirmed as stored, directly or through its relay."""
-
-    def beside(self, others: serve.Strangers) -> serve.Strangers:
-        """Return a handler that serves connections for published keys and passes all other connections to `others`."""
-        return side_streams.Router(messages.PREFACE, self, others)
 
     def notify(self, site: names.SiteName) -> None:
         """Send the current snapshot of a site's published keys to the connected children of that site."""
@@ -172,7 +168,7 @@ class Service:
         try:
             with contextlib.ExitStack() as on_failure:
                 async with asyncio.timeout_at(until):
-                    await store_stream.read_preface(connected, connection.SERVICE)
+                    await streams.read_preface(connected, streams.KEYS)
                     await tls_transport.start(connected.dup(), self._own.server, line, server_side=True)
                 on_failure.callback(line.transport.abort)
                 peer = self._own.peer(line.transport)
@@ -190,7 +186,7 @@ class Service:
             _LOG.debug("a connection for keys was not accepted", reason=redaction.reason(error))
 
     def _authorize(self, peer: peers.PeerIdentity, admission: bytes, *, is_relay: bool) -> objects.Admission:
-        member = side_streams.admitted(self._source.content(), peer, admission)
+        member = streams.admitted(self._source.content(), peer, admission)
         if self._is_closed or not self._own.counts(peer) or not self._source.accepts(member, is_relay):
             raise errors.NotAllowedError(f"this parent does not serve published keys to server {member.name}")
         return member
@@ -315,4 +311,4 @@ def _frame(update: messages.Update, *, wants_ack: bool = False, wants_servers: b
 
 
 def _ack_deadline(now: float, frame: bytes) -> float:
-    return now + connection.SERVICE.silent_s + len(frame) / SLOWEST_BYTES_PER_S
+    return now + streams.KEYS.silent_s + len(frame) / SLOWEST_BYTES_PER_S

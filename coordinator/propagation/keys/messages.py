@@ -12,7 +12,6 @@ import msgspec
 from coordinator import names
 from coordinator.propagation.keys import hash_tree
 
-PREFACE = b"keys/1\n"
 KIND = "keys"
 """The object kind under which the digests of the published keys (`Head`) are signed."""
 MARK_BYTES = 8  # of a bucket's digest; the signed digest of the whole tree detects a collision

@@ -1,6 +1,6 @@
 """Defines the messages with which a machine that has no identity yet joins the cluster. This module does no I/O.
 
-The machine sends `PREFACE` and then starts TLS, in which only the server has a certificate. The server sends a
+The machine sends a preface and then starts TLS, in which only the server has a certificate. The server sends a
 greeting, the machine sends one request, the server sends one response, and the connection closes. An
 unauthenticated peer can do nothing else.
 """
@@ -14,10 +14,6 @@ from coordinator.support import redaction
 
 _Word = TypeVar("_Word", bound=msgspec.Struct)
 
-PREFACE = b"tiercast-join/1\n"
-"""The bytes that a joining machine sends before TLS. A TLS handshake starts with a different byte, so a machine
-without an identity never reaches the mutual-TLS listener.
-"""
 PROTOCOL = 1
 JOIN = "servers.join"
 LEAVE = "servers.leave"

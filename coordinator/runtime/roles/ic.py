@@ -16,7 +16,15 @@ import msgspec
 
 from coordinator import errors, limits, names, role
 from coordinator.config import core_params
-from coordinator.hop import courier, driver, enrollment, former_addresses, ledger, parent_requests, serve
+from coordinator.hop import (
+    courier,
+    driver,
+    enrollment,
+    former_addresses,
+    ledger,
+    parent_requests,
+    streams,
+)
 from coordinator.host import disk, logs, settings
 from coordinator.propagation import mirror, operations, relay, timed_relay
 from coordinator.propagation.child import intake, next_target
@@ -164,9 +172,7 @@ class IcRole:
         assert self._driver is not None
         place = f"{self._context.address}:{self._params.port}"
         try:
-            await self._driver.listen(
-                self._context.address, self._params.port, self._keys.service.beside(self._join_handler())
-            )
+            await self._driver.listen(self._context.address, self._params.port, self._streams())
         except errors.TiercastError as problem:
             raise server_state.refused(problem, place) from problem
         self._listening = True
@@ -175,20 +181,24 @@ class IcRole:
 
     async def _listen_at(self, address: str) -> former_addresses.Listener:
         assert self._driver is not None
-        return await self._driver.listen(
-            address, self._params.port, self._keys.service.beside(self._join_handler())
-        )
+        return await self._driver.listen(address, self._params.port, self._streams())
 
-    def _join_handler(self) -> serve.Strangers:
-        """Return the handler that serves artifacts and the join endpoint. The join endpoint forwards new
-        machines' requests to the coordinator.
+    def _streams(self) -> streams.Router:
+        """Return the handler that serves published keys, artifacts and the join endpoint. The join endpoint
+        forwards new machines' requests to the coordinator.
         """
 
         def shown() -> enrollment.Shown:
             return enrollment.Shown(self._home.own.identity, self._content().trust.content.roots)
 
         join = functools.partial(self._upward.ask, join_messages.JOIN)
-        return self._artifacts.service.beside(enrollment.Door(shown, join, self._context.clock))
+        return streams.Router(
+            {
+                streams.JOIN: enrollment.Door(shown, join, self._context.clock),
+                streams.ARTIFACTS: self._artifacts.service,
+                streams.KEYS: self._keys.service,
+            }
+        )
 
     def _ask(self, number: int, verb: str, data: bytes) -> None:
         assert self._driver is not None

@@ -19,7 +19,7 @@ import msgspec
 from coordinator import errors, limits, names, role
 from coordinator.apitypes import base
 from coordinator.config import core_params
-from coordinator.hop import driver, enrollment, former_addresses
+from coordinator.hop import driver, enrollment, former_addresses, serve, streams
 from coordinator.host import compatibility, disk, logs, role_types, settings
 from coordinator.mic import passing_on, service, standby, startup
 from coordinator.mic.artifacts import catalogue
@@ -410,8 +410,12 @@ class MicRole:
         self._driver = new_driver  # `stop` closes it from here on
         join_endpoint = enrollment.Door(self._join_credentials, join, self._context.clock)
         assert self._artifacts is not None
-        handler = self._artifacts.service.beside(self._move.copies.beside(join_endpoint))
-        handler = handler if keys is None else keys.service.beside(handler)
+        handlers: dict[streams.Service, serve.Strangers] = {
+            streams.JOIN: join_endpoint,
+            streams.STORE: self._move.copies,
+            streams.ARTIFACTS: self._artifacts.service,
+        }
+        handler = streams.Router(handlers if keys is None else {**handlers, streams.KEYS: keys.service})
         await new_driver.listen(self._context.address, self._params.port, handler)
         self._former = former_addresses.FormerAddresses(
             lambda address: new_driver.listen(address, self._params.port, handler)

@@ -14,7 +14,7 @@ import anyio
 
 from coordinator import errors, role
 from coordinator.config import core_params
-from coordinator.hop import parent_requests, side_streams
+from coordinator.hop import parent_requests, streams
 from coordinator.host import logs
 from coordinator.propagation import mirror
 from coordinator.propagation.keys import grants
@@ -135,7 +135,7 @@ class RelayEtcd:
         client_certificates.check_issuer(client.issuer, content.trust.content.roots, "the client")
         if isinstance(client, peers.ProgramIdentity):
             certificate = client.token
-        elif side_streams.admitted(content, client, b"").site == self._context.site:
+        elif streams.admitted(content, client, b"").site == self._context.site:
             certificate = ""
         else:
             raise errors.NotAllowedError(

@@ -1,6 +1,6 @@
 """Serves copies of the store to the servers to which the store is moving.
 
-This module is the coordinator's side of the protocol in `hop.store_stream`. Each server receives the store's state
+This module is the coordinator's side of the protocol in `hop.streams`. Each server receives the store's state
 and then every new log entry, and reports its progress.
 
 Invariants:
@@ -19,7 +19,7 @@ import anyio
 import msgspec
 
 from coordinator import effects, errors, limits, names
-from coordinator.hop import credentials, knock, serve, store_stream
+from coordinator.hop import credentials, knock, streams
 from coordinator.host import logs
 from coordinator.mic.state import keys, moves
 from coordinator.propagation import mirror
@@ -157,12 +157,6 @@ class Copies:
             self._knocked.close()
             self._knocked = None
 
-    def beside(self, door: serve.Strangers) -> serve.Strangers:
-        """Return a connection handler that lets this service share a port with `door`, the join endpoint for new
-        servers. Requests for a copy of the store go to this service. All other connections go to `door`.
-        """
-        return _Router(self, door)
-
     async def attend(self, connected: socket.socket, until: float) -> None:
         """Send a copy of the store to one connected server, until the server disconnects. Errors are logged, not
         raised.
@@ -182,7 +176,7 @@ class Copies:
     async def _attend(self, connected: socket.socket, until: float) -> None:
         server = ""
         try:
-            stream = await store_stream.accept(connected, until, self._own)
+            stream = await streams.accept(connected, until, self._own)
             server = stream.peer.server_id
             try:
                 await self._send_copy(stream)
@@ -191,7 +185,7 @@ class Copies:
         except (OSError, errors.TiercastError, msgspec.MsgspecError) as problem:
             _LOG.info("stopped sending a copy of the store", server=server, reason=redaction.reason(problem))
 
-    async def _send_copy(self, stream: store_stream.Stream) -> None:
+    async def _send_copy(self, stream: streams.Stream) -> None:
         progress = _SAID.decode(await stream.receive())
         problem = await self._refusal(stream.peer)
         if problem:
@@ -216,7 +210,7 @@ class Copies:
             raise several.exceptions[0] from None
 
     async def _announce_artifacts(
-        self, stream: store_stream.Stream, announced: tuple[tuple[str, str], ...]
+        self, stream: streams.Stream, announced: tuple[tuple[str, str], ...]
     ) -> None:
         """Send the updated artifact list to a server that is copying the store, whenever an artifact is uploaded or
         removed.
@@ -227,13 +221,13 @@ class Copies:
                 announced = stored
                 await stream.send(_encode(Artifacts(stored)))
 
-    async def _listen(self, stream: store_stream.Stream, progress: Said) -> None:
+    async def _listen(self, stream: streams.Stream, progress: Said) -> None:
         server = stream.peer.server_id
         while True:
             self._taking[server] = Taking(progress, self._clock.monotonic())
             progress = _SAID.decode(await stream.receive())
 
-    async def _feed(self, stream: store_stream.Stream, giver: copying.Giver) -> None:
+    async def _feed(self, stream: streams.Stream, giver: copying.Giver) -> None:
         while (copy_source := self._gives()) is not None:
             source = copy_source.source()
             frame = giver.next(source)
@@ -270,19 +264,6 @@ async def _no_key(_key: bytes) -> None:
 
 def _never_late(_server: names.ServerId) -> None:
     """Return None for every server. It is the default for `Copies.late`, and means that no member joins late."""
-
-
-class _Router:
-    """Routes each connection by its first byte to the copy service or to the join endpoint."""
-
-    def __init__(self, copies: Copies, door: serve.Strangers) -> None:
-        self._copies = copies
-        self._door = door
-
-    async def attend(self, connected: socket.socket, until: float) -> None:
-        first = connected.recv(1, socket.MSG_PEEK)
-        to = self._copies if first == store_stream.PREFACE[:1] else self._door
-        await to.attend(connected, until)
 
 
 async def refusal(reads: Reads, cluster: names.ClusterId, peer: peers.PeerIdentity) -> str:

@@ -22,7 +22,7 @@ import anyio.to_thread
 import msgspec
 
 from coordinator import errors, limits
-from coordinator.hop import knock, store_stream
+from coordinator.hop import knock, streams
 from coordinator.host import clock, event_loop, logs, settings
 from coordinator.mic.state import keys, moves
 from coordinator.runtime import credentials, server_state
@@ -99,7 +99,7 @@ class Receiving:
 
     async def _copy(self, place: tuple[str, int]) -> None:
         """Copy the store from one coordinator until the connection fails, and then raise the error."""
-        stream = await store_stream.dial(*place, self._here.own, self._local)
+        stream = await streams.dial(*place, self._here.own, self._local)
         try:
             await stream.send(self._progress_report())
             async with anyio.create_task_group() as tasks:
@@ -111,7 +111,7 @@ class Receiving:
         finally:
             stream.close()
 
-    async def _handle_frame(self, stream: store_stream.Stream, frame: copies.Frame) -> None:
+    async def _handle_frame(self, stream: streams.Stream, frame: copies.Frame) -> None:
         match frame:
             case copies.Refused(reason):
                 raise errors.RefusedError(reason)
@@ -134,7 +134,7 @@ class Receiving:
         if self._taker.next_members:
             await anyio.to_thread.run_sync(self._save_copy)
 
-    async def _send_reports(self, stream: store_stream.Stream) -> None:
+    async def _send_reports(self, stream: streams.Stream) -> None:
         while True:
             await anyio.sleep(SOON_S)
             await stream.send(self._progress_report())

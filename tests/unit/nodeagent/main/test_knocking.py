@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from coordinator import errors
-from coordinator.propagation.protocol import join_messages
+from coordinator.hop import streams
 from coordinator.trust import tls
 from nodeagent.main import join_client
 from tests.security import cluster
@@ -17,7 +17,7 @@ def _closes_within_its_first_word(listener: socket.socket) -> None:
     identity = cluster.Cluster().identity("c1", cluster.WALL)
     connected, _ = listener.accept()
     with connected, contextlib.suppress(OSError):
-        connected.recv(len(join_messages.PREFACE), socket.MSG_WAITALL)
+        connected.recv(len(streams.JOIN.preface), socket.MSG_WAITALL)
         with tls.door_context(identity).wrap_socket(connected, server_side=True) as inside:
             inside.sendall(b"\0\0")
             inside.unwrap().close()
