@@ -94,11 +94,19 @@ class Node:
     completely when the `with` block ends.
     """
 
-    def __init__(self, kind: role.RoleType, directory: str | pathlib.Path, *, address: str = ADDRESS) -> None:
+    def __init__(
+        self,
+        kind: role.RoleType,
+        directory: str | pathlib.Path,
+        *,
+        address: str = ADDRESS,
+        second_schema: bool = False,
+    ) -> None:
         """Prepare to run a role in `directory`, which must exist. The role's state directory is `state/role1`
-        inside it.
+        inside it. With `second_schema`, the role runs as if its document were written in `tiercast/2`.
         """
         assert not role.fault(kind), role.fault(kind)
+        self._second_schema = second_schema
         self.kind = kind
         self.address = address
         self.layout = settings.Layout(directory)
@@ -211,7 +219,7 @@ class Node:
         self._revision += 1
         version = names.Version(1, self._revision)
         whole = model.canonical(document(self.kind, params, address=self.address))
-        view = role.View(version, model.digest(whole), whole)
+        view = role.View(version, model.digest(whole), whole, self._second_schema)
         wanted = events.WantedRole(ROLE, self.kind.name, dict(params), SERVER, SITE, self.address)
         with self._ack_changed:
             self._ack = None

@@ -30,6 +30,8 @@ class Call(msgspec.Struct, frozen=True, array_like=True):
     request_id: str
     body: bytes
     trace: str = ""
+    mode: str = ""
+    """The compatibility mode that the caller asks for."""
 
 
 class Fault(faults.Finding, frozen=True):

@@ -513,7 +513,7 @@ ROUTES = (
           mutates=True, body=Body.SMALL, codes=("not_found",)),
     Route(_V.COMPATIBILITY, "POST", CFG + "/compatibility", _ADMINISTRATOR,
           compatibility.SetCompatibility, compatibility.CompatibilitySet, "compatibility_mode:switch",
-          "Turn the compatibility mode for release 0.1.0 off or on.",
+          "Turn the compatibility mode for an earlier release off or on.",
           mutates=True, body=Body.SMALL, codes=("refused",)),
     Route(_V.MIGRATION, "GET", CFG + "/migration", _VIEWER,
           migration.Look, migration.MigrationView, "rollout.views:look_at_migration",

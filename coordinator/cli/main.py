@@ -119,9 +119,7 @@ COMMANDS: dict[str, Listed] = {
     ),
     "token": Listed("server", f"{_COMMANDS}.join_tokens:token", "Create, list and revoke join tokens"),
     "store": Listed("server", "", "Check, back up and recover the coordinator's store"),
-    "compat": Listed(
-        "server", f"{_COMMANDS}.compat:compat", "Turn the compatibility mode for 0.1.0 off or on"
-    ),
+    "compat": Listed("server", f"{_COMMANDS}.compat:compat", "Turn a compatibility mode off or on"),
     "login": Listed(
         "people", f"{_COMMANDS}.login:login", "Log in and store the token in the current context"
     ),
@@ -284,7 +282,7 @@ def main() -> NoReturn:
 def run(arguments: Sequence[str], console: session.Session) -> int:
     """Run one command and return its exit code."""
     try:
-        console.compatible = compatibility.requested(console.environment)
+        console.mode = compatibility.requested(console.environment)
         returned = root.main(list(arguments), prog_name="tiercast", standalone_mode=False, obj=console)
     except click.Abort:
         console.message("interrupted")

@@ -13,11 +13,12 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import BinaryIO, TextIO
 
 import click
+import msgspec
 
 from coordinator import effects, errors, role
 from coordinator.cli.http import api_client, selection
 from coordinator.host import clock as clocks
-from coordinator.host import contexts, durations, settings
+from coordinator.host import compatibility, contexts, durations, settings
 from coordinator.support import redaction
 
 SERVER, CA, TOKEN = selection.SERVER, selection.CA, selection.TOKEN
@@ -65,8 +66,8 @@ class Session:
         self.named = ""
         """The value of `--server` if it could be either a server's name or the system's address."""
         self.context = ""
-        self.compatible = False
-        """Whether to behave like release 0.1.0. True if the environment or a response turns the compatibility mode on."""
+        self.mode = compatibility.OFF
+        """The compatibility mode, which the environment or a response turns on."""
         self._out = out
         self._talk = talk
         self._connect = connect
@@ -229,6 +230,11 @@ class Session:
         else:
             self.message(f"the system is moving to {url}; that address has been added to the context")
 
+    @property
+    def compatible(self) -> bool:
+        """Whether to behave like release 0.1.0."""
+        return self.mode == compatibility.MODE
+
     def system(self) -> contexts.Context:
         """Return the address, CA and token to use. Options take precedence over environment variables, and
         variables take precedence over the context.
@@ -252,8 +258,10 @@ class _NotifyingClient:
         return self._client.place
 
     def call(self, ask: api_client.Ask) -> api_client.Answer:
+        if mode := self._session.mode:
+            ask = msgspec.structs.replace(ask, headers={**ask.headers, compatibility.HEADER: mode})
         answer = self._client.call(ask)
-        self._session.compatible |= answer.compatible
+        self._session.mode = compatibility.oldest(mode, answer.mode)
         if answer.moved and self._moved is not None:
             self._moved(answer.moved)
             self._moved = None

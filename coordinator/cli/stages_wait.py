@@ -13,12 +13,17 @@ _HALTED = {"stopped": exits.Exit.FAILED, "aborted": exits.Exit.FAILED, "paused":
 
 def current(client: api_client.Client) -> api_client.Answer:
     """Fetch the state of the current rollout. An older coordinator reports a rollout only if it is staged."""
+    return of_any_kind(client) or client.call(api_client.Ask(path=PATH))
+
+
+def of_any_kind(client: api_client.Client) -> api_client.Answer | None:
+    """Fetch the state of the current rollout, or return None if the web role or the coordinator is too old for that."""
     try:
         return client.call(api_client.Ask(path=f"{PATH}?any_kind=true"))
     except errors.TiercastError as error:
-        if api_client.code_of(error) != errors.UsageError.code:
+        if api_client.code_of(error) != errors.UsageError.code and api_client.unknown_field(error) is None:
             raise
-    return client.call(api_client.Ask(path=PATH))
+    return None
 
 
 class Waiter:

@@ -5,6 +5,7 @@ Roles are replicas of each other in these cases:
 - They share a template.
 - They have no template and share a `group`.
 - They have no template and share a type other than `process`. That type is excluded because it can run any program.
+  The stages of a `tiercast/1` document count it as well; see `mic.rollout.replicas`.
 
 The module is pure, and the coordinator and the server agents both use it.
 """

@@ -1,5 +1,5 @@
-"""Implements the compatibility mode, which keeps the behaviour of release 0.1.0 wherever release 0.2.0 changed it.
-docs/compatibility.md lists the differences.
+"""Implements the compatibility modes, which keep the behaviour of a release wherever a later release changed it. Mode
+0.1 includes mode 0.2. docs/compatibility.md lists the differences.
 
 The mode is a system-wide setting, and reaches each component as follows:
 
@@ -7,7 +7,7 @@ The mode is a system-wide setting, and reaches each component as follows:
 - Each server agent records the mode in a file in the server's directory. The worker processes read that file.
 - The web role passes the mode to commands in a response header.
 
-`TIERCAST_COMPAT=0.1` turns the mode on for one command or one server.
+`TIERCAST_COMPAT` turns a mode on for one command or one server. A command sends that mode in a request header.
 """
 
 import pathlib
@@ -22,72 +22,79 @@ if TYPE_CHECKING:
     from coordinator.config import expansion
 
 MODE: Final = "0.1"
-"""The value of `TIERCAST_COMPAT`, of the response header and of the API's fields while the compatibility mode is
-on.
-"""
+MODE_0_2: Final = "0.2"
+OFF: Final = ""
+MODES: Final = (MODE, MODE_0_2, OFF)
+"""The values of `TIERCAST_COMPAT`, of the header and of the API's fields. Each mode includes the following ones."""
 VARIABLE: Final = "TIERCAST_COMPAT"
 HEADER: Final = "Tiercast-Compat"
 MARKER: Final = "compatibility"
-"""The file in a server's directory that records whether the compatibility mode is on. It contains `MODE` or `off`,
-and is missing if the server has never run release 0.1.0 and has never been in the mode.
+"""The file in a server's directory that records the compatibility mode. It contains a mode or `off`, and is missing
+if the server has never been in a mode.
 """
 _PLACEHOLDERS = ("files", "server", "address", "role", "site")
 _BRACED = rf"\{{(?:{'|'.join(_PLACEHOLDERS)})\}}"
 _DIFFERING = re.compile(rf"(?<![{{$%])\{{state\}}|[$%]{_BRACED}|\{{{_BRACED}\}}")
 
 
-def requested(environment: Mapping[str, str]) -> bool:
-    """Return whether `TIERCAST_COMPAT` turns the compatibility mode on. Raises `UsageError` if the variable has an
-    unknown value.
-    """
+def oldest(*modes: str) -> str:
+    """Return the mode that includes all of `modes`. An unknown value counts as `OFF`."""
+    return next((mode for mode in MODES if mode in modes), OFF)
+
+
+def requested(environment: Mapping[str, str]) -> str:
+    """Return the mode that `TIERCAST_COMPAT` turns on. Raises `UsageError` if the variable has an unknown value."""
     value = settings.variable(environment, VARIABLE).strip()
-    if value not in {"", MODE, f"{MODE}.0"}:
+    mode = oldest(value, value.removesuffix(".0"))
+    if value and not mode:
         raise errors.UsageError(
             f"{VARIABLE} has the unknown value {value[:32]!r}",
-            hint=f"set {VARIABLE} to {MODE}, or unset the variable",
+            hint=f"set {VARIABLE} to {MODE} or {MODE_0_2}, or unset the variable",
         )
-    return bool(value)
+    return mode
 
 
-def recorded(directory: str | pathlib.Path) -> bool | None:
-    """Return the compatibility mode (on or off) that is recorded in a server's directory. Return None if the server
-    agent has not recorded a mode.
+def recorded(directory: str | pathlib.Path) -> str | None:
+    """Return the mode that is recorded in a server's directory. Return None if the server agent has not recorded a
+    mode.
     """
     try:
-        return pathlib.Path(directory, MARKER).read_bytes() == MODE.encode()
+        return oldest(pathlib.Path(directory, MARKER).read_bytes().decode(errors="replace"))
     except OSError:
         return None
 
 
-def on_server(directory: str | pathlib.Path, *, default: bool = False) -> bool:
-    """Return whether the compatibility mode is on for the server in `directory`, or `default` if no mode is
-    recorded there.
-    """
+def server_mode(directory: str | pathlib.Path, *, default: str = OFF) -> str:
+    """Return the mode of the server in `directory`, or `default` if no mode is recorded there."""
     mode = recorded(directory)
     return default if mode is None else mode
 
 
-def update_server(layout: settings.Layout, *, explicit: bool, published: bool | None) -> bool:
-    """Decide whether a server runs in the compatibility mode, record the decision and return it. Raises `OSError`
-    on failure.
+def on_server(directory: str | pathlib.Path, *, default: bool = False) -> bool:
+    """Return whether the server in `directory` is in mode 0.1, or `default` if no mode is recorded there."""
+    return server_mode(directory, default=MODE if default else OFF) == MODE
 
-    The first of these rules that applies decides:
 
-    - If `explicit` is set, the mode is on.
+def update_server(layout: settings.Layout, *, explicit: str, published: str | None) -> str:
+    """Decide in which mode a server runs, record the decision and return it. Raises `OSError` on failure.
+
+    The mode includes `explicit`. Apart from that, the first of these rules that applies decides:
+
     - If the coordinator has published a mode (`published`), the server follows it. A configuration that release
-      0.1.0 issued contains no mode.
+      0.1.0 or 0.2.0 issued contains no mode.
     - If the server has recorded a mode before, it keeps that mode.
-    - Otherwise, the mode is on unless the server has already run release 0.2.0.
+    - Otherwise, the mode is 0.2 if the server has already run release 0.2.0, and 0.1 if it has not.
     """
     marker, before = layout.root / MARKER, recorded(layout.root)
-    fallback_mode = not _ran_later_release(layout) if published is None and before is None else before
-    enabled = bool(explicit or (fallback_mode if published is None else published))
-    never_concerned = before is None and published is False and not enabled
-    if enabled != before and not never_concerned:
+    known = before if published is None else published
+    if known is None:
+        known = MODE_0_2 if _ran_later_release(layout) else MODE
+    mode = oldest(explicit, known)
+    if mode != (before or OFF):
         temporary = marker.with_suffix(".new")
-        temporary.write_text(MODE if enabled else "off", encoding="utf-8")
+        temporary.write_text(mode or "off", encoding="utf-8")
         temporary.replace(marker)
-    return enabled
+    return mode
 
 
 def _ran_later_release(layout: settings.Layout) -> bool:
@@ -108,7 +115,7 @@ def fill(text: str, values: Mapping[str, str]) -> str:
 
 
 def sharing(node: Sequence["expansion.PlacedRole"]) -> list["expansion.PlacedRole"]:
-    """Return the programs that share one working directory in the compatibility mode. `node` lists the roles of one
+    """Return the programs that share one working directory in mode 0.1. `node` lists the roles of one
     worker process, and the shared directory is the folder of that process.
     """
     programs = [role for role in node if role.type == "process" and not role.params.get("user")]
@@ -116,7 +123,7 @@ def sharing(node: Sequence["expansion.PlacedRole"]) -> list["expansion.PlacedRol
 
 
 def differing_placeholders(role: "expansion.PlacedRole") -> list[str]:
-    """Return the placeholders in a role's parameters whose meaning changes in the compatibility mode, such as
+    """Return the placeholders in a role's parameters whose meaning changes in mode 0.1, such as
     `{state}`.
     """
     from coordinator.config import references  # noqa: PLC0415 every command imports this module, and few need that one
@@ -127,7 +134,7 @@ def differing_placeholders(role: "expansion.PlacedRole") -> list[str]:
 
 
 def affected(node: Sequence["expansion.PlacedRole"]) -> Sequence["expansion.PlacedRole"]:
-    """Return the roles that restart when the compatibility mode is switched on or off. `node` lists the roles of
+    """Return the roles that restart when mode 0.1 is switched on or off. `node` lists the roles of
     one worker process. These roles restart together or not at all.
     """
     return node if sharing(node) or any(map(differing_placeholders, node)) else ()

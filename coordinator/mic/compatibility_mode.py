@@ -16,26 +16,27 @@ from coordinator.mic.state import holds, keys
 from coordinator.propagation import signed_revision
 from coordinator.store import commands, port
 
-_ON, _OFF = compatibility.MODE.encode(), b"off"
-
 
 async def settle(ctx: context.RequestContext) -> None:
-    """Decide whether the compatibility mode is on. This function runs when the coordinator becomes the leader. The
-    mode is sent to the servers unless it has already been published.
+    """Decide on the compatibility mode. This function runs when the coordinator becomes the leader. It publishes
+    the mode, and the schema of the active revision's source, unless the target already has them.
     """
     if ctx.state.content.target is None:
         return
-    published = ctx.state.content.target.content.published_mode
+    target = ctx.state.content.target.content
     stored = await ctx.store.get(keys.COMPATIBILITY)
     if stored is not None:
-        enabled = stored.value == _ON
-    elif published is not None:
-        enabled = published
+        mode = compatibility.oldest(stored.value.decode(errors="replace"))
+    elif target.published_mode is not None:
+        mode = target.published_mode
     else:  # 0.2.0 writes its first key only after some seconds, so this server's own files count as well
-        enabled = ctx.deps.server_compatible() and not await _ran_later_release(ctx.store)
-    if enabled != published or (enabled and stored is None):
+        from_0_1 = ctx.deps.server_mode() == compatibility.MODE and not await _ran_later_release(ctx.store)
+        mode = compatibility.MODE if from_0_1 else compatibility.MODE_0_2
+    is_unmarked = not target.second_schema and bool(await kept_source.last_source_revision(ctx))
+    if mode != target.published_mode or (mode and stored is None) or is_unmarked:
+        marked = (target.active.revision,) if is_unmarked else target.second_schema
         async with ctx.write_lock:
-            await ctx.commit(_change(ctx, None, enabled=enabled))
+            await ctx.commit(_change(ctx, None, mode, marked))
 
 
 async def _ran_later_release(store: port.Store) -> bool:
@@ -48,23 +49,30 @@ async def _ran_later_release(store: port.Store) -> bool:
     return False
 
 
-def _change(ctx: context.RequestContext, caller: context.Caller | None, *, enabled: bool) -> context.Change:
-    """Build the change that turns the compatibility mode on or off in the store and announces the new mode to the
-    servers. The active revision stays the same.
+def _change(
+    ctx: context.RequestContext, caller: context.Caller | None, mode: str, second_schema: tuple[int, ...]
+) -> context.Change:
+    """Build the change that stores a compatibility mode and announces it to the servers. The active revision stays
+    the same.
     """
     current = ctx.state
     assert current.content.target is not None
     target = current.content.target.content
     target = msgspec.structs.replace(
-        target, seq=target.seq + 1, term=ctx.may_change().term, compatible=enabled
+        target,
+        seq=target.seq + 1,
+        term=ctx.may_change().term,
+        compatible=mode == compatibility.MODE,
+        compatible_0_2=bool(mode),
+        second_schema=second_schema,
     )
     signed = signed_revision.sign_target(ctx.signer, target, current.content.record)
     return context.Change(
-        (commands.put(keys.TARGET, signed.raw), commands.put(keys.COMPATIBILITY, _ON if enabled else _OFF)),
+        (commands.put(keys.TARGET, signed.raw), commands.put(keys.COMPATIBILITY, (mode or "off").encode())),
         msgspec.structs.replace(current, content=current.content.take(signed)),
         compare=(commands.compare_mod(keys.TARGET, current.target_mod),),
         caller=caller,
-        detail=f"compatibility mode {'on' if enabled else 'off'}",
+        detail=f"compatibility mode {mode or 'off'}",
         publish=caller is not None,  # a new leader publishes when it starts to serve
     )
 
@@ -72,7 +80,7 @@ def _change(ctx: context.RequestContext, caller: context.Caller | None, *, enabl
 async def switch(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes.SetCompatibility
 ) -> apitypes.CompatibilitySet:
-    """Turn the compatibility mode on or off for the whole system.
+    """Turn a compatibility mode on or off for the whole system.
 
     Raises `RefusedError` if the switch would restart roles during a freeze, or would change the meaning of a
     `tiercast/2` document.
@@ -81,23 +89,29 @@ async def switch(
         ctx.may_change()
         current = ctx.state
         assert current.content.target is not None
-        changed = current.content.target.content.compatible != request.enabled
-        if changed and request.enabled:
+        target, mode = (
+            current.content.target.content,
+            request.release if request.enabled else compatibility.OFF,
+        )
+        changed = mode != target.published_mode
+        restarts = target.compatible != (mode == compatibility.MODE)
+        if restarts and not target.compatible:
             await _check_schema(ctx)
         nodes = (
             node for server in current.expanded.by_server for node in topology.nodes(current.expanded, server)
         )
         affected = [role for node in nodes for role in compatibility.affected(node.roles)]
+        affected = [] if changed and not restarts else affected
         if changed and not request.dry_run:
             _check_freezes(ctx, {role.site or "" for role in affected})
-            await ctx.commit(_change(ctx, caller, enabled=request.enabled))
+            await ctx.commit(_change(ctx, caller, mode, target.second_schema))
     return apitypes.CompatibilitySet(
-        request.enabled, changed, tuple(sorted({role.name for role in affected}))
+        request.enabled, changed, tuple(sorted({role.name for role in affected})), mode
     )
 
 
 async def _check_schema(ctx: context.RequestContext) -> None:
-    """Raise `RefusedError` if the compatibility mode cannot be turned on, because the system runs a `tiercast/2`
+    """Raise `RefusedError` if mode 0.1 cannot be turned on, because the system runs a `tiercast/2`
     document or is about to run one.
     """
     prepared = ctx.state.prepared
@@ -106,7 +120,7 @@ async def _check_schema(ctx: context.RequestContext) -> None:
         upcoming.append(await kept_source.of_revision(ctx, prepared.record.revision))
     if await kept_source.last_source_revision(ctx) or any(map(kept_source.is_source, upcoming)):
         raise errors.RefusedError(
-            f"the compatibility mode cannot be turned on, because the system uses a {model.SOURCE_SCHEMA} document",
+            f"the compatibility mode 0.1 cannot be turned on, because the system uses a {model.SOURCE_SCHEMA} document",
             hint=f"if only one script needs the behaviour of release 0.1.0, set {compatibility.VARIABLE}={compatibility.MODE} for that script",
         )
 

@@ -355,7 +355,7 @@ class Mic:
         """
         arrived = self.ctx.clock.monotonic()
         caller = context.Caller(
-            "", call.source, verb[:64], call.request_id, trace=call.trace, arrived=arrived
+            "", call.source, verb[:64], call.request_id, trace=call.trace, arrived=arrived, mode=call.mode
         )
         mutates = False
         try:

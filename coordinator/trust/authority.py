@@ -273,7 +273,13 @@ def program_mark(authority: Authority, token: str) -> str:
 
 
 def issue_program(
-    authority: Authority, token: str, name: str, public: bytes, span: certificates.Span
+    authority: Authority,
+    token: str,
+    name: str,
+    public: bytes,
+    span: certificates.Span,
+    *,
+    common_name: bool = False,
 ) -> bytes:
     """Issue a client certificate (PEM) that grants the permissions of an API token. The certificate is not valid as
     a server identity.
@@ -282,7 +288,7 @@ def issue_program(
     """
     mark = program_mark(authority, token)
     program = peers.ProgramIdentity(token, authority.cluster, mark=mark)
-    leaf = certificates.of_program(_issuer(authority), program, name, public, span)
+    leaf = certificates.of_program(_issuer(authority), program, name, public, span, common_name=common_name)
     return b"".join((leaf, *authority.chain))
 
 

@@ -181,7 +181,9 @@ class Follower:
         return self._translate(self.subscriber.send_ack(new_ack), now)
 
     def _configure(self, version: names.Version, digest: names.Digest, body: bytes) -> Configure:
-        self._view = role.View(version, digest, body)
+        target = self.intake.content.target
+        is_second = target is not None and version.revision in target.content.second_schema
+        self._view = role.View(version, digest, body, is_second)
         return self._build_configure(self._view)
 
     def _build_configure(self, view: role.View) -> Configure:

@@ -173,6 +173,10 @@ class ProcessRole:
         if report == readiness.HEALTHY and ignored_stop:
             detail = "the previous run did not exit within stop.timeout and was killed"
             return role.Report(role.Health.HEALTHY, role.STOP_IGNORED, detail)
+        wanted = self._program.params.limits.open_files or 0
+        if report == readiness.HEALTHY and self._program.open_files < wanted:
+            detail = f"limits.open_files was lowered from {wanted} to this server's hard limit of {self._program.open_files}"
+            return role.Report(role.Health.HEALTHY, role.LIMIT_LOWERED, detail)
         return report
 
     def _current(self) -> program.Program:

@@ -18,8 +18,9 @@ class Mode:
     def __init__(self, layout: settings.Layout, content: mirror.Content) -> None:
         self._layout = layout
         self._explicit = compatibility.requested(os.environ)
-        self._published: tuple[bool | None] | None = None
+        self._published: tuple[str | None] | None = None
         self.enabled = False
+        """Whether the server is in mode 0.1, the only mode that changes how programs are started."""
         self.follow(content, ())
 
     def follow(self, content: mirror.Content, nodes: Iterable[topology.Node]) -> tuple[names.NodeName, ...]:
@@ -34,14 +35,12 @@ class Mode:
             self.enabled,
         )
         try:
-            self.enabled = compatibility.update_server(
-                self._layout, explicit=self._explicit, published=published
-            )
+            mode = compatibility.update_server(self._layout, explicit=self._explicit, published=published)
         except OSError as problem:
             _LOG.error("could not record the compatibility mode", reason=redaction.reason(problem))
             self.enabled = compatibility.on_server(self._layout.root)
             return ()
-        self._published = (published,)
+        self._published, self.enabled = (published,), mode == compatibility.MODE
         if self.enabled == before:
             return ()
         _LOG.info("compatibility mode", enabled=self.enabled)

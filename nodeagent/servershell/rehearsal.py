@@ -32,6 +32,8 @@ class Stage(msgspec.Struct, frozen=True):
     layout: settings.Layout
     catalogue: role.Catalogue
     launcher: effects.Launcher
+    second_schema: bool = False
+    """Whether the prepared revision was written in `tiercast/2`."""
 
 
 async def troubles(
@@ -101,7 +103,7 @@ def _context(stage: Stage, placed: expansion.PlacedRole) -> role.Context:
         clock=clock.SystemClock(),
         random=clock.SystemRandom(),
         launcher=stage.launcher,
-        view=lambda: role.View(names.NO_VERSION, names.Digest(""), b""),
+        view=lambda: role.View(names.NO_VERSION, names.Digest(""), b"", stage.second_schema),
         changed=lambda: None,
         background=lambda _function: None,
         secret=functools.partial(secret_cache.Cache(layout.root).reveal, log_path),

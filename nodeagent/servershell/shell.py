@@ -242,6 +242,13 @@ class ServerShell:
         body = self.machine.intake.shelf.get(content.digest) if content.target is not None else None
         return local_view.of(self.machine.admission, content, self.machine.expanded), body or b""
 
+    def _prepares_second_schema(self) -> bool:
+        target = self.machine.content.target
+        prepared = None if target is None else target.content.prepared
+        return (
+            target is not None and prepared is not None and prepared.revision in target.content.second_schema
+        )
+
     async def _check(self, _request: None) -> prepared_body.Told:
         """Report this server's progress with the prepared revision. The report also lists any roles of the revision
         that cannot work on this server.
@@ -255,7 +262,9 @@ class ServerShell:
         elif body is not None and own is not None:
             now = self.machine.expanded
             result = await anyio.to_thread.run_sync(prepare_check.look, own.name, body, now, self._catalogue)
-            stage = rehearsal.Stage(own.name, self._layout, self._catalogue, self._place.launcher)
+            stage = rehearsal.Stage(
+                own.name, self._layout, self._catalogue, self._place.launcher, self._prepares_second_schema()
+            )
             result += await rehearsal.troubles(
                 stage, body, now, frozenset(trouble.role for trouble in result)
             )

@@ -25,6 +25,7 @@ class Node:
         self.catalogue = catalogue
         self.acks: list[acks.NodeAck] = []
         self.revision = 0
+        self.second_schema = False
         self.host: host.Host | None = None
 
     def state_of(self, name: str) -> pathlib.Path:
@@ -71,7 +72,7 @@ class Node:
         """Configure roles (name, type, params) as the next revision."""
         assert self.host is not None
         self.revision += 1
-        view = role.View(names.Version(1, self.revision), names.Digest("0" * 64), b"{}")
+        view = role.View(names.Version(1, self.revision), names.Digest("0" * 64), b"{}", self.second_schema)
         wanted = [
             events.WantedRole(
                 names.RoleName(name),

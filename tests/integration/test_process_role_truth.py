@@ -158,9 +158,21 @@ def test_an_upgrade_does_not_run_a_finished_program_again():
 async def test_a_run_that_hangs_before_it_is_ready_is_restarted(tmp_path):
     script = "[ -e hung ] && touch up; touch hung; exec sleep 1000"
     async with nodes.Node(tmp_path).life() as node:
+        node.second_schema = True
         node.take(sh(script, ready={"exec": ["test", "-e", "up"], "restart_after": 2}, start_timeout="500ms"))
         await node.reaches("ready")
     assert exits.read(str(node.log("web1"))).exits[0].why == exits.PROBE
+
+
+@asynchronous
+async def test_in_the_first_schema_a_slow_start_is_reported_but_not_restarted(tmp_path):
+    async with nodes.Node(tmp_path).life() as node:
+        ready = {"exec": ["test", "-e", str(tmp_path / "up")], "restart_after": 2}
+        node.take(sh("exec sleep 1000", ready=ready, start_timeout="300ms"))
+        await node.reaches("applied", "failed", "ready_timeout")
+        (tmp_path / "up").touch()
+        await node.reaches("ready")
+    assert [one.why for one in exits.read(str(node.log("web1"))).exits] == ["stop"]
 
 
 @pytest.mark.parametrize(
@@ -265,13 +277,18 @@ for more in ({"nice": -5}, {"limits": process_params.Limits(open_files=65536)}, 
         resource_limits.check(process_params.ProcessParams(command=("a",), **more))
     except role.RoleRefusedError as refusal:
         print(refusal.code, refusal.detail)
+print("lowered", resource_limits.open_files(process_params.Limits(open_files=65536), may_lower=True))
 """
 
 
 def test_a_limit_that_the_server_may_not_set_is_rejected_with_both_numbers():
     result = subprocess.run([sys.executable, "-c", UNPRIVILEGED], capture_output=True, text=True, check=True)
     found = [(line.split()[0], re.findall(r"-?\d+", line)) for line in result.stdout.splitlines()]
-    assert found == [("limit_unavailable", ["-5", "19"]), ("limit_unavailable", ["65536", "500"])]
+    assert found == [
+        ("limit_unavailable", ["-5", "19"]),
+        ("limit_unavailable", ["65536", "500"]),
+        ("lowered", ["500"]),
+    ]
 
 
 @asynchronous

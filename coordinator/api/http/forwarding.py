@@ -55,6 +55,8 @@ class Asking(msgspec.Struct, frozen=True):
     request_id: str
     trace: str = ""
     """The `traceparent` header of a request that makes a change."""
+    mode: str = ""
+    """The compatibility mode that the caller asks for."""
 
 
 class Answer(msgspec.Struct, frozen=True):
@@ -176,7 +178,7 @@ class Upward:
         self, verb: base.Verb, asking: Asking, request: msgspec.Struct | None
     ) -> tuple[str, bytes]:
         body = b"{}" if request is None else sparse.encode(request)
-        call = base.Call(asking.token, asking.source, asking.request_id, body, asking.trace)
+        call = base.Call(asking.token, asking.source, asking.request_id, body, asking.trace, asking.mode)
         try:
             with anyio.fail_after(UPSTREAM_S):
                 code, data = await self._upstream.ask(verb, msgspec.msgpack.encode(call))

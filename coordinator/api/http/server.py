@@ -30,7 +30,7 @@ from coordinator.api.requests import bodies, build, parameters
 from coordinator.api.responses import headers as responses_headers
 from coordinator.api.responses import problems, statuses
 from coordinator.apitypes import base, routes, sso, views
-from coordinator.host import metrics
+from coordinator.host import compatibility, metrics
 from coordinator.support import trace_context
 
 SHUTDOWN_S = 1.0  # waiting clients are disconnected and send their request again
@@ -214,7 +214,8 @@ class _Front:
         """Forward an API request to the coordinator, and convert the coordinator's response to an HTTP response."""
         trace = request.headers.get(trace_context.HEADER, "") if route.mutates else ""
         trace = trace[: trace_context.CHARACTERS]
-        asking = forwarding.Asking(session.token(request), request.remote or "", request[_ID], trace)
+        mode = compatibility.oldest(request.headers.get(compatibility.HEADER, ""))
+        asking = forwarding.Asking(session.token(request), request.remote or "", request[_ID], trace, mode)
         if route.streams:
             arguments = build.request(route, await _read_request(route, request))
             assert isinstance(arguments, views.Events)

@@ -1,4 +1,4 @@
-"""Defines `tiercast compat`, which turns the compatibility mode for release 0.1.0 off or on."""
+"""Defines `tiercast compat`, which turns the compatibility mode for an earlier release off or on."""
 
 import click
 import msgspec
@@ -14,7 +14,7 @@ ROLES_LISTED = 20
 
 
 @click.command(epilog=options.examples("tiercast compat off --dry-run", "tiercast compat off"))
-@click.argument("mode", type=click.Choice(("off", "on")))
+@click.argument("mode", type=click.Choice(("off", "on", "0.1", "0.2")))
 @options.yes
 @options.dry_run
 @options.system
@@ -22,9 +22,9 @@ ROLES_LISTED = 20
 def compat(mode: str, form: str, *, yes: bool, dry_run: bool) -> int:
     """Turn the compatibility mode off or on for the whole system.
 
-    A system that was upgraded directly from release 0.1.0 runs in the compatibility mode until you turn the mode
-    off. In the compatibility mode, exit codes, placeholders and working directories are the same as in release
-    0.1.0. Switching the mode restarts the roles whose behaviour depends on it. To list the roles that would
+    A system that was upgraded directly from release 0.1.0 or 0.2.0 runs in the compatibility mode 0.1 or 0.2 until
+    you turn the mode off. In that mode, commands and programs behave as they did in that release. `on` selects mode
+    0.1. Entering or leaving mode 0.1 restarts the roles whose behaviour depends on it. To list the roles that would
     restart, use --dry-run.
     """
     console = session.current()
@@ -32,16 +32,16 @@ def compat(mode: str, form: str, *, yes: bool, dry_run: bool) -> int:
         raise errors.UsageError(
             "this command needs confirmation, but there is no terminal to ask on", hint="confirm with --yes"
         )
-    response = _send(console, enabled=mode == "on", dry_run=dry_run or not yes)
+    response = _send(console, mode, dry_run=dry_run or not yes)
     result = response.as_(compatibility.CompatibilitySet)
     if result.changed:
         roles = wording.listing(result.roles, ROLES_LISTED)
         console.message(f"roles that restart: {roles}" if roles else "no role restarts")
     if result.changed and not (yes or dry_run):
-        if not console.confirmed(f"turn the compatibility mode {mode}?"):
+        if not console.confirmed(f"set the compatibility mode to {mode}?"):
             console.message("nothing was changed")
             return exits.Exit.OK
-        response = _send(console, enabled=mode == "on", dry_run=False)
+        response = _send(console, mode, dry_run=False)
     if (structured := printing.structured(form, response.body)) is not None:
         console.say(structured)
     if not result.changed:
@@ -53,8 +53,9 @@ def compat(mode: str, form: str, *, yes: bool, dry_run: bool) -> int:
     return exits.Exit.OK
 
 
-def _send(console: session.Session, *, enabled: bool, dry_run: bool) -> api_client.Answer:
-    body = msgspec.json.encode(compatibility.SetCompatibility(enabled=enabled, dry_run=dry_run))
+def _send(console: session.Session, mode: str, *, dry_run: bool) -> api_client.Answer:
+    release = {"release": mode} if mode == "0.2" else {}  # a coordinator of 0.3.0 rejects the field
+    body = msgspec.json.encode({"enabled": mode != "off", "dry_run": dry_run, **release})
     return console.client().call(
         api_client.post(f"{api_client.CFG}/compatibility", body, console.random.token(16))
     )

@@ -60,7 +60,7 @@ def restart(
         selected = reachable = named_targets
     else:
         selected = _without_unnamed_jobs(fleet.targets(client, words, selector), words)
-        reachable = offline.reachable(client, selected, selector)
+        reachable = list(selected) if console.mode else offline.reachable(client, selected, selector)
     if dry_run:
         console.say_coloured(_order_table(console, reachable, at_once))
         offline.report(console)
@@ -145,6 +145,8 @@ class Rolling:
                     batch.append(target)
                 else:
                     self._offline.add(target)
+                    if self._console.mode:
+                        return batch, exits.Exit.NO_COORDINATOR
             except errors.TiercastError as error:
                 code = exits.of_code(api_client.code_of(error))
                 hint = "" if code is exits.Exit.TIMED_OUT else error.hint

@@ -73,21 +73,23 @@ def status(
     _print_status(console, answer, view, (form, details))
     if exit_code and answer.as_of:
         return exits.Exit.NO_COORDINATOR
-    return _system_exit(view) if exit_code else exits.Exit.OK
+    return _system_exit(view, steps_count=not console.mode) if exit_code else exits.Exit.OK
 
 
-def _system_exit(view: base.StatusView) -> exits.Exit:
+def _system_exit(view: base.StatusView, *, steps_count: bool) -> exits.Exit:
     """Return the exit code of `status --exit-code`, which reflects the worst state among all servers.
 
-    The servers that have received the revision of a staged rollout are included. An unfinished staged rollout or
-    migration counts as in progress, even while it is paused.
+    The servers that have received the revision of a staged rollout are included. With `steps_count`, an unfinished
+    staged rollout or migration counts as in progress, even while it is paused.
     """
     codes = {_state_exit(view.rollout)}
     if view.rollout is None:  # an account that sees only some sites receives no rollouts
         codes |= {exits.of_sync(sync) for site in view.sites for sync in site.counts}
     if view.next_revision is not None:
-        codes |= {exits.of_sync(view.next_revision.sync), exits.of_steps(view.next_revision.state)}
-    if view.staged or view.migration:
+        codes.add(exits.of_sync(view.next_revision.sync))
+    if steps_count and view.next_revision is not None:
+        codes.add(exits.of_steps(view.next_revision.state))
+    if steps_count and (view.staged or view.migration):
         codes.add(exits.Exit.TIMED_OUT)
     return exits.worst(codes)
 

@@ -85,8 +85,8 @@ class Answer(msgspec.Struct, frozen=True):
     """The URL of the server that responded."""
     moved: str = ""
     """The server's current address, if the request was sent to a former one."""
-    compatible: bool = False
-    """Whether the server that responded is in the compatibility mode."""
+    mode: str = ""
+    """The compatibility mode of the server that responded."""
 
     def as_(self, shape: type[_Shape]) -> _Shape:
         """Decode the response body as the type `shape`. Raises `ProtocolError` if the body does not match that

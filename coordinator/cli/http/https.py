@@ -186,8 +186,8 @@ class HttpsClient:
             raise errors.ProtocolError(f"the system's response is too large (limit {ANSWER_BYTES} bytes)")
         answer = api_client.answered(response.status, body, response.headers.get(api_client.AS_OF, ""))
         moved = self._add_address(response.headers.get(api_client.MOVED, ""))
-        compatible = response.headers.get(compatibility.HEADER) == compatibility.MODE
-        return msgspec.structs.replace(answer, place=_place(connection), moved=moved, compatible=compatible)
+        mode = compatibility.oldest(response.headers.get(compatibility.HEADER, ""))
+        return msgspec.structs.replace(answer, place=_place(connection), moved=moved, mode=mode)
 
     def _add_address(self, moved: str) -> str:
         """Add the new address that a server has announced to the addresses for later requests. Return the new

@@ -172,9 +172,13 @@ def _failed_jobs(view: base.StatusView) -> Iterator[str]:
         yield f"failed jobs: {names}; see `tiercast jobs --failed`"
 
 
+_LEAVING_0_1 = "to see what turning it off would change, run `tiercast compat off --dry-run`"
+_LEAVING_0_2 = "after adapting your scripts (see docs/compatibility.md), run `tiercast compat off`"
+
+
 def _compatibility(view: base.StatusView) -> Iterator[str]:
     if view.compatibility:
-        yield f"compatibility mode {view.compatibility} is on; to see what turning it off would change, run `tiercast compat off --dry-run`"
+        yield f"compatibility mode {view.compatibility} is on; {_LEAVING_0_1 if view.compatibility == '0.1' else _LEAVING_0_2}"
 
 
 def hold_lines(held: Iterable[holds.Hold]) -> Iterator[str]:

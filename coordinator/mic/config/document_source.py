@@ -144,8 +144,8 @@ async def prepared(ctx: context.RequestContext, source: base.Source) -> Prepared
     if not ctx.compatible:
         return ready
     if not source.revision and kept_source.is_source(ready.texts):  # a stored revision always remains valid
-        message = f"a {model.SOURCE_SCHEMA} document cannot be used while the compatibility mode is on"
-        hint = "review the switch with `tiercast compat off --dry-run`, and then run `tiercast compat off`"
+        message = f"a {model.SOURCE_SCHEMA} document cannot be used while the compatibility mode 0.1 is on"
+        hint = "review the switch with `tiercast compat off --dry-run`, and then run `tiercast compat off` or `tiercast compat 0.2`"
         raise InvalidError(message, faults([findings.Finding("S01", "error", ("schema",), message, hint)]))
     warnings = await anyio.to_thread.run_sync(_compatibility_warnings, ready.document)
     return msgspec.structs.replace(ready, warnings=(*ready.warnings, *faults(warnings)))

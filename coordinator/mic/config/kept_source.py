@@ -19,6 +19,16 @@ def is_source(texts: Sequence[records.Text]) -> bool:
     return equivalence.is_source(file.text for file in texts)
 
 
+def has_second_schema(ctx: context.RequestContext, texts: Sequence[records.Text]) -> bool:
+    """Return whether the rules of `tiercast/2` apply to a new revision with these files. A revision without files,
+    such as a step of a migration, follows the active revision.
+    """
+    target = ctx.state.content.target
+    if texts or target is None:
+        return is_source(texts)
+    return target.content.active.revision in target.content.second_schema
+
+
 def differ(old: Sequence[records.Text], new: Sequence[records.Text]) -> bool:
     """Return whether the contents of two sets of files differ. File names are ignored, because they depend on the
     working directory of the command.

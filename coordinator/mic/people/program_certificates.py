@@ -20,13 +20,17 @@ from coordinator.trust import authority, certificates
 DAY_S = 86400.0
 
 
-def issue(ctx: context.RequestContext, record: accounts.TokenRecord, public: bytes) -> str:
+def issue(
+    ctx: context.RequestContext, caller: context.Caller, record: accounts.TokenRecord, public: bytes
+) -> str:
     """Issue a client certificate that represents a token and expires with it, and return the certificate as PEM.
     `public` is the program's public key.
     """
     wall = ctx.clock.wall()
     span = certificates.Span(wall, (record.expires - wall) / DAY_S)
-    return authority.issue_program(ctx.deps.authority, record.id, record.name, public, span).decode()
+    return authority.issue_program(
+        ctx.deps.authority, record.id, record.name, public, span, common_name=bool(ctx.mode(caller))
+    ).decode()
 
 
 async def renew(
@@ -52,7 +56,7 @@ async def renew(
         detail = f"renewed token {record.id} of {record.name}@{record.domain}"
         await keeping.commit(ctx, caller, keeping.puts(renewed), detail)
     ca_pem = ctx.deps.authority.ca_pem.decode()
-    return apitypes_people.Renewed(renewed.id, renewed.expires, issue(ctx, renewed, public), ca_pem)
+    return apitypes_people.Renewed(renewed.id, renewed.expires, issue(ctx, caller, renewed, public), ca_pem)
 
 
 def _is_issued_for(ctx: context.RequestContext, token: str, pem: str) -> bool:

@@ -168,7 +168,7 @@ async def create(
     answer = issued(record, token)
     if not public:
         return answer
-    pem, ca_pem = program_certificates.issue(ctx, record, public), ctx.deps.authority.ca_pem.decode()
+    pem, ca_pem = program_certificates.issue(ctx, caller, record, public), ctx.deps.authority.ca_pem.decode()
     return msgspec.structs.replace(answer, certificate_pem=pem, ca_pem=ca_pem)
 
 

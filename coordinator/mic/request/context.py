@@ -19,7 +19,7 @@ import msgspec
 from coordinator import effects, errors, limits, names, role
 from coordinator.config import document_pair, model
 from coordinator.domains import accounts, password_workers
-from coordinator.host import logs
+from coordinator.host import compatibility, logs
 from coordinator.mic.keyspace import transactions
 from coordinator.mic.request import notifier, server_requests
 from coordinator.mic.state import (
@@ -63,8 +63,8 @@ class Dependencies(msgspec.Struct, frozen=True):
     clock: effects.Clock
     random: effects.Random
     password_cost: passwords.Cost = passwords.Cost()
-    server_compatible: Callable[[], bool] = lambda: False
-    """Returns whether this server is in the compatibility mode, which its environment can turn on."""
+    server_mode: Callable[[], str] = lambda: compatibility.OFF
+    """Returns the compatibility mode of this server, which its environment can turn on."""
     save_authority: Callable[[_Authority], None] = lambda _authority: None
     """Saves a newer certificate authority on this machine. The store has an encrypted copy in any case."""
     lineage: port.Lineage | None = None
@@ -92,6 +92,8 @@ class Caller(msgspec.Struct, frozen=True):
     """The monotonic time at which the request arrived, or 0 if the coordinator acts on its own."""
     entry: document_pair.Entry = document_pair.Entry()
     """The web role through which the request reached the coordinator. A change must not remove that path."""
+    mode: str = ""
+    """The compatibility mode that the caller asks for."""
 
 
 class Change(msgspec.Struct, frozen=True):
@@ -269,8 +271,13 @@ class RequestContext:
     @property
     def compatible(self) -> bool:
         """Return whether the coordinator behaves like release 0.1.0; see `host.compatibility`."""
+        return self.mode() == compatibility.MODE
+
+    def mode(self, caller: Caller | None = None) -> str:
+        """Return the compatibility mode of the system, or that of a request if its caller asks for an older one."""
         target = self.state.content.target
-        return (target is not None and target.content.compatible) or self.deps.server_compatible()
+        published = target and target.content.published_mode
+        return compatibility.oldest(published or "", self.deps.server_mode(), caller.mode if caller else "")
 
     def may_change(self) -> leadership.Office:
         """Check that this coordinator may commit a change, and return its leadership term. Raises

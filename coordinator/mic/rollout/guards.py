@@ -12,6 +12,7 @@ from coordinator import errors
 from coordinator.config import published_keys
 from coordinator.config.changes import removal_guard, transition
 from coordinator.config.migration import rendering
+from coordinator.host import compatibility
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import known_versions
 from coordinator.mic.holds import freezes
@@ -164,8 +165,11 @@ def _rules_of_change(_ctx: context.RequestContext, proposal: request.Proposal) -
 
 def _removals_are_allowed(ctx: context.RequestContext, proposal: request.Proposal) -> None:
     if not proposal.caller.entry.local:  # the local rollback always shows its plan first
-        waived = proposal.request.is_rollback or ctx.compatible
-        removal_guard.check(proposal.plan.removals, proposal.request.allow_removals, waived=waived)
+        mode, allowed = ctx.mode(proposal.caller), proposal.request.allow_removals
+        if mode == compatibility.MODE_0_2 and allowed == removal_guard.UNSAID:
+            allowed = removal_guard.NO_SITE
+        waived = mode == compatibility.MODE or (proposal.request.is_rollback and not mode)
+        removal_guard.check(proposal.plan.removals, allowed, waived=waived)
 
 
 def _can_be_reverted(_ctx: context.RequestContext, proposal: request.Proposal) -> None:

@@ -6,15 +6,20 @@ from collections.abc import Collection, Iterator
 from coordinator import names
 from coordinator.config import expansion, replica_sets
 from coordinator.config.changes import diff
+from coordinator.mic.config import document_source, kept_source
 from coordinator.mic.request import context
 from coordinator.mic.state import membership
 from coordinator.propagation import convergence, role_states
 
 
 def restarts(
-    ctx: context.RequestContext, difference: diff.Difference
+    ctx: context.RequestContext, document: document_source.Prepared, difference: diff.Difference
 ) -> dict[names.ServerId, tuple[str, ...]]:
-    """Map each server to the replica sets of the roles that the change restarts on that server."""
+    """Map each server to the replica sets of the roles that the change restarts on that server.
+
+    In `tiercast/1`, all roles of one type that have no template are replicas of each other, as in release 0.2.0.
+    """
+    by_type = not kept_source.has_second_schema(ctx, document.texts)
     admissions, expanded = membership.by_name(ctx.state.content), ctx.state.expanded
     by_server: dict[names.ServerId, tuple[str, ...]] = {}
     for change in difference.roles:
@@ -24,10 +29,9 @@ def restarts(
             and change.old.server in admissions
         ):
             server = admissions[change.old.server].server_id
-            by_server[server] = (
-                *by_server.get(server, ()),
-                replica_sets.name_of(expanded, expanded.roles[change.role]),
-            )
+            role = expanded.roles[change.role]
+            sets = _counted_in(expanded, role) if by_type else (replica_sets.name_of(expanded, role),)
+            by_server[server] = (*by_server.get(server, ()), *sets)
     return by_server
 
 
@@ -76,4 +80,4 @@ def _counted_in(expanded: expansion.Expanded, role: expansion.PlacedRole) -> Ite
     name = replica_sets.name_of(expanded, role)
     yield name
     if name != role.type and not expanded.document.roles[role.name].like:
-        yield role.type  # a rollout that 0.2.0 started groups all roles without a template by type
+        yield role.type  # see `restarts`

@@ -169,3 +169,14 @@ def policy_of(request: ChangeRequest, document: document_source.Prepared) -> rol
         confirm_s=options.confirm_s,
         auto_revert=options.auto_revert or settings.auto_revert,
     )
+
+
+def policy_of_0_2(policy: rollout_record.Policy, *, is_migration: bool) -> rollout_record.Policy:
+    """Return the policy for a compatibility mode. Release 0.2.0 used no default stages for a confirmation or a
+    migration, and counted replicas only across the whole system. A rollout with options that 0.2.0 lacks stays as it
+    is.
+    """
+    if policy.by_site or policy.window:
+        return policy
+    stages = () if policy.lenient and (policy.confirm_s or is_migration) else policy.stages
+    return msgspec.structs.replace(policy, stages=stages, keep_per=policy.keep_per or replica_sets.SYSTEM)

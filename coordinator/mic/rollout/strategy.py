@@ -92,7 +92,7 @@ def with_steps(
         steps=(*steps, msgspec.structs.replace(last, servers=(*last.servers, *unlisted))),
         released_offline=(),
         promoted=windows.promoted(ctx) if policy.window else (),
-        restarts=left_over | (replicas.restarts(ctx, difference) if is_gradual else {}),
+        restarts=left_over | (replicas.restarts(ctx, document, difference) if is_gradual else {}),
         already_failing=replicas.already_failing(ctx, difference),
     )
 

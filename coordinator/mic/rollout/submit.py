@@ -243,6 +243,8 @@ async def _propose(
     if change_plan.verdict != "unchanged" and not (change.is_rollback or change.source.revision):
         warnings = (*change_plan.warnings, *await undone.warnings(ctx, document))
         change_plan = msgspec.structs.replace(change_plan, warnings=warnings)
+    if ctx.mode(caller):
+        policy = request.policy_of_0_2(policy, is_migration=bool(change_plan.refusals))
     if ignored := known_versions.rollout_warnings(ctx, policy, change_plan.difference):
         change_plan = msgspec.structs.replace(change_plan, warnings=(*change_plan.warnings, *ignored))
     proposal = request.Proposal(

@@ -12,7 +12,7 @@ import msgspec
 from coordinator import names
 from coordinator.config import expansion
 from coordinator.config.changes import change_summary, diff
-from coordinator.mic.config import document_source, plan, revision_changes, revision_traces
+from coordinator.mic.config import document_source, kept_source, plan, revision_changes, revision_traces
 from coordinator.mic.members import prepare as store_members
 from coordinator.mic.request import change_events, context, idempotency
 from coordinator.mic.request import rollout as history
@@ -31,7 +31,7 @@ from coordinator.mic.state import (
     state,
 )
 from coordinator.propagation import convergence, mirror, signed_revision
-from coordinator.propagation.protocol import objects
+from coordinator.propagation.protocol import effective, objects
 from coordinator.store import commands
 from coordinator.support import trace_context
 
@@ -61,6 +61,7 @@ class Transaction:
         self.operations: list[commands.Operation] = []
         self.request_digest = request_digest
         self._events: list[records.Event] = []
+        self._second_schema: dict[int, bool] = {}
         self._moves_store = False
         self._removes_entry = False
 
@@ -83,6 +84,9 @@ class Transaction:
     def _signed_target(self, record: mirror.SignedRecord | None, **changes: Any) -> mirror.SignedTarget:  # noqa: ANN401 fields of a target
         term = self.ctx.may_change().term
         target = msgspec.structs.replace(self.target, seq=self.target.seq + 1, term=term, **changes)
+        marked = dict.fromkeys(target.second_schema, True) | self._second_schema
+        revisions = {pointer.revision for pointer in (target.active, *effective.others(target))}
+        target = msgspec.structs.replace(target, second_schema=tuple(sorted(filter(marked.get, revisions))))
         return signed_revision.sign_target(self.ctx.signer, target, record)
 
     def retarget(self, **changes: Any) -> None:  # noqa: ANN401 fields of a target
@@ -172,6 +176,8 @@ class Transaction:
         assert caller is not None
         version = strategy.next_version(ctx, document.digest)
         prepared = self.state.records.get(version.revision)
+        if document.texts or prepared is None:
+            self._second_schema[version.revision] = kept_source.has_second_schema(ctx, document.texts)
         record = objects.Record(
             version.generation,
             version.revision,

@@ -13,7 +13,6 @@ import msgspec
 from coordinator import errors, names
 from coordinator.apitypes import base, stages
 from coordinator.config import expansion, findings, topology
-from coordinator.host import compatibility
 from coordinator.mic.artifacts import usage
 from coordinator.mic.config import revision_traces
 from coordinator.mic.holds import verbs
@@ -265,7 +264,7 @@ async def status(
         dependent_groups=ctx.component(failover.Board).dependent_groups(
             wanted if only is not None or request.site else None
         ),
-        compatibility=compatibility.MODE if ctx.compatible else "",
+        compatibility=ctx.mode(),
         staged=0 if following is None else following.version.revision,
         next_revision=following,
         migration=record.id if record is not None and record.migration is not None else "",

@@ -118,21 +118,29 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     record: bytes = b""
     """The sha256 of the active revision's signed record. `signed_revision` sets and reads this field."""
     compatible: bool = False
-    """Whether the system is in the compatibility mode (`host.compatibility`). Each new target inherits the value
+    """Whether the system is in the compatibility mode 0.1 (`host.compatibility`). Each new target inherits the value
     from the previous one.
     """
     window: Window | None = None
+    compatible_0_2: bool = False
+    """Whether the system is in the compatibility mode 0.2."""
+    second_schema: tuple[int, ...] = ()
+    """Those of the target's revisions whose source is a `tiercast/2` document. A compiled document does not show
+    that.
+    """
 
     @property
     def serial(self) -> names.Serial:
         return names.Serial(self.generation, self.seq)
 
     @property
-    def published_mode(self) -> bool | None:
-        """Return whether this signed target says that the system is in compatibility mode. Return None for a target
-        from release 0.1.0, which is recognised by its empty `record` field.
+    def published_mode(self) -> str | None:
+        """Return the compatibility mode of the system, or an empty string if it is in none. Return None for a
+        target from release 0.1.0 or 0.2.0, which is recognised by its empty `record` field.
         """
-        return self.compatible if self.record else None
+        if not self.record:
+            return None
+        return "0.1" if self.compatible else "0.2" if self.compatible_0_2 else ""
 
     @property
     def version(self) -> names.Version:

@@ -380,7 +380,9 @@ class MicRole:
             role_types.load,
             context.clock,
             context.random,
-            server_compatible=lambda: compatibility.on_server(context.server_directory, default=from_0_1),
+            server_mode=lambda: compatibility.server_mode(
+                context.server_directory, default=compatibility.MODE if from_0_1 else compatibility.OFF
+            ),
             save_authority=functools.partial(authority.Authority.save, disk=home.root),
             lineage=store if isinstance(store, port.Lineage) else None,
             copies=self._move.copies,

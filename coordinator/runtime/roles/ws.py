@@ -115,8 +115,8 @@ class WsRole:
         return await server.also(self._runner, address, self._params.port, self._tls)
 
     async def _add_compatibility_header(self, _request: web.Request, response: web.StreamResponse) -> None:
-        if compatibility.on_server(self._context.server_directory):
-            response.headers[compatibility.HEADER] = compatibility.MODE
+        if mode := compatibility.server_mode(self._context.server_directory):
+            response.headers[compatibility.HEADER] = mode
 
     async def _add_moved_header(self, request: web.Request, response: web.StreamResponse) -> None:
         """If a request arrived on one of the role's previous addresses, add a response header that gives the role's

@@ -364,8 +364,17 @@ def _puts(ground: handover.StoreEnv, home: server_state.Home, result: Found) -> 
     signed = mirror.SignedRecord(signer.sign(objects.Kind.RECORD, objects.encode(record)), record)
     rollout = names.RolloutId(f"r{version.revision}-{ground.random.token(ROLLOUT_BYTES)}")
     pointer = objects.Pointer(version.revision, old.digest)
-    compatible = best.content.target is not None and best.content.target.content.published_mode is not False
-    target = objects.Target(version.generation, 1, pointer, None, rollout, 0, compatible=compatible)
+    mode = "" if best.content.target is None else best.content.target.content.published_mode
+    target = objects.Target(
+        version.generation,
+        1,
+        pointer,
+        None,
+        rollout,
+        0,
+        compatible=mode in {None, "0.1"},
+        compatible_0_2=mode != "",
+    )
     expanded = expansion.expand(model.decode(best.body))
     rollout_record = records.Rollout(
         rollout,

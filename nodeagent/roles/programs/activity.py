@@ -20,7 +20,7 @@ import anyio
 import msgspec
 
 from coordinator import effects, role
-from coordinator.host import logs, procfs
+from coordinator.host import compatibility, logs, procfs
 from coordinator.support import redaction, units
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import captured, duty, program, watching
@@ -152,7 +152,9 @@ class Activity:
         if self.present != ACTIVE:
             return False
         number = process_params.signal_number(self._hands.now().params.stop.signal)
-        is_clean = requested and status in {0, -number, 128 + number}
+        has_exited = status is not None and status >= 0
+        is_tolerated = has_exited and compatibility.server_mode(self._hands.now().context.server_directory)
+        is_clean = requested and (status in {0, -number, 128 + number} or bool(is_tolerated))
         self._stop_problem = "" if is_clean else f"the program {machine.describe(status)}"
         return not is_clean and self._duty.crash()
 

@@ -61,6 +61,11 @@ class Program:
         return accounts.find(self.params.user, self.params.group)
 
     @functools.cached_property
+    def open_files(self) -> int:
+        """Return the limit on open files with which the program runs, or 0 if it has none of its own."""
+        return resource_limits.open_files(self.params.limits, may_lower=not self.context.view().second_schema)
+
+    @functools.cached_property
     def _secrets(self) -> Mapping[str, bytes]:
         """Return the values of the secrets by key. The values are cached, because the server may delete its
         copies before the program has stopped.
@@ -131,7 +136,7 @@ class Program:
         }
         for command in process_params.commands(self.params):
             executables.check(self._expand(command[0]), search_path, self.directory, planned)
-        resource_limits.check(self.params)
+        resource_limits.check(self.params, may_lower=not self.context.view().second_schema)
 
     async def check_ports(self, *, taken: frozenset[int] = frozenset()) -> None:
         """Check that the program's ports are free. The ports in `taken` are skipped, because the program already
@@ -220,7 +225,7 @@ class Program:
             umask=int(params.umask, 8),
             nice=params.nice,
             io_priority=process_params.IO_PRIORITIES[params.io_priority],
-            open_files=params.limits.open_files or 0,
+            open_files=self.open_files,
             data_bytes=resource_limits.data_bytes(params.limits),
             control_group="" if group is None else str(group),
         )

@@ -130,8 +130,10 @@ Output = Probe | Restart
 class Machine:
     """The state machine that decides the health of one program across all of its runs."""
 
-    def __init__(self, params: process_params.ProcessParams) -> None:
+    def __init__(self, params: process_params.ProcessParams, *, limits_start: bool = True) -> None:
         self.params = params
+        self.limits_start = limits_start
+        """Whether `restart_after` also restarts a program that is not ready within `start_timeout`."""
         self.phase = Phase.DOWN
         self.epoch = 0
         self.process: effects.ProcessId | None = None
@@ -161,7 +163,7 @@ class Machine:
             return None
         if params.ready.after is not None:
             return self._entered_at + durations.seconds(params.ready.after)
-        if params.health_probe.restart_after is not None and not self._standby:
+        if params.health_probe.restart_after is not None and self.limits_start and not self._standby:
             return self._entered_at + durations.seconds(params.start_timeout)
         return None
 

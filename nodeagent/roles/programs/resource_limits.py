@@ -1,6 +1,7 @@
 """Checks and sets the priority and the resource limits of a program.
 
-A limit is either enforced as written or rejected with `limit_unavailable`. It is never lowered silently.
+A limit is either enforced as written or rejected with `limit_unavailable`. Only `open_files` in a
+`tiercast/1` document is lowered instead, with a warning.
 """
 
 import os
@@ -14,7 +15,7 @@ from nodeagent.supervision import child_setup, control_group
 NICE_CEILING = 20  # RLIMIT_NICE permits nice values down to 20 minus the limit: getrlimit(2)
 
 
-def check(params: process_params.ProcessParams) -> None:
+def check(params: process_params.ProcessParams, *, may_lower: bool = False) -> None:
     """Raise `RoleRefusedError` (`limit_unavailable`) if this server may not set one of the program's limits."""
     current_nice = os.getpriority(os.PRIO_PROCESS, 0)
     if (
@@ -27,9 +28,9 @@ def check(params: process_params.ProcessParams) -> None:
             f"the parameter nice is {params.nice}, but the lowest value that this server may set is {lowest}; "
             "raise nice, or give the server agent CAP_SYS_NICE"
         )
-    open_files, data = params.limits.open_files or 0, data_bytes(params.limits)
+    files, data = open_files(params.limits, may_lower=may_lower), data_bytes(params.limits)
     for name, kind, value, unit, bounds in (
-        ("open_files", resource.RLIMIT_NOFILE, open_files, "", effects.Bounds(open_files=open_files)),
+        ("open_files", resource.RLIMIT_NOFILE, files, "", effects.Bounds(open_files=files)),
         ("memory", resource.RLIMIT_DATA, data, " bytes", effects.Bounds(data_bytes=data)),
     ):
         hard = resource.getrlimit(kind)[1]
@@ -40,6 +41,17 @@ def check(params: process_params.ProcessParams) -> None:
             )
     if params.limits.cpu is not None and (obstacle := control_group.obstacle("cpu")):
         raise _unavailable(f"limits.cpu cannot be enforced on this server: {obstacle}")
+
+
+def open_files(limits: process_params.Limits, *, may_lower: bool) -> int:
+    """Return the `RLIMIT_NOFILE` value for the program, or 0 if none is needed."""
+    wanted, hard = limits.open_files or 0, resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    is_above = hard != resource.RLIM_INFINITY and wanted > hard
+    return (
+        hard
+        if may_lower and is_above and not child_setup.permits(effects.Bounds(open_files=wanted))
+        else wanted
+    )
 
 
 def data_bytes(limits: process_params.Limits) -> int:

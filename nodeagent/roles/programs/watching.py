@@ -50,6 +50,7 @@ class Watch:
         """Pass an event to the state machine and perform the resulting actions."""
         machine = self.machine
         report, epoch, deadline = machine.report, machine.epoch, machine.deadline
+        machine.limits_start = self._context.view().second_schema
         outputs = machine.handle(event, self._context.clock.monotonic())
         if machine.epoch != epoch:
             self._probing.cancel()

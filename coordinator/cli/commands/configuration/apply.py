@@ -139,7 +139,9 @@ def rollback(to: int | None, replace: bool, **given: Any) -> int:  # noqa: ANN40
     client = console.client()
     active, before = _find_rollback_target(console, client, to)
     full_plan_command = f"tiercast diff {active.version.revision} {before} --full"
-    if choice.allow_removals is None:  # going back to a revision that already ran is not a forgotten file
+    if (
+        choice.allow_removals is None and not console.mode
+    ):  # a revision that already ran has no forgotten file
         choice = msgspec.structs.replace(choice, allow_removals=removal_guard.UNGUARDED)
     reviewed_plan = None
     if not choice.yes and not choice.dry_run:

@@ -56,7 +56,7 @@ def _add_action_command(act: str, text: str) -> click.Command:
     @options.system
     @printing.output("table", "json", "yaml")
     def steer(form: str) -> int:
-        return _send_action(act, form)
+        return send_action(act, form)
 
     return steer
 
@@ -79,10 +79,11 @@ def cancel(form: str, *, yes: bool) -> int:
         if not console.confirmed(f"return to revision {view.base.revision}?"):
             console.message("nothing was changed")
             return exits.Exit.OK
-    return _send_action("cancel", form)
+    return send_action("cancel", form)
 
 
-def _send_action(act: str, form: str) -> int:
+def send_action(act: str, form: str) -> int:
+    """Apply an action to the migration in progress, and print its new state."""
     console = session.current()
     path = f"{migration_wait.PATH}/{urllib.parse.quote(act)}"
     answer = console.client().call(api_client.post(path, b"{}", console.random.token(16)))

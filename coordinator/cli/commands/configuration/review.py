@@ -35,7 +35,7 @@ class Choice(msgspec.Struct, frozen=True, kw_only=True):
     def removing(self) -> int:
         """Return the limit on removals, for the request's field `allow_removals`.
 
-        If the user gave no number, the limit forbids removing a whole site. In the compatibility mode, there is no
+        If the user gave no number, the limit forbids removing a whole site. In compatibility mode 0.1, there is no
         such default limit.
         """
         if self.allow_removals is not None:

@@ -2,16 +2,18 @@
 
 import contextlib
 import urllib.parse
+from collections.abc import Iterator
 
 import click
 import msgspec
 
 from coordinator import errors
+from coordinator.apitypes import migration as apitypes_migration
 from coordinator.apitypes import stages as apitypes_stages
 from coordinator.apitypes import traces
-from coordinator.cli import completion, exits, options, session, stages_wait
+from coordinator.cli import completion, exits, migration_wait, options, session, stages_wait
 from coordinator.cli.commands import status
-from coordinator.cli.commands.configuration import confirm
+from coordinator.cli.commands.configuration import confirm, migration
 from coordinator.cli.http import api_client
 from coordinator.cli.output import printing, trace_text
 from coordinator.cli.output import stages as stages_text
@@ -21,6 +23,11 @@ WHICH = click.argument(
     "which", required=False, default="active", metavar="[REVISION]", shell_complete=completion.revisions
 )
 """A revision or the id of a rollout."""
+_ANY_KIND = click.option(
+    "--any-kind",
+    is_flag=True,
+    help="Include a plain apply, a migration and a confirmation even in a compatibility mode.",
+)
 
 
 @click.group(cls=command_group.Group, alone="show", invoke_without_command=True)
@@ -32,12 +39,51 @@ def rollout(context: click.Context) -> None:
 
 
 @rollout.command(epilog=options.examples("tiercast rollout show", "tiercast rollout show -o json"))
+@_ANY_KIND
 @options.system
 @printing.output("table", "json", "yaml")
-def show(form: str) -> int:
+def show(form: str, *, any_kind: bool = False) -> int:
     """Show the current rollout: its stages, and what it is waiting for."""
     console = session.current()
-    return _print(console, stages_wait.current(console.client()), form)
+    client = console.client()
+    response = stages_wait.of_any_kind(client)
+    if response is None or not (any_kind or _covers(console, response)):
+        with _explaining_mode(console):
+            response = client.call(api_client.Ask(path=stages_wait.PATH))
+    return _print(console, response, form)
+
+
+def _covers(console: session.Session, current: api_client.Answer) -> bool:
+    """Return whether the commands refer to the current rollout. In a compatibility mode, they refer to the most
+    recent staged rollout instead, unless the current one uses an option that release 0.2.0 lacks.
+    """
+    view = current.as_(apitypes_stages.StagesView)
+    return not console.mode or bool(view.window) or view.auto_revert
+
+
+@contextlib.contextmanager
+def _explaining_mode(console: session.Session) -> Iterator[None]:
+    try:
+        yield
+    except errors.TiercastError as error:
+        if console.mode and api_client.code_of(error) in {
+            errors.NotFoundError.code,
+            errors.ConflictError.code,
+        }:
+            error.hint = (
+                "in a compatibility mode, this command covers only staged rollouts unless you add --any-kind"
+            )
+        raise
+
+
+def _is_migrating(client: api_client.Client) -> bool:
+    try:
+        view = client.call(api_client.Ask(path=migration_wait.PATH)).as_(apitypes_migration.MigrationView)
+    except errors.TiercastError as error:
+        if api_client.code_of(error) != errors.NotFoundError.code:
+            raise
+        return False
+    return view.state in stages_text.IN_PROGRESS
 
 
 def _print(console: session.Session, response: api_client.Answer, form: str) -> int:
@@ -60,23 +106,22 @@ def _action_command(action: apitypes_stages.Action, text: str) -> click.Command:
         metavar="N",
         help="Act only if revision N is the one being rolled out.",
     )
+    @_ANY_KIND
     @options.system
     @printing.output("table", "json", "yaml")
-    def steer(revision: int | None, form: str, *, now: bool = False, on: str = "") -> int:
+    def steer(revision: int | None, form: str, *, any_kind: bool, now: bool = False, on: str = "") -> int:
         console = session.current()
         request: dict[str, object] = {"revision": revision or 0}
         request |= {name: value for name, value in (("now", now), ("server", on)) if value}
-
-        def send(fields: dict[str, object]) -> api_client.Answer:
-            body, key = msgspec.json.encode(fields), console.random.token(16)
-            return console.client().call(api_client.post(f"{stages_wait.PATH}/{action}", body, key))
-
-        try:
-            response = send({**request, "any_kind": True})
-        except errors.TiercastError as error:
-            if api_client.code_of(error) != errors.UsageError.code:
-                raise
-            response = send(request)  # an older coordinator only controls staged rollouts here
+        client = console.client()
+        any_kind = any_kind or now or action == "skip"
+        if (current := stages_wait.of_any_kind(client)) is not None:
+            request |= {"any_kind": True} if any_kind or _covers(console, current) else {}
+        elif (any_kind or not console.mode) and action != "skip" and not revision and _is_migrating(client):
+            return migration.send_action("cancel" if action == "abort" else action, form)
+        body, key = msgspec.json.encode(request), console.random.token(16)
+        with contextlib.nullcontext() if "any_kind" in request else _explaining_mode(console):
+            response = client.call(api_client.post(f"{stages_wait.PATH}/{action}", body, key))
         if on:
             console.message(f"{on} may now restart, even if that leaves its site without a replica")
         return _print(console, response, form)
@@ -139,7 +184,7 @@ def show_status(which: str, form: str, *, exit_code: bool, watch: bool) -> int:
     code = status.of_rollout(console, client, which, (form, watch, exit_code))
     if response is not None and watch and exit_code:
         response = _in_progress(client)
-    if response is None or not exit_code or code == exits.Exit.INTERRUPTED:
+    if response is None or not exit_code or console.mode or code == exits.Exit.INTERRUPTED:
         return code
     view = response.as_(apitypes_stages.StagesView)
     is_stepping = (

@@ -242,6 +242,7 @@ def _run(console: session.Session, key: str, words: tuple[str, ...], lease: _Lea
         user_command.started(words, {**console.environment, **variables}) as command,
         kv_programs.passing_signals(command, terminal=console.terminal),
     ):
+        command.leaves_background = bool(console.mode)
         deadline, lost = _Deadline(command), ""
         try:
             code = _renew_until_exit(console, command, lease, deadline)

@@ -28,6 +28,8 @@ class UserCommand:
         self.process = process
         self.stopping = False
         """Whether the command was asked to stop. If so, `wait` also stops the daemons that the command started."""
+        self.leaves_background = False
+        """Whether all background processes keep running if the command exits on its own."""
         self._other_children = other_children
         self._terminated: set[effects.ProcessId] = set()
         self._kill_at: float | None = None
@@ -48,6 +50,8 @@ class UserCommand:
         deadline = None if timeout_s is None else time.monotonic() + timeout_s
         self.reap()
         status = self.process.wait(timeout_s)
+        if self.leaves_background and not self.stopping:
+            return status
         if self._kill_at is None:
             self._kill_at = time.monotonic() + limits.STOP_TIMEOUT_S
         while members := self._members(daemons=self.stopping):

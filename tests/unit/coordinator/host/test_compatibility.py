@@ -6,11 +6,11 @@ from coordinator import errors
 from coordinator.host import compatibility, settings
 
 
-def test_the_variable_accepts_only_the_one_mode():
-    assert compatibility.requested({"TIERCAST_COMPAT": "0.1\r"})
-    assert not compatibility.requested({"TIERCAST_COMPAT": ""})
+def test_the_variable_accepts_only_the_known_modes():
+    for value, mode in (("0.1\r", "0.1"), ("0.2", "0.2"), ("0.2.0", "0.2"), ("", "")):
+        assert compatibility.requested({"TIERCAST_COMPAT": value}) == mode
     with pytest.raises(errors.UsageError):
-        compatibility.requested({"TIERCAST_COMPAT": "0.2"})
+        compatibility.requested({"TIERCAST_COMPAT": "0.3"})
 
 
 @pytest.mark.parametrize("ran_0_2", [False, True])
@@ -19,22 +19,27 @@ def test_under_a_coordinator_of_0_1_a_server_keeps_the_behaviour_that_it_had(tmp
     files = layout.state / "web" / "files" / "web"
     if ran_0_2:
         files.mkdir(parents=True)
-    assert compatibility.update_server(layout, explicit=False, published=None) is not ran_0_2
+    assert compatibility.update_server(layout, explicit="", published=None) == ("0.2" if ran_0_2 else "0.1")
     files.mkdir(parents=True, exist_ok=True)  # the program has run since then
-    assert compatibility.update_server(layout, explicit=False, published=None) is not ran_0_2
+    assert compatibility.update_server(layout, explicit="", published=None) == ("0.2" if ran_0_2 else "0.1")
 
 
 def test_a_server_without_programs_shows_by_its_readiness_marks_that_it_ran_0_2(tmp_path):
     layout = settings.Layout(tmp_path)
     (layout.nodes / "dc1+ws1@10.0.0.1" / "ready").mkdir(parents=True)
     (layout.nodes / "dc1+ws1@10.0.0.1" / "ready" / "dc1").touch()
-    assert not compatibility.update_server(layout, explicit=False, published=None)
-    assert compatibility.recorded(tmp_path) is False
+    assert compatibility.update_server(layout, explicit="", published=None) == "0.2"
+    assert not compatibility.on_server(tmp_path)
 
 
-@pytest.mark.parametrize(("explicit", "published"), [(False, False), (False, True), (True, False)])
-def test_a_server_follows_its_environment_or_else_the_system(tmp_path, explicit, published):
+@pytest.mark.parametrize(
+    ("explicit", "published", "mode"),
+    [("", "", ""), ("", "0.1", "0.1"), ("0.1", "", "0.1"), ("0.2", "", "0.2"), ("0.2", "0.1", "0.1"), ("0.1", "0.2", "0.1")],
+)  # fmt: skip
+def test_a_server_follows_the_older_of_its_own_mode_and_that_of_the_system(
+    tmp_path, explicit, published, mode
+):
     layout = settings.Layout(tmp_path)
-    compatibility.update_server(layout, explicit=not explicit, published=not published)
+    compatibility.update_server(layout, explicit="", published="" if mode else "0.1")
     compatibility.update_server(layout, explicit=explicit, published=published)
-    assert compatibility.on_server(tmp_path) is (explicit or published)
+    assert compatibility.server_mode(tmp_path) == mode

@@ -1,4 +1,4 @@
-"""The coordinator keeps a system that comes directly from 0.1.0 in the compatibility mode, until it is turned off."""
+"""The coordinator keeps a system that comes directly from 0.1.0 or 0.2.0 in a compatibility mode, until it is turned off."""
 
 import msgspec
 import pytest
@@ -10,7 +10,7 @@ from coordinator.mic.state import keys
 from coordinator.propagation import signed_revision
 from coordinator.store import commands
 from coordinator.store.backends import memory
-from tests.support import builders, mic_world, released_office
+from tests.support import branches, builders, mic_world, released_office
 
 pytestmark = pytest.mark.anyio
 
@@ -20,7 +20,7 @@ class World(mic_world.World):
 
     @property
     def means(self):
-        return msgspec.structs.replace(super().means, server_compatible=lambda: self.server_mode)
+        return msgspec.structs.replace(super().means, server_mode=lambda: "0.1" if self.server_mode else "")
 
 
 def without_north():
@@ -43,7 +43,9 @@ async def lead(world):
 async def after_0_1(world, served, *, only_0_1, server_mode=True):
     """Issue the target as 0.1.0 does, and return the next coordinator. With `only_0_1`, no later release has led before."""
     target = served.ctx.state.content.target.content
-    target = msgspec.structs.replace(target, seq=target.seq + 1, compatible=False)
+    target = msgspec.structs.replace(
+        target, seq=target.seq + 1, compatible=False, compatible_0_2=False, second_schema=()
+    )
     writes = [commands.put(keys.TARGET, signed_revision.sign_target(served.ctx.signer, target, None).raw)]
     writes += [commands.delete_prefix(prefix) for prefix in released_office.UNKNOWN if only_0_1]
     await served.ctx.may_change().release()
@@ -57,7 +59,7 @@ async def after_0_1(world, served, *, only_0_1, server_mode=True):
 
 async def mode(world, served):
     _, status = await world.ask(served, base.Verb.STATUS, base.Status())
-    assert served.ctx.state.content.target.content.published_mode is bool(status["compatibility"])
+    assert served.ctx.state.content.target.content.published_mode == status["compatibility"]
     return status["compatibility"]
 
 
@@ -79,12 +81,18 @@ async def test_the_mode_waives_the_guard_and_survives_a_downgrade_until_it_is_tu
 
 
 @pytest.mark.parametrize("evidence", ["store", "server"])
-async def test_a_system_that_has_run_a_later_release_is_not_in_the_mode(evidence):
+async def test_a_system_that_has_run_0_2_is_in_that_mode_until_it_is_turned_off(evidence):
     world = World()
     served = await lead(world)
     await world.apply(served, builders.document())
     served = await after_0_1(world, served, only_0_1=evidence != "store", server_mode=evidence != "server")
-    assert await mode(world, served) == ""
+    assert await mode(world, served) == "0.2"
+    assert (await world.apply(served, without_north()))[0] == "refused"
+    assert (await world.ask(served, base.Verb.APPLY, base.Apply(source=as_source(builders.document()))))[
+        0
+    ] == ""
+    await world.ask(served, base.Verb.COMPATIBILITY, compatibility.SetCompatibility(enabled=False))
+    assert await mode(world, await after_0_1(world, served, only_0_1=False)) == ""
 
 
 async def test_a_rollback_may_remove_a_site_unless_a_lower_number_is_stated():
@@ -121,3 +129,48 @@ async def test_a_source_document_is_rejected_until_the_mode_is_turned_off():
         await world.ask(served, base.Verb.COMPATIBILITY, compatibility.SetCompatibility(enabled=enabled))
         assert (await world.ask(served, base.Verb.PLAN, base.Plan(source=source)))[0] == code
         assert (await world.ask(served, base.Verb.APPLY, base.Apply(source=source)))[0] == code
+
+
+async def test_the_target_says_which_revisions_were_written_in_the_second_schema():
+    world = World()
+    served = await lead(world)
+    await world.ask(served, base.Verb.APPLY, base.Apply(source=as_source(builders.document())))
+    assert served.ctx.state.content.target.content.second_schema == (2,)
+    served = await after_0_1(world, served, only_0_1=False)
+    assert served.ctx.state.content.target.content.second_schema == (2,)
+    await world.apply(served, without_north(), allow_removals=9)
+    assert served.ctx.state.content.target.content.second_schema == ()
+    await world.ask(served, base.Verb.ROLLBACK, base.Rollback(to=2))
+    assert served.ctx.state.content.target.content.second_schema == (4,)
+
+
+@pytest.mark.parametrize(
+    ("enabled", "stages", "keep_per"), [(True, (), "system"), (False, ("1", "rest"), "")]
+)
+async def test_mode_0_2_uses_no_default_stages_for_a_confirmation(enabled, stages, keep_per):
+    chain = await branches.Chain().open()
+    await chain.ask(base.Verb.COMPATIBILITY, compatibility.SetCompatibility(enabled=enabled, release="0.2"))
+    await chain.apply(branches.document("v2", rollout={"stages": ["1", "rest"]}), confirm_s=60.0)
+    assert (chain.record.policy.stages, chain.record.policy.keep_per) == (stages, keep_per)
+
+
+@pytest.mark.parametrize("is_source", [False, True])
+async def test_in_the_first_schema_programs_without_a_template_are_replicas_of_each_other(is_source):
+    def programs(version):
+        def change(plain):
+            for server in branches.SERVERS:
+                plain["roles"][f"shop{server}"] = {
+                    "type": "process",
+                    "params": {"command": ["/bin/shop", version]},
+                }
+
+        return branches.document(version, change=change)
+
+    chain = await branches.Chain().open()
+    await chain.apply(programs("v1"))
+    await chain.run(10)
+    if is_source:
+        await chain.ask(base.Verb.APPLY, base.Apply(source=as_source(programs("v2")), stages=("1", "rest")))
+    else:
+        await chain.apply(programs("v2"), stages=("1", "rest"))
+    assert ["process" in sets for sets in chain.record.restarts.values()] == [not is_source] * 6
