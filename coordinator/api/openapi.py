@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 
+from coordinator.api.requests import selectors
 from coordinator.api.responses import problems, statuses
 from coordinator.apitypes import routes
 
@@ -89,6 +90,8 @@ def document() -> dict[str, Any]:
     references, components = msgspec.json.schema_components(ordered, ref_template=_REFERENCES)
     components = {_public_name(name): _component(name, item) for name, item in components.items()}
     known: _Known = dict(zip(ordered, map(_plain, references), strict=True))
+    for shape, field in selectors.IN_BODY.items():  # a generated client would send the empty default
+        del components[known[shape]["$ref"].rpartition("/")[2]]["properties"][field]["default"]
     paths: dict[str, dict[str, Any]] = {}
     for route in routes.ROUTES:
         paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, known)

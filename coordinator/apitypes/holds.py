@@ -49,12 +49,12 @@ class EndMaintenance(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Freeze(_Lasting, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Freezes one site or the whole system, so that changes to it are rejected."""
+    """Freezes the whole system or a comma-separated list of sites, so that changes to them are rejected."""
 
     site: str = ""
 
 
 class Thaw(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Ends the freeze of a site. Without a site, it ends the freeze of the whole system."""
+    """Ends the freezes of a comma-separated list of sites. Without a site, it ends the freeze of the whole system."""
 
     site: str = ""

@@ -56,6 +56,8 @@ class JobRow(msgspec.Struct, frozen=True):
 class JobsView(msgspec.Struct, frozen=True):
     jobs: tuple[JobRow, ...]
     next: str = ""
+    unmatched: tuple[str, ...] = ()
+    """The site and server names in the request that match nothing, as in `site=nroth`."""
 
 
 class StartRuns(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

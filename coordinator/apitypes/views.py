@@ -44,6 +44,8 @@ class ServersView(msgspec.Struct, frozen=True):
     next: str
     site_labels: Mapping[str, Mapping[str, str]] = {}
     """The labels of the sites of these servers, by site. Sites without labels are omitted."""
+    unmatched: tuple[str, ...] = ()
+    """The site and server names in the request that match nothing, as in `site=nroth`."""
 
 
 class Nodes(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -79,6 +81,8 @@ class NodesView(msgspec.Struct, frozen=True):
     counts: Counts
     nodes: tuple[NodeRow, ...]
     next: str
+    unmatched: tuple[str, ...] = ()
+    """The site and server names in the request that match nothing, as in `site=nroth`."""
 
 
 class Roles(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -132,6 +136,8 @@ class RolesView(msgspec.Struct, frozen=True):
     """For each artifact, the number of matching roles that run it, by state: `running`, `offline`, `fell_back`,
     `failed` or `updating`.
     """
+    unmatched: tuple[str, ...] = ()
+    """The site and server names in the request that match nothing, as in `site=nroth`."""
 
 
 class State(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -263,6 +269,8 @@ class PastEventsView(msgspec.Struct, frozen=True):
     """The value of `before` that returns older events, or 0 if there are none."""
     first: float
     """The Unix time of the oldest stored event, or 0 if there is none."""
+    unmatched: tuple[str, ...] = ()
+    """The site and server names in the request that match nothing, as in `site=nroth`."""
 
 
 class Metrics(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -1,4 +1,4 @@
-"""Explains on stderr that a list is empty because a filter names a site, server or role type that does not exist.
+"""Explains on stderr that a list is empty or incomplete because a filter names a site, server or role type that does not exist.
 
 The explanation changes neither stdout nor the exit code, because a script may filter by a name before that name
 exists.
@@ -8,17 +8,29 @@ from coordinator.apitypes import views
 from coordinator.cli import fleet, session
 from coordinator.cli.http import api_client
 from coordinator.config import findings, selection
+from coordinator.support import name_lists
 
 
-def explain(console: session.Session, client: api_client.Client, selector: selection.Selector) -> None:
-    """Print a message for each site or server that the selector names but that does not exist."""
+def explain(
+    console: session.Session,
+    client: api_client.Client,
+    selector: selection.Selector,
+    *,
+    is_empty: bool = True,
+) -> None:
+    """Print a message for each site or server that the selector names but that does not exist. `is_empty` says whether
+    the list has no entries.
+    """
+    if not is_empty and not fleet.names_several(selector):
+        return
     for error in fleet.unknown_names(client, selector):
         console.message(f"{error.message}\n  hint: {error.hint}")
 
 
 def explain_type(console: session.Session, client: api_client.Client, kind: str) -> None:
-    """If no role has the type `kind`, say so and suggest a similar type that is in use."""
+    """If no role has one of the types in the list `kind`, say so and suggest a similar type that is in use."""
     view = client.call(api_client.Ask(path=f"{api_client.CFG}/roles?limit=1")).as_(views.RolesView)
-    if kind not in view.counts:
-        hint = findings.near(kind, view.counts, f"the types in use are {', '.join(view.counts)}")
-        console.message(f"there is no role of the type {kind}\n  hint: {hint}")
+    for name in name_lists.split(kind):
+        if name not in view.counts:
+            hint = findings.near(name, view.counts, f"the types in use are {', '.join(view.counts)}")
+            console.message(f"there is no role of the type {name}\n  hint: {hint}")

@@ -20,23 +20,23 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base, programs, views
-from coordinator.cli import completion, exits, session
+from coordinator.cli import completion, exits, options, session
 from coordinator.cli.http import api_client
 from coordinator.config import findings, model, selection
 from coordinator.host import durations
-from coordinator.support import wording
+from coordinator.support import name_lists, wording
 
 PAGE = 1_000
 SERVERS_LISTED = 100  # offline servers that get their own line
 _OPTIONS = (
-    click.option("--site", default="", metavar="SITE", shell_complete=completion.sites,
-                 help="Select sites by name or pattern. Separate several values with commas."),
-    click.option("--on", default="", metavar="SERVER", shell_complete=completion.servers,
-                 help="Select servers by name or pattern. Separate several values with commas."),
-    click.option("--label", multiple=True, metavar="KEY=VALUE",
-                 help="Select the servers that have this label or whose site has it. You can also write KEY!=VALUE, or KEY alone for any value. Can be repeated."),
-    click.option("--like", default="", metavar="TEMPLATE",
-                 help="Select the roles that are based on this template. If no role is based on TEMPLATE, the value is matched against role names instead."),
+    options.selector("--site", metavar="SITE", shell_complete=completion.sites,
+                     help="Select sites by name or pattern. Separate several values with commas, or repeat the option."),
+    options.selector("--on", metavar="SERVER", shell_complete=completion.servers,
+                     help="Select servers by name or pattern. Separate several values with commas, or repeat the option."),
+    click.option("--label", multiple=True, callback=options.entries, metavar="KEY=VALUE",
+                     help="Select the servers that have this label or whose site has it. You can also write KEY!=VALUE, or KEY alone for any value. Can be repeated."),
+    options.selector("--like", metavar="TEMPLATE",
+                     help="Select the roles that are based on this template. If no role is based on TEMPLATE, the value is matched against role names instead."),
 )  # fmt: skip
 
 
@@ -56,11 +56,11 @@ def selectors(command: Callable[..., int]) -> Callable[..., int]:
     """
 
     @functools.wraps(command)
-    def with_selector(**options: Any) -> int:  # noqa: ANN401 click's options
-        site, server, labels, like = (options.pop(name) for name in ("site", "on", "label", "like"))
-        return command(selector=selection.Selector(site, server, ",".join(labels), like), **options)
+    def with_selector(**given: Any) -> int:  # noqa: ANN401 click's options
+        site, server, labels, like = (given.pop(name) for name in ("site", "on", "label", "like"))
+        return command(selector=selection.Selector(site, server, ",".join(labels), like), **given)
 
-    return functools.reduce(lambda decorated, option: option(decorated), reversed(_OPTIONS), with_selector)
+    return options.together(*_OPTIONS)(with_selector)
 
 
 def pages(
@@ -107,16 +107,14 @@ def targets(
 
     The result follows the order of `words`. Roles that match the same word are sorted by site and server. If
     `role_type` is given, a pattern matches only roles of that type. Otherwise, a pattern matches every role except
-    Tiercast's own roles. If nothing matches, raises `NotFoundError` with a suggestion.
+    Tiercast's own roles. Raises `NotFoundError` with a suggestion if the result is empty, or if a name or pattern
+    matches nothing in the whole system.
     """
+    require_known_names(client, selector)
     rows = _roles(client, selector)
     matched: dict[str, Target] = {}
     for word in words:
-        for row in rows:
-            if not fnmatch.fnmatchcase(row.role, word) or (
-                is_pattern(word) and not _is_candidate(row, role_type)
-            ):
-                continue
+        for row in _matching(rows, word, role_type):
             target = Target(row.role, row.server, row.site, row.state, row.type)
             # A role with `standby_on` has a row for each instance. Prefer the one that the API addresses by default.
             if (
@@ -126,7 +124,35 @@ def targets(
                 matched[row.role] = target
     if not matched:
         raise nothing_selected(client, selector, words, role_type)
+    for word in words:
+        if not _matching(rows, word, role_type):
+            if not _matching(_roles(client, selection.Selector()), word, role_type):
+                raise nothing_selected(client, selection.Selector(), (word,), role_type)
+            session.current().message(
+                f"warning: {nothing_selected(client, selector, (word,), role_type).message}"
+            )
     return list(matched.values())
+
+
+def _matching(rows: Sequence[views.RoleRow], word: str, role_type: str) -> list[views.RoleRow]:
+    return [
+        row
+        for row in rows
+        if fnmatch.fnmatchcase(row.role, word) and (not is_pattern(word) or _is_candidate(row, role_type))
+    ]
+
+
+def require_known_names(client: api_client.Client, selector: selection.Selector) -> None:
+    """Raise `NotFoundError` if one of several values of `--site` or `--on` matches nothing. A single unknown value
+    needs no check, because the selection is then empty.
+    """
+    if names_several(selector) and (unknown := next(unknown_names(client, selector), None)):
+        raise unknown
+
+
+def names_several(selector: selection.Selector) -> bool:
+    """Return whether `--site` or `--on` has several values."""
+    return "," in selector.site + selector.server
 
 
 def _is_candidate(row: views.RoleRow, role_type: str) -> bool:
@@ -169,7 +195,7 @@ def unknown_names(client: api_client.Client, selector: selection.Selector) -> It
         ("site", selector.site, {server.site for server in everything}),
         ("server", selector.server, {server.server for server in everything}),
     ):
-        for pattern in filter(None, patterns.split(",")):
+        for pattern in name_lists.split(patterns):
             if not any(selection.matches(name, pattern) for name in known):
                 hint = findings.near(pattern, sorted(known), f"run `tiercast {kind}s` to list the {kind}s")
                 yield errors.NotFoundError(f"there is no {kind} {pattern}", hint=hint)

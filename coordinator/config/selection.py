@@ -11,7 +11,7 @@ import msgspec
 
 from coordinator import errors, names
 from coordinator.config import expansion, findings, model, topology
-from coordinator.support import wording
+from coordinator.support import name_lists, wording
 
 QUOTED_CHARACTERS = 64
 
@@ -59,13 +59,15 @@ def select(
     }
     if selector.label:
         labels = {server: _labels(document, site, server) for server, site in sites.items()}
-        for condition in selector.label.split(","):
+        for condition in name_lists.split(selector.label):
             servers &= _labelled(labels, condition)
     if not selector.like:
         return Selection(frozenset(servers), None)
     placed = [(server, role.name) for server in sites for role in expanded.by_server.get(server, ())]
     templates = {role: document.roles[role].like or "" for _, role in placed}
-    roles = frozenset(role for pattern in selector.like.split(",") for role in _like(templates, pattern))
+    roles = frozenset(
+        role for pattern in name_lists.split(selector.like) for role in _like(templates, pattern)
+    )
     return Selection(
         frozenset(server for server, role in placed if role in roles and server in servers), roles
     )
@@ -73,7 +75,23 @@ def select(
 
 def matches(name: str, patterns: str) -> bool:
     """Return whether a name matches one of the comma-separated shell patterns. An empty list matches every name."""
-    return not patterns or any(fnmatch.fnmatchcase(name, pattern) for pattern in patterns.split(","))
+    return not patterns or any(fnmatch.fnmatchcase(name, pattern) for pattern in name_lists.split(patterns))
+
+
+def unmatched(
+    document: model.Document, selector: Selector, visible_sites: Collection[names.SiteName] | None = None
+) -> tuple[str, ...]:
+    """Return the site and server names or patterns that match nothing, as in `site=nroth`."""
+    if not selector.site and not selector.server:
+        return ()
+    sites = {site for site in document.sites if visible_sites is None or site in visible_sites}
+    servers = [server for server, site in topology.places(document).items() if site in sites]
+    return tuple(
+        f"{kind}={pattern}"
+        for kind, patterns, known in (("site", selector.site, sites), ("server", selector.server, servers))
+        for pattern in name_lists.split(patterns)
+        if not any(fnmatch.fnmatchcase(name, pattern) for name in known)
+    )
 
 
 def _labels(document: model.Document, site: names.SiteName, server: names.ServerName) -> Mapping[str, str]:

@@ -12,7 +12,7 @@ from aiohttp import hdrs, web
 
 from coordinator import errors
 from coordinator.api.http import forwarding, session
-from coordinator.api.requests import parameters
+from coordinator.api.requests import parameters, selectors
 from coordinator.api.responses import problems
 from coordinator.apitypes import base, routes, views
 from coordinator.host import metrics
@@ -40,7 +40,7 @@ class Page:
         asking = forwarding.Asking(token, request.remote or "", request_id)
         if "server" in request.query:
             query = {key: request.query.getall(key) for key in request.query}
-            (server,) = parameters.known_query(query, _ROUTE.query).values()
+            (server,) = parameters.known_query(selectors.in_query(query, ""), _ROUTE.query).values()
             return _text(metrics.text(await self._fetch_metrics(asking, server)))
         if not token:
             return _text(self._meters.text())

@@ -26,7 +26,7 @@ from coordinator.api.http import (
     request_log,
     session,
 )
-from coordinator.api.requests import bodies, build, parameters
+from coordinator.api.requests import bodies, build, parameters, selectors
 from coordinator.api.responses import headers as responses_headers
 from coordinator.api.responses import problems, statuses
 from coordinator.apitypes import base, routes, sso, views
@@ -241,21 +241,24 @@ class _Front:
 
 async def _read_request(route: routes.Route, request: web.Request) -> parameters.Given:
     parameters.check_query(request.rel_url.raw_query_string)
+    user_agent = request.headers.get(hdrs.USER_AGENT, "")
     query = {key: request.query.getall(key) for key in request.query}
     if (request.charset or "utf-8").lower() not in {"utf-8", "utf8"}:
         raise parameters.MediaTypeError(
             f"the request body has the unsupported charset {str(request.charset)[:40]!r}",
             hint="encode the request body as UTF-8",
         )
-    return parameters.Given(
+    given = parameters.Given(
         path=dict(request.match_info),
-        query=parameters.known_query(query, route.query),
+        query=parameters.known_query(selectors.in_query(query, user_agent), route.query),
         body=await bodies.read(request, route.body) if request.body_exists else b"",
         media_type=request.content_type if hdrs.CONTENT_TYPE in request.headers else "",
         if_match=request.headers.get(hdrs.IF_MATCH, ""),
         idempotency_key=request.headers.get(IDEMPOTENCY_KEY, ""),
         last_event=request.headers.get(LAST_EVENT, "")[:LAST_EVENT_CHARACTERS],
     )
+    selectors.check_body(route, given, user_agent)
+    return given
 
 
 def _idempotency_key(request: web.Request) -> str:

@@ -25,7 +25,7 @@ export function holdList(who, alert) {
   return holds.length > 0 && card("Maintenance and freezes", table("Maintenance and freezes", ["Applies to", "Kind", "Until", "Set by", "Reason", ""], holds.map((hold) => {
     const isFreeze = hold.kind === "freeze";
     const scope = hold.server || hold.site || "all sites";
-    const request = isFreeze ? ["thaw", { site: hold.site }] : ["maintenance/end", { names: [hold.server ? `server:${hold.server}` : `site:${hold.site}`] }];
+    const request = isFreeze ? ["thaw", hold.site ? { site: hold.site } : {}] : ["maintenance/end", { names: [hold.server ? `server:${hold.server}` : `site:${hold.site}`] }];
     const end = tried(alert, () => send("POST", `${CFG}/${request[0]}`, request[1]), () => live.renew());
     const mayEnd = who.role === "administrator" || (!isFreeze && who.central && who.role === "operator");
     return [scope, hold.kind, time(hold.until), hold.author, hold.message, mayEnd && h("button", { "aria-label": `End the ${hold.kind} of ${scope}`, onclick: end }, "End")];

@@ -19,15 +19,15 @@ from coordinator.trust import tokens
 PEOPLE = f"{api_client.ADMIN}/people"
 TOKENS = f"{api_client.ADMIN}/access/tokens"
 ROLES = ("viewer", "operator", "administrator")
-_DOMAIN = click.option(
+_DOMAIN = options.selector(
     "--domain",
-    default="",
+    single=True,
     metavar="NAME",
     help="Act on the accounts of this domain [default: your account's domain].",
 )
-_SITE = click.option("--site", "sites", multiple=True, metavar="SITE",
+_SITE = click.option("--site", "sites", multiple=True, callback=options.entries, metavar="SITE",
                      help="Limit the account to this site, or to the sites that match a pattern. Can be repeated.")  # fmt: skip
-_LABEL = click.option("--label", "labels", multiple=True, metavar="KEY=VALUE",
+_LABEL = click.option("--label", "labels", multiple=True, callback=options.entries, metavar="KEY=VALUE",
                       help="Limit the account to the sites with this label. Can be repeated.")  # fmt: skip
 _RESULT_FORMS = ("table", "json", "yaml")
 _FORMS = ("table", "wide", "json", "yaml", "name")
@@ -89,8 +89,6 @@ def site_limit(sites: tuple[str, ...], labels: tuple[str, ...]) -> dict[str, peo
     """Convert `--site` and `--label` to the request field that limits an account to some sites. If neither option
     is given, return no field, so that older coordinators accept the request.
     """
-    if not all((*sites, *labels)):
-        raise errors.UsageError("--site and --label must not be empty")
     return {"sites": people.SiteLimit(",".join(sites), ",".join(labels))} if sites or labels else {}
 
 
@@ -197,7 +195,7 @@ def role(  # noqa: PLR0913 one parameter per option
 
 
 @admin.command()
-@click.argument("name", required=False)
+@click.argument("name", required=False, callback=options.not_empty)
 @_DOMAIN
 @password_prompt.from_stdin
 @options.system
@@ -247,7 +245,7 @@ def token() -> None:
         "tiercast admin token create postgres --scope kv:/kv//service/:rw --certificate /etc/patroni/tiercast",
     )
 )
-@click.argument("name", required=False)
+@click.argument("name", required=False, callback=options.not_empty)
 @_DOMAIN
 @click.option(
     "--ttl",
@@ -344,7 +342,7 @@ def renew(folder: pathlib.Path, form: str) -> int:
 
 
 @token.command("list")
-@click.argument("name", required=False)
+@click.argument("name", required=False, callback=options.not_empty)
 @_DOMAIN
 @options.system
 @printing.output(*_FORMS)

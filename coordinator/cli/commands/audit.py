@@ -36,15 +36,13 @@ _NOBODY = "(anonymous)"
     default=None,
     help="Show only the entries from this recent period, such as 2h for the last two hours.",
 )
-@click.option(
+@options.selector(
     "--who",
-    default="",
     help="Show only the requests of this account. Write NAME, or NAME@DOMAIN for an account outside the master domain.",
 )
-@click.option("--verb", default="", help="Show only the requests for this API operation, such as cfg.apply.")
-@click.option(
+@options.selector("--verb", help="Show only the requests for this API operation, such as cfg.apply.")
+@options.selector(
     "--outcome",
-    default="",
     help="Show only the requests with this outcome: ok, refused (everything except ok), or an error code such as not_allowed.",
 )
 @click.option(

@@ -27,8 +27,9 @@ def bundle() -> None:
 
 
 @bundle.command(epilog=options.examples("tiercast bundle create --site b004 -o /media/usb/b004.bundle"))
-@click.option(
+@options.selector(
     "--site",
+    single=True,
     required=True,
     metavar="SITE",
     shell_complete=completion.sites,

@@ -18,9 +18,9 @@ from coordinator.support import decoding, new_file, redaction, wording
 DOMAINS = f"{api_client.ADMIN}/domains"
 ROSTER_FILE = "roster.json"
 """The file that a dc role keeps in its state directory."""
-_DOMAIN = click.option(
+_DOMAIN = options.selector(
     "--domain",
-    default="",
+    single=True,
     metavar="NAME",
     help="Act on the entities of this domain [default: your account's domain].",
 )
@@ -152,7 +152,7 @@ def detach(name: str, domain: str, form: str) -> int:
 
 
 @domains.command()
-@click.argument("domain", required=False)
+@click.argument("domain", required=False, callback=options.not_empty)
 @click.option(
     "-o", "--output", required=True, type=click.Path(path_type=pathlib.Path, dir_okay=False, allow_dash=True),
     help="Write the export to this file, or to stdout if the name is `-`. The export contains password hashes.",
@@ -201,8 +201,8 @@ def _write(output: pathlib.Path, text: bytes) -> None:
 
 @domains.command("import")
 @click.argument("file", type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False, allow_dash=True))
-@click.option(
-    "--domain", default="", metavar="NAME", help="Import into this domain [default: the domain in the file]."
+@options.selector(
+    "--domain", single=True, metavar="NAME", help="Import into this domain [default: the domain in the file]."
 )
 @click.option(
     "--replace",

@@ -33,9 +33,8 @@ _CONTROL_EVENTS = frozenset({"state", "reset", "coordinator"})
     default=None,
     help="Show only the events from this recent period, such as 8h for the last eight hours.",
 )
-@click.option(
+@options.selector(
     "--site",
-    default="",
     metavar="S",
     help="Show only the events of the servers at this site.",
     shell_complete=completion.sites,

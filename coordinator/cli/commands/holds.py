@@ -10,10 +10,11 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import holds
-from coordinator.cli import completion, exits, fleet, options, session, until
+from coordinator.cli import completion, empty_list, exits, fleet, options, session, until
 from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
 from coordinator.config import selection
+from coordinator.support import name_lists
 
 HEAD = ("KIND", "FOR", "UNTIL", "BY", "REASON")
 UNTIL = click.option(
@@ -33,7 +34,13 @@ UNTIL = click.option(
         "tiercast maintenance",
     )
 )
-@click.argument("names", nargs=-1, metavar="[SERVER or SITE]...", shell_complete=completion.servers)
+@click.argument(
+    "names",
+    nargs=-1,
+    callback=options.entries,
+    metavar="[SERVER or SITE]...",
+    shell_complete=completion.servers,
+)
 @UNTIL
 @click.option("--end", "ended", is_flag=True, help="End the maintenance now.")
 @options.message
@@ -56,6 +63,7 @@ def maintenance(
                 "server or site names cannot be combined with selectors such as --site or --label",
                 hint="use --on SERVER or --site SITE instead of a name",
             )
+        fleet.require_known_names(console.client(), selector)
         names = tuple(server.server for server in fleet.servers(console.client(), selector))
         if not names:
             raise fleet.nothing_selected(console.client(), selector)
@@ -88,9 +96,7 @@ def maintenance(
         "tiercast freeze",
     )
 )
-@click.option(
-    "--site", default="", metavar="S", help="Freeze only this site.", shell_complete=completion.sites
-)
+@options.selector("--site", metavar="S", help="Freeze only this site.", shell_complete=completion.sites)
 @UNTIL
 @options.message
 @options.system
@@ -119,9 +125,7 @@ def freeze(site: str, end: str, message: str, form: str) -> int:
 
 
 @click.command(epilog=options.examples("tiercast thaw", "tiercast thaw --site north"))
-@click.option(
-    "--site", default="", metavar="S", help="End the freeze of this site.", shell_complete=completion.sites
-)
+@options.selector("--site", metavar="S", help="End the freeze of this site.", shell_complete=completion.sites)
 @options.system
 @printing.output("table", "json", "yaml")
 def thaw(site: str, form: str) -> int:
@@ -154,14 +158,17 @@ def _describe_end(current: Sequence[holds.Hold], request: Mapping[str, Any]) -> 
     if not {"until", "seconds"} & request.keys():
         return ""
     last = request.get("names", ("",))[-1].rpartition(":")[2] or request.get("site", "")
-    end = next((one.until for one in current if (one.server or one.site) == last), None)
+    end = next((one.until for one in current if (one.server or one.site) == last.rpartition(",")[2]), None)
     subject = ", ".join(request.get("names", ())) or (f"site {last}" if last else "everything")
     return f"{'' if end is None else f' until {printing.moment(end)}'}: {subject}"
 
 
 def _print_holds(console: session.Session, form: str, kind: str, site: str = "") -> int:
     answer = console.client().call(api_client.Ask(path=f"{api_client.CFG}/holds"))
-    matching = [one for one in answer.as_(holds.Holds).holds if one.kind == kind and site in {"", one.site}]
+    matching = [
+        one for one in answer.as_(holds.Holds).holds if one.kind == kind and name_lists.admits(site, one.site)
+    ]
+    empty_list.explain(console, console.client(), selection.Selector(site=site))
     structured = printing.structured(form, msgspec.json.encode({"holds": matching}))
     if structured is not None:
         console.say(structured)

@@ -51,8 +51,7 @@ def jobs(
     console = session.current()
     client = console.client()
     rows = select(client, names, selector)
-    if not rows:
-        empty_list.explain(console, client, selector)
+    empty_list.explain(console, client, selector, is_empty=not rows)
     offline = sorted({row.server for row in rows if not row.online})
     rows = [row for row in rows if not failed or _has_failed(row)]
     if queued or cancel:

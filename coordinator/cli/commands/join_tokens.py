@@ -31,7 +31,7 @@ def token() -> None:
         "tiercast token create --server n1", "tiercast token create --ttl 10m --at 10.2.0.21:7402"
     )
 )
-@click.option("--server", "name", default="", metavar="NAME", help="Give the new server this name. If you omit this option, the server joins without a name and waits until you name it with `tiercast server accept`.")  # fmt: skip
+@options.selector("--server", "name", single=True, metavar="NAME", help="Give the new server this name. If you omit this option, the server joins without a name and waits until you name it with `tiercast server accept`.")  # fmt: skip
 @click.option("--ttl", type=options.Duration(), default="1h", show_default=True, help="Make the join token expire after this time.")  # fmt: skip
 @click.option(
     "--at",

@@ -52,6 +52,7 @@ def servers(selector: selection.Selector, form: str, *, not_converged: bool) -> 
     console = session.current()
     client = console.client()
     whole = fleet.pages(client, "servers", selector, {"not_converged": "true" if not_converged else ""})
+    empty_list.explain(console, client, selector, is_empty=not whole["servers"])
     if form in _STRUCTURED:
         console.say(printing.structured(form, msgspec.json.encode(whole["servers"])) or "")
         return exits.Exit.OK
@@ -66,8 +67,6 @@ def servers(selector: selection.Selector, form: str, *, not_converged: bool) -> 
         ]
         head = (*status.SERVER_HEAD, *(("ROLES", "VERSION") if wide else ()))
         console.say_coloured(printing.painted(console, printing.table(head, rows), 1))
-    if not result:
-        empty_list.explain(console, client, selector)
     return exits.Exit.OK
 
 
@@ -82,7 +81,13 @@ def nodes(selector: selection.Selector, form: str) -> int:
     view = msgspec.convert({**whole, "next": ""}, views.NodesView)
     if form == "tree":
         console.say_coloured(list(_tree(console, view.nodes)))
-        return exits.Exit.OK
+    else:
+        _print_nodes(console, form, whole, view)
+    empty_list.explain(console, console.client(), selector, is_empty=not view.nodes)
+    return exits.Exit.OK
+
+
+def _print_nodes(console: session.Session, form: str, whole: dict[str, Any], view: views.NodesView) -> None:
     rows = [
         (
             item.node,
@@ -97,13 +102,10 @@ def nodes(selector: selection.Selector, form: str) -> int:
     if form in {"table", "wide"}:
         total = wording.count(view.total, "worker process", "worker processes")
         console.message(f"{total}: {counted(view.counts)}")
-    if not rows:
-        empty_list.explain(console, console.client(), selector)
-    return exits.Exit.OK
 
 
 @click.command()
-@click.option("--type", "kind", default="", metavar="TYPE", help="Show only roles of this type.")
+@options.selector("--type", "kind", metavar="TYPE", help="Show only roles of this type.")
 @options.system
 @printing.output("table", "wide", "json", "yaml", "name")
 @fleet.selectors
@@ -142,9 +144,8 @@ def roles(selector: selection.Selector, kind: str, form: str) -> int:
             console.message(f"{name}: {counted(counts)}")
         if view.artifacts:
             console.message(artifact_text.versions(view.artifacts))
-    if not rows:
-        empty_list.explain(console, console.client(), selector)
-    if not rows and kind:
+    empty_list.explain(console, console.client(), selector, is_empty=not rows)
+    if kind and (not rows or "," in kind):
         empty_list.explain_type(console, console.client(), kind)
     return exits.Exit.OK
 

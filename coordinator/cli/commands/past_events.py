@@ -25,6 +25,8 @@ def say(console: session.Session, form: str, on: str, wanted: Mapping[str, objec
         return console.client().call(api_client.Ask(path=path)).as_(views.PastEventsView)
 
     view = options.about_server(console, on, ask)
+    selector = selection.Selector(site=str(wanted.get("site") or ""))
+    empty_list.explain(console, console.client(), selector, is_empty=not view.events)
     if form == "json":
         for one in view.events:
             console.say(msgspec.json.encode(one).decode())
@@ -34,7 +36,6 @@ def say(console: session.Session, form: str, on: str, wanted: Mapping[str, objec
     else:
         retention_note = f"; the stored events begin at {printing.moment(view.first)}" if view.first else ""
         console.message(f"no events found{retention_note}")
-        empty_list.explain(console, console.client(), selection.Selector(site=str(wanted.get("site") or "")))
     if view.next:
         console.message("there are older events; increase --limit, or filter with --on or --site")
     return exits.Exit.OK

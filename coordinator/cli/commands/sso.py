@@ -189,9 +189,9 @@ def show(form: str) -> int:
 )
 @click.argument("group")
 @click.argument("role", type=click.Choice(admin.ROLES))
-@click.option("--site", "sites", multiple=True, metavar="SITE",
+@click.option("--site", "sites", multiple=True, callback=options.entries, metavar="SITE",
               help="Limit the group's members to this site, or to the sites that match a pattern. Can be repeated.")  # fmt: skip
-@click.option("--label", "labels", multiple=True, metavar="KEY=VALUE",
+@click.option("--label", "labels", multiple=True, callback=options.entries, metavar="KEY=VALUE",
               help="Limit the group's members to the sites with this label. Can be repeated.")  # fmt: skip
 @click.option("--scope", "scopes", multiple=True, metavar="SCOPE",
               help="Limit the group's members to a scope such as cfg:r or kv:/kv/app/:rw. Can be repeated.")  # fmt: skip

@@ -16,9 +16,8 @@ WATCH_S = 1.0
 WATCH_WAIT_S = 20.0  # of a long poll; the system answers sooner on a change
 FOR_EVER_S = 10.0 * 365 * 86400  # with --watch; Ctrl-C ends it
 SERVER_HEAD = ("SERVER", "STATE", "SITE", "FOR", "LEVEL", "REVISION", "ONLINE", "REASON")
-SITE = click.option(
+SITE = options.selector(
     "--site",
-    default="",
     metavar="S",
     help="Show only this site, with all its servers.",
     shell_complete=completion.sites,
@@ -35,7 +34,7 @@ NOT_CONVERGED = click.option(
         "tiercast status -w", "tiercast status --site north -o tree", "tiercast status r42-9f1c2e --exit-code"
     )
 )
-@click.argument("rollout", required=False, metavar="[ROLLOUT]")
+@click.argument("rollout", required=False, callback=options.not_empty, metavar="[ROLLOUT]")
 @SITE
 @NOT_CONVERGED
 @click.option(

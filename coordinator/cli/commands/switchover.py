@@ -25,9 +25,9 @@ LOOK_S = 0.5
     )
 )
 @click.argument("group", metavar="GROUP")
-@click.option(
+@options.selector(
     "--to",
-    default="",
+    single=True,
     metavar="ROLE",
     help="Activate the standby that has this role name or runs on this server. By default, the command activates the synced standby with the lowest `order` value.",
     shell_complete=completion.roles,

@@ -10,7 +10,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.config.changes import diff
-from coordinator.support import wording
+from coordinator.support import name_lists, wording
 
 CHARACTERS = 200
 PATHS = 3  # of one role
@@ -25,9 +25,10 @@ class Summary(msgspec.Struct, frozen=True, array_like=True):
 
     def of(self, server: str) -> str:
         """Return the one-line summary of the changes on a server, or an empty string if nothing changed on that
-        server.
+        server. For a comma-separated list of servers, the different summaries are joined.
         """
-        return next((line for line, servers in self.servers if server in servers), "")
+        wanted = set(name_lists.split(server))
+        return "; ".join(line for line, servers in self.servers if not wanted.isdisjoint(servers))
 
 
 def summary(difference: diff.Difference) -> Summary:

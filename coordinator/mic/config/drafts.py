@@ -13,6 +13,7 @@ from coordinator.mic.request import context, idempotency, long_poll, rollout
 from coordinator.mic.state import chunks, keys, records
 from coordinator.propagation.protocol import objects
 from coordinator.store import commands
+from coordinator.support import name_lists
 
 DRAFTS_KEPT = 50
 DRAFT_BYTES = 2
@@ -145,8 +146,8 @@ async def _history_of(
             break
         view = _revision(ctx, ctx.state.records[number])
         entries.append(msgspec.structs.replace(view, changed=changed))
-    if not entries:
-        revision_changes.check_server(ctx, server)
+    for name in name_lists.split(server):
+        await revision_changes.check_server(ctx, name, revisions)
     return base.HistoryView(tuple(entries), next_cursor, rollout.back(ctx), long_poll.index(ctx))
 
 

@@ -1,6 +1,7 @@
 """Stores a one-line summary of what each revision changed, overall and on each server."""
 
 import functools
+from collections.abc import Iterable
 
 import anyio.to_thread
 import msgspec
@@ -39,14 +40,19 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> change_summ
     return await anyio.to_thread.run_sync(compare)
 
 
-def check_server(ctx: context.RequestContext, name: str) -> None:
-    """Raise `NotFoundError` if no server has this name."""
+async def check_server(ctx: context.RequestContext, name: str, revisions: Iterable[int]) -> None:
+    """Raise `NotFoundError` if no server has this name, and none of `revisions` changed a server of this name."""
     known = {*membership.by_name(ctx.state.content), *ctx.state.document.servers}
-    if names.ServerName(name) not in known:
-        raise errors.NotFoundError(
-            f"there is no server {name[:64]}",
-            hint=findings.near(name[:64], list(known), "run `tiercast servers` to see the existing servers"),
-        )
+    if names.ServerName(name) in known:
+        return
+    for revision in revisions:
+        changes = await of_revision(ctx, revision)
+        if changes is not None and changes.of(name):
+            return
+    raise errors.NotFoundError(
+        f"there is no server {name[:64]}",
+        hint=findings.near(name[:64], list(known), "run `tiercast servers` to see the existing servers"),
+    )
 
 
 def _summarise_difference(ctx: context.RequestContext, before: bytes, after: bytes) -> change_summary.Summary:

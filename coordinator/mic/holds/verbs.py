@@ -14,6 +14,7 @@ from coordinator.host import logs
 from coordinator.mic.request import change_events, context
 from coordinator.mic.state import holds, keys, membership, records
 from coordinator.store import commands
+from coordinator.support import name_lists
 
 LOOK_S = 1.0
 KIND = "hold"
@@ -142,7 +143,7 @@ def _format_subjects(subjects: Iterable[_Subject]) -> str:
 async def freeze(
     ctx: context.RequestContext, caller: context.Caller, request: apitypes_holds.Freeze
 ) -> apitypes_holds.Holds:
-    """Freeze one site or the whole system until a given time. Raises `UsageError` for an invalid end time or
+    """Freeze sites or the whole system until a given time. Raises `UsageError` for an invalid end time or
     reason, `NotFoundError` for an unknown site, and `NoSpaceError` if no further freeze can be stored.
     """
     async with ctx.write_lock:
@@ -153,12 +154,14 @@ async def freeze(
                 "a freeze needs a reason, but none was given",
                 hint="add -m REASON; users see the reason when the freeze blocks their change",
             )
-        if request.site:
-            _resolve_names(ctx, (f"site:{request.site}",))
-        new = records.Hold(
-            holds.FREEZE, "", request.site, until, ctx.clock.wall(), caller.name, message=message
-        )
-        await _commit(ctx, caller, (new,), f"{_subject(request.site)} frozen {holds.told(new)}")
+        sites = name_lists.split(request.site)
+        if sites:
+            _resolve_names(ctx, tuple(f"site:{site}" for site in sites))
+        new = [
+            records.Hold(holds.FREEZE, "", site, until, ctx.clock.wall(), caller.name, message=message)
+            for site in sites or ("",)
+        ]
+        await _commit(ctx, caller, new, f"{_subject(request.site)} frozen {holds.told(new[0])}")
     return apitypes_holds.Holds(views(ctx))
 
 
@@ -169,20 +172,23 @@ async def thaw(
     async with ctx.write_lock:
         ctx.may_change()
         current = holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE)
-        if not any(item.site == request.site for item in current):
+        wanted = name_lists.split(request.site) or ("",)
+        if not_frozen := [site for site in wanted if not any(item.site == site for item in current)]:
             sites = [item.site for item in current if item.site]
             hint = (
                 f"to end the freeze of site {sites[0]}, run `tiercast thaw --site {sites[0]}`"
                 if sites
                 else "run `tiercast freeze` to see the current freezes"
             )
-            raise errors.NotFoundError(f"{_subject(request.site[:64])} is not frozen", hint=hint)
-        await _commit(ctx, caller, (), f"{_subject(request.site)} thawed", [(holds.FREEZE, "", request.site)])
+            raise errors.NotFoundError(f"{_subject(not_frozen[0][:64])} is not frozen", hint=hint)
+        await _commit(
+            ctx, caller, (), f"{_subject(request.site)} thawed", [(holds.FREEZE, "", site) for site in wanted]
+        )
     return apitypes_holds.Holds(views(ctx))
 
 
 def _subject(site: str) -> str:
-    return f"site {site}" if site else "the whole system"
+    return f"site{'s' * (',' in site)} {site}" if site else "the whole system"
 
 
 # --- both -------------------------------------------------------------------------------------------------------------

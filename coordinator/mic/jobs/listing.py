@@ -19,7 +19,8 @@ async def listed(
     state of these jobs. Raises `NotFoundError` if a selector names an unknown label or template.
     """
     selector = selection.Selector(request.site, request.server, request.label, request.like)
-    selected = selection.select(ctx.state.expanded, selector, visibility.sites(ctx, caller.person))
+    visible_sites = visibility.sites(ctx, caller.person)
+    selected = selection.select(ctx.state.expanded, selector, visible_sites)
     matching = sorted(
         (
             job
@@ -36,7 +37,8 @@ async def listed(
         for role in run.servers:
             queued.setdefault(role, []).append(jobs.QueuedRun(run.run, run.author, run.until))
     rows = tuple(_row(ctx, job, tuple(queued.get(job.role, ()))) for job in page)
-    return jobs.JobsView(rows, _cursor(page[-1]) if len(page) < len(matching) else "")
+    unmatched = selection.unmatched(ctx.state.document, selector, visible_sites)
+    return jobs.JobsView(rows, _cursor(page[-1]) if len(page) < len(matching) else "", unmatched)
 
 
 def _cursor(job: servers.Job) -> str:

@@ -13,6 +13,7 @@ from coordinator import limits
 from coordinator.apitypes import people
 from coordinator.mic.request import context
 from coordinator.mic.state import keys, records
+from coordinator.support import name_lists
 
 WAIT_S = 25.0  # below the 30 s after which a request over a link times out
 BLOCK = 200  # entries read at once
@@ -81,8 +82,12 @@ async def _read(ctx: context.RequestContext, numbers: range) -> list[_Found]:
 
 
 def _matches(entry: records.AuditEntry, request: people.ListAudit) -> bool:
-    outcome = request.outcome in {"", entry.outcome} or (request.outcome == REFUSED and entry.outcome != OK)
-    request_matches = request.who in {"", entry.who} and request.verb in {"", entry.verb}
+    outcome = name_lists.admits(request.outcome, entry.outcome) or (
+        entry.outcome != OK and name_lists.admits(request.outcome, REFUSED)
+    )
+    request_matches = name_lists.admits(request.who, entry.who) and name_lists.admits(
+        request.verb, entry.verb
+    )
     return outcome and request_matches and entry.wall >= request.since
 
 

@@ -7,6 +7,7 @@ from coordinator.apitypes import people
 from coordinator.config import findings
 from coordinator.domains import accounts
 from coordinator.mic.request import context, visibility
+from coordinator.support import name_lists
 
 LIMIT_CHARACTERS = 2000  # every token of the account has a copy
 
@@ -23,7 +24,7 @@ def stored(limit: people.SiteLimit | None) -> accounts.Sites | None:
             f"the list of the account's sites is too long or contains unprintable characters: it must be a single line of at most {LIMIT_CHARACTERS} characters",
             hint="select the sites with a name pattern or a label",
         )
-    return accounts.Sites(limit.site, limit.label)
+    return accounts.Sites(",".join(name_lists.split(limit.site)), ",".join(name_lists.split(limit.label)))
 
 
 def requested(ctx: context.RequestContext, limit: people.SiteLimit | None) -> accounts.Sites | None:

@@ -22,6 +22,7 @@ from coordinator.mic.servers import unplaced
 from coordinator.mic.views import placement_index, status
 from coordinator.propagation import convergence, role_states
 from coordinator.propagation.protocol import messages
+from coordinator.support import name_lists
 
 PAGE = 1_000
 READY = "ready"
@@ -97,11 +98,19 @@ async def servers(
         for view in server_views
         if (site := sites.get(names.SiteName(view.site))) and site.labels
     }
-    return views.ServersView(ctx.state.version, server_views, next_cursor, labels)
+    return views.ServersView(
+        ctx.state.version, server_views, next_cursor, labels, _unmatched(ctx, caller, request)
+    )
 
 
 def _selector(request: views.Servers | views.Nodes | views.Roles) -> selection.Selector:
     return selection.Selector(request.site, request.server, request.label, request.like)
+
+
+def _unmatched(
+    ctx: context.RequestContext, caller: context.Caller, request: views.Servers | views.Nodes | views.Roles
+) -> tuple[str, ...]:
+    return selection.unmatched(ctx.state.document, _selector(request), visibility.sites(ctx, caller.person))
 
 
 def _first(entry: tuple[str, object]) -> str:
@@ -179,7 +188,9 @@ async def roles(ctx: context.RequestContext, caller: context.Caller, request: vi
     )
     versions = usage.versions(uses[key] for key in matching if key in uses)
     page = tuple(_with_artifacts(row, uses.get((row.server, row.role))) for row in page)
-    return views.RolesView(ctx.state.version, total, counted, page, next_cursor, versions)
+    return views.RolesView(
+        ctx.state.version, total, counted, page, next_cursor, versions, _unmatched(ctx, caller, request)
+    )
 
 
 def _with_artifacts(row: views.RoleRow, use: usage.Use | None) -> views.RoleRow:
@@ -194,10 +205,10 @@ def _count_roles(
     """
     state, troubles = _state(place, None)[0], _reported_problems(place)
     for kind, number in laid.types.items():
-        if wanted in {"", kind}:
+        if name_lists.admits(wanted, kind):
             counts.setdefault(kind, collections.Counter())[state] += number
     for role, kind, _ in laid.roles if troubles else ():
-        if role in troubles and wanted in {"", kind}:
+        if role in troubles and name_lists.admits(wanted, kind):
             counts[kind][state] -= 1
             counts[kind][_state(place, troubles[role])[0]] += 1
             if not counts[kind][state]:
@@ -212,7 +223,7 @@ def _roles(ctx: context.RequestContext, place: _Place, wanted: str) -> Iterator[
     troubles, documented = _reported_problems(place), ctx.state.expanded.document.roles
     revision = "" if place.facts is None or place.facts.ack is None else str(place.facts.ack.version)
     for role, kind, node in placement_index.on(ctx, place.server).roles:
-        if wanted in {"", kind} and (place.only is None or role in place.only):
+        if name_lists.admits(wanted, kind) and (place.only is None or role in place.only):
             state, reason = _state(place, troubles.get(role))
             template = documented[role].like or ""
             yield views.RoleRow(
@@ -241,7 +252,9 @@ async def nodes(ctx: context.RequestContext, caller: context.Caller, request: vi
     rows = (row for place in _from_cursor(places, request.after) for row in _nodes(ctx, place))
     page, next_cursor = _paged(rows, _node_key, request.after, request.limit)
     counted = {state: number for state, number in counts.items() if number}
-    return views.NodesView(ctx.state.version, sum(counted.values()), counted, page, next_cursor)
+    return views.NodesView(
+        ctx.state.version, sum(counted.values()), counted, page, next_cursor, _unmatched(ctx, caller, request)
+    )
 
 
 def _node_key(row: views.NodeRow) -> _Key:

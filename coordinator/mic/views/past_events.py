@@ -4,10 +4,11 @@
 
 from coordinator import names
 from coordinator.apitypes import views
-from coordinator.config import topology
+from coordinator.config import selection, topology
 from coordinator.mic.config import revision_changes
 from coordinator.mic.request import context
 from coordinator.mic.state import kept_events, keys, records
+from coordinator.support import name_lists
 
 PAGE = 1_000
 
@@ -43,10 +44,16 @@ async def past(
             next_cursor = int(matches[-1].id)
             break
         matches.append(_view(number, match))
-    if request.server and not any(one.kind != "hold" or one.server for one in matches):
-        revision_changes.check_server(ctx, request.server)
+    for server in name_lists.split(request.server):
+        if not any(one.server == server for one in matches):
+            await revision_changes.check_server(ctx, server, {one.version.revision for one in matches})
     first = stored_log.batches[0][1][0].wall if stored_log.batches else 0.0
-    return views.PastEventsView(tuple(reversed(matches)), next_cursor, first)
+    return views.PastEventsView(
+        tuple(reversed(matches)),
+        next_cursor,
+        first,
+        selection.unmatched(ctx.state.document, selection.Selector(site=request.site)),
+    )
 
 
 async def _matching(
@@ -58,7 +65,9 @@ async def _matching(
     if event.kind == "hold":
         return event if _concerns(ctx, request, event) else None
     if event.kind in {"server", "site", "failover", "job"}:
-        matches = request.site in {"", event.site} and request.server in {"", event.server}
+        matches = name_lists.admits(request.site, event.site) and name_lists.admits(
+            request.server, event.server
+        )
         return event if matches else None
     if request.site or not request.server:
         return None if request.site else event
@@ -73,12 +82,15 @@ def _concerns(ctx: context.RequestContext, request: views.PastEvents, event: rec
     """Return whether a maintenance or freeze event is relevant to the requested server and site. An event for the
     whole system is always relevant.
     """
-    if request.site and event.site not in {"", request.site}:
+    if event.site and not name_lists.admits(request.site, event.site):
         return False
     if not request.server or event.server:
-        return event.server == request.server or not request.server
-    place = topology.places(ctx.state.document).get(names.ServerName(request.server))
-    return event.site in {"", place}
+        return name_lists.admits(request.server, event.server)
+    places = topology.places(ctx.state.document)
+    return event.site in {
+        "",
+        *(places.get(names.ServerName(name)) for name in name_lists.split(request.server)),
+    }
 
 
 def _with_summary(event: records.Event, changed: str) -> records.Event:

@@ -8,6 +8,7 @@ from coordinator.config import topology
 from coordinator.mic.request import context, visibility
 from coordinator.mic.views import last_known_roles
 from coordinator.mic.views import status as views_status
+from coordinator.support import name_lists
 
 
 async def status(
@@ -19,8 +20,9 @@ async def status(
     visible_sites = visibility.sites(ctx, caller.person)
     if visible_sites is None:
         return await views_status.status(ctx, caller, request)
-    if request.site and request.site not in visible_sites:
-        raise errors.NotFoundError(f"site {request.site[:64]} does not exist")
+    for site in name_lists.split(request.site):
+        if site not in visible_sites:
+            raise errors.NotFoundError(f"site {site[:64]} does not exist")
     whole = await views_status.status(ctx, caller, request, only=visible_sites)
     return msgspec.structs.replace(
         whole,

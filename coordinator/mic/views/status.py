@@ -23,6 +23,7 @@ from coordinator.mic.state import failover, holds, job_table, membership, record
 from coordinator.mic.views import histories
 from coordinator.propagation import convergence, operations
 from coordinator.propagation.protocol import messages, objects
+from coordinator.support import name_lists
 
 NAMED = 50  # blocking and absent servers listed in one answer
 EXPELLED_SHOWN = 20
@@ -231,10 +232,11 @@ async def status(
     current, sites = ctx.state, by_site(ctx)
     if only is not None:
         sites = {site: servers for site, servers in sites.items() if site in only}
-    if request.site and request.site not in sites:
-        hint = findings.near(request.site[:64], list(sites), "run `tiercast sites` to see the existing sites")
-        raise errors.NotFoundError(f"there is no site {request.site[:64]}", hint=hint)
-    wanted = [request.site] if request.site else sorted(sites)
+    wanted = sorted(name_lists.split(request.site) or sites)
+    for site in wanted:
+        if site not in sites:
+            hint = findings.near(site[:64], list(sites), "run `tiercast sites` to see the existing sites")
+            raise errors.NotFoundError(f"there is no site {site[:64]}", hint=hint)
     entry = current.rollouts.get(current.rollout)
     budget = _ListingBudget(DETAILED if request.details or request.not_converged else 0)
     site_views = tuple(_site(ctx, names.SiteName(site), sites, (request, budget)) for site in wanted)

@@ -33,7 +33,7 @@ from coordinator.host import revision_number
     )
 )
 @click.argument("source", nargs=-1, metavar="FILES..., PLAN or ID")
-@click.option("--draft", default="", metavar="ID", help="Apply a draft from `tiercast upload`.")
+@options.selector("--draft", single=True, metavar="ID", help="Apply a draft from `tiercast upload`.")
 @prepared.options
 @rollout_options.given
 @options.wait

@@ -29,6 +29,7 @@ options = shared_options.together(
     ),
     click.option(
         "--strand",
+        callback=shared_options.entries,
         multiple=True,
         metavar="SERVER",
         help="Do not wait for this offline server. The skipped server may need a new address to reconnect. Can be repeated.",

@@ -133,9 +133,9 @@ def _action_command(action: apitypes_stages.Action, text: str) -> click.Command:
             help="Let waiting servers restart their roles now, outside their maintenance window.",
         )(steer)
     if action == "skip":
-        steer = click.option(
+        steer = options.selector(
             "--on",
-            default="",
+            single=True,
             metavar="SERVER",
             help="Let this server restart in its maintenance window, although too few other replicas at its site are ready.",
             shell_complete=completion.servers,

@@ -186,3 +186,62 @@ def test_a_pattern_never_restarts_a_job(driven):
     assert driven.run("restart", "df*").exit == 1
     assert "df-c1" not in driven.run("restart", "--on", "c1", "--dry-run").out
     assert "df-c1" in driven.run("restart", "df-c1", "--dry-run").out
+
+
+def test_an_empty_selector_is_an_error(driven):
+    commands = [
+        *(f"run df* {option}" for option in ("--site", "--on", "--label", "--like")),
+        *(
+            f"{name} --site"
+            for name in ("status", "events", "freeze", "thaw", "bundle create", "sso map g viewer")
+        ),
+        *("history --on", "roles --type", "audit --who", "rollout skip --on", "switchover db --to"),
+        *("maintenance --until 1h", "admin remove ada --domain", "rollback --strand"),
+    ]
+    attempts = [(command, value) for command in commands for value in ("", " ", "central,", ",central")]
+    attempts += [
+        (command, "") for command in ("status", "status --context", "events --server", "admin token list")
+    ]
+    for command, value in attempts:
+        done = driven.run(*command.split(), value)
+        assert (done.exit, "empty" in done.talk) == (64, True), (command, done)
+
+
+@pytest.mark.parametrize("sites", [("--site", "central", "--site", "north"), ("--site", "central, north")])
+def test_repeated_options_add_up_and_spaces_are_ignored(driven, sites):
+    for command in ("servers", "status", "run df* --dry-run"):
+        done = driven.run(*command.split(), *sites)
+        assert (done.exit, "c1" in done.out, "n1" in done.out + done.talk) == (0, True, True), done
+
+
+def test_several_sites_are_frozen_and_thawed_together_or_not_at_all(driven):
+    def frozen():
+        return [hold["site"] for hold in driven.run("freeze", "-o", "json").json()["holds"]]
+
+    assert driven.run("freeze", "--site", "north,nroth", "--until", "1h", "-m", "count").exit == 1
+    assert frozen() == []
+    driven.run("freeze", "--site", "north,central", "--until", "1h", "-m", "count")
+    assert sorted(frozen()) == ["central", "north"]
+    driven.run("thaw", "--site", "north", "--site", "central")
+    assert frozen() == []
+
+
+def test_a_name_that_matches_nothing_is_reported_among_names_that_match(driven):
+    for command, code in [
+        ("restart shop* --site central,nroth", 1),
+        ("restart shop* nroth*", 1),
+        ("run df-c1 nroth", 1),
+        ("maintenance --on c1,nroth --until 1h", 1),
+        ("status --site central,nroth", 1),
+        ("history --on c1,nroth", 1),
+        ("events --on c1,nroth", 1),
+        ("events --site central,nroth", 0),
+        ("servers --site central,nroth -o json", 0),
+        ("roles --type job,nroth", 0),
+        ("jobs --on c1,nroth", 0),
+    ]:
+        done = driven.run(*command.split())
+        assert (done.exit, "nroth" in done.talk, driven.system.restarted) == (code, True, []), (command, done)
+    for kind in ("servers", "nodes", "roles", "jobs", "past-events"):
+        answer = driven.system.call(api_client.Ask(path=f"{api_client.CFG}/{kind}?site=central,+nroth"))
+        assert answer.as_(dict)["unmatched"] == ["site=nroth"]

@@ -1,0 +1,31 @@
+"""A request acts on exactly what its selectors name."""
+
+import pytest
+
+from coordinator import errors
+from coordinator.api.requests import parameters, selectors
+from coordinator.apitypes import base, routes
+
+
+@pytest.mark.parametrize("values", [[""], [" "], ["north,"], ["north", ""]])
+@pytest.mark.parametrize("key", ["site", "server", "label", "like", "type", "who"])
+def test_an_empty_selector_in_the_query_is_rejected(key, values):
+    with pytest.raises(errors.UsageError):
+        selectors.in_query({key: values}, "curl/8.0")
+
+
+def test_repeated_selectors_add_up():
+    query = {"site": ["north, south", "east", "north"], "after": [""]}
+    assert selectors.in_query(query, "") == {"site": ["north,south,east"], "after": [""]}
+
+
+def test_an_empty_site_does_not_end_the_freeze_of_the_whole_system():
+    thaw = routes.BY_VERB[base.Verb.THAW]
+    selectors.check_body(thaw, parameters.Given(body=b"{}"), "")
+    with pytest.raises(errors.UsageError):
+        selectors.check_body(thaw, parameters.Given(body=b'{"site": ""}'), "")
+
+
+def test_a_released_command_line_may_send_an_omitted_selector_as_empty():
+    assert selectors.in_query({"site": [""]}, "tiercast") == {"site": [""]}
+    selectors.check_body(routes.BY_VERB[base.Verb.THAW], parameters.Given(body=b'{"site": ""}'), "tiercast")
