@@ -68,6 +68,9 @@ def behaviour(since: int, description: str, readers: Reader = Reader.AGENT) -> F
 
 
 _SERVED = Reader.AGENT | Reader.COORDINATOR
+_RUN = Reader.AGENT | Reader.WORKER
+_ENCODED_SECRET = r"(?<![$%])\{secret_(url|json):"  # noqa: S105 a pattern for placeholders
+_RANGE_TO_SUNDAY = r"(?i)(MON|TUE|WED|THU|FRI|SAT|[1-6])-(SUN|0)\b"
 
 # fmt: off
 IN_DOCUMENTS: Final = (
@@ -79,6 +82,7 @@ IN_DOCUMENTS: Final = (
     *parameters(2, "process", "ready.restart_after", "ready.timeout"),
     *parameters(4, "process", "ready.done"),
     *parameters(4, "job", "command", readers=_SERVED),
+    *parameters(5, "job", "schedule", readers=_SERVED, matching=_RANGE_TO_SUNDAY),
 
     # Standby groups
     *parameters(2, "process", "lease", "promote", "standby", "standby_on", "synced"),
@@ -93,6 +97,8 @@ IN_DOCUMENTS: Final = (
     *parameters(4, "process", "secrets", readers=_SERVED | Reader.RELAY),
     *parameters(4, "job", "secrets", readers=_SERVED | Reader.RELAY),
     *parameters(4, "process", "artifacts", readers=_SERVED),
+    *parameters(5, "process", "files", "environment", readers=_RUN, matching=_ENCODED_SECRET),
+    *parameters(5, "job", "files", "environment", readers=_RUN, matching=_ENCODED_SECRET),
 
     # Keys and the etcd API
     *keys(4, "Document.keys", "Keys.publish"),

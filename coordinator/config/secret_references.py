@@ -14,6 +14,9 @@ from coordinator import names, role
 from coordinator.config import expansion, model
 
 PARAMETER, SOURCE, PIN = "secrets", "from", "pin"
+VALUE, IN_URL, IN_JSON = "secret_value", "secret_url", "secret_json"
+INSERTED = (VALUE, IN_URL, IN_JSON)
+"""The placeholders that insert a secret's value: unchanged, percent-encoded, and escaped for a JSON string."""
 _PIN = re.compile(role.SECRET_PIN)
 
 

@@ -24,4 +24,5 @@ TYPE = msgspec.structs.replace(
     params=params.JobParams,
     load=_load,
     hot=params.hot,
+    doubts=params.doubts,
 )

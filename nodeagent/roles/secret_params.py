@@ -2,16 +2,19 @@
 to import.
 """
 
+import json
 import re
+import urllib.parse
 from collections.abc import Iterable, Mapping
 from typing import Annotated
 
 import msgspec
 
 from coordinator import limits, role
+from coordinator.config import secret_references
 from nodeagent.roles import placeholders
 
-PATH, VALUE = "secret", "secret_value"
+PATH, VALUE = "secret", secret_references.VALUE
 """The two placeholders for a secret: `{secret:db}` is the path of its file, and `{secret_value:db}` is its value."""
 _KEY = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_-]{0,99}")
 _VARIABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
@@ -26,6 +29,21 @@ class Secret(role.Secret, frozen=True, forbid_unknown_fields=True, kw_only=True)
             description="The name of an environment variable that also receives the secret's value."
         ),
     ] = None
+
+
+def inserted_keys(text: str) -> frozenset[str]:
+    """Return the keys of the secrets whose values a text inserts, in any encoding."""
+    return frozenset(key for kind in secret_references.INSERTED for key in placeholders.named(text, kind))
+
+
+def encodings(value: bytes) -> dict[str, str]:
+    """Return the text that each placeholder inserts for a secret's value, by the kind of placeholder."""
+    text = value.decode(errors="surrogateescape")
+    return {
+        VALUE: text,
+        secret_references.IN_URL: urllib.parse.quote(value, safe=""),
+        secret_references.IN_JSON: json.dumps(text, ensure_ascii=False)[1:-1],
+    }
 
 
 def check(
@@ -49,7 +67,7 @@ def check(
         if secret.environment in variables:
             raise ValueError(f"the environment variable {secret.environment} is set twice")
         variables.add(secret.environment)
-    for key in (key for command in commands for word in command for key in placeholders.named(word, VALUE)):
+    for key in (key for command in commands for word in command for key in inserted_keys(word)):
         raise ValueError(
             f"a command must not contain {{{VALUE}:{key}}}, because every user of the server can see the command's arguments; "
             f"pass the path of the secret's file with {{{PATH}:{key}}}, or use an environment variable"
@@ -62,7 +80,7 @@ def differ_in_files_only(
     """Return whether a change of a program's secrets affects only files, so that the program can reload them
     without a restart. Changing a secret that is passed in an environment variable always needs a restart.
     """
-    inserted = {key for text in environment.values() for key in placeholders.named(text, VALUE)}
+    inserted = {key for text in environment.values() for key in inserted_keys(text)}
     return old.keys() == new.keys() and all(
         old[key] == new[key] or not (key in inserted or old[key].environment or new[key].environment)
         for key in new

@@ -2,8 +2,10 @@
 variable.
 """
 
+import codecs
 import collections
 import pathlib
+import re
 import secrets as randomness
 import string
 import urllib.parse
@@ -24,6 +26,7 @@ from coordinator.support import redaction, wording
 
 SECRETS = "/api/admin/v1/secrets"
 GENERATED_CHARACTERS = 32  # letters and digits, which need no quoting anywhere; about 190 bits
+_CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f]")
 _PREFIX = click.argument("prefix", default="")
 
 
@@ -70,7 +73,7 @@ def put(
     """Create a secret, or change its value and roll the new value out to the roles that use the secret.
 
     By default, the command prompts for the value, or reads it from standard input if there is no terminal. If
-    standard input is a single line of text, the line ending is removed. Multi-line or binary input is stored byte
+    standard input is a single line of text, the line ending and a byte order mark are removed. Multi-line or binary input is stored byte
     for byte. With --from-file, the value is always stored byte for byte, and the file name `-` means standard
     input.
     """
@@ -119,7 +122,7 @@ def _read(console: session.Session, name: str, file: str | None) -> bytes:
     """
     if file is None and console.terminal:
         return password_prompt.typed_twice(console, f"value of {name}: ")
-    read_limit = limits.SECRET_BYTES + len(b"\r\n") + 1
+    read_limit = limits.SECRET_BYTES + len(codecs.BOM_UTF8 + b"\r\n") + 1
     if file is None or file == "-":
         value = console.stdin.read(read_limit)
     else:
@@ -131,26 +134,41 @@ def _read(console: session.Session, name: str, file: str | None) -> bytes:
     line = _only_line(value)
     if line is not None and file is None:
         value = line
-    elif line is not None:
-        console.message(
-            "note: the value ends with a line break, which is kept as part of the secret; to drop the line break, pipe the value to standard input without --from-file"
-        )
+    elif kept := _kept_marks(value, is_line=line is not None):
+        remedy = "; to drop it, pipe the value to standard input without --from-file" * (line is not None)
+        console.message(f"note: the value {kept}, which is kept as part of the secret{remedy}")
     if len(value) > limits.SECRET_BYTES:
         raise errors.TooLargeError(f"the value is too large (limit {limits.SECRET_BYTES // 2**20} MiB)")
     return value
 
 
 def _only_line(data: bytes) -> bytes | None:
-    """If the data is exactly one line of printable text with a line ending, return the line without the ending.
-    Otherwise, return None.
+    """If the data is one line of UTF-8 text, return the line without its line ending and byte order mark. Otherwise,
+    return None.
     """
-    if not data.endswith(b"\n"):
-        return None
-    line = data[:-1].removesuffix(b"\r")
+    line = data.removeprefix(codecs.BOM_UTF8).removesuffix(b"\n").removesuffix(b"\r")
     try:
-        return line if line.decode().replace("\t", " ").isprintable() else None
+        return None if _CONTROL.search(line.decode()) else line
     except UnicodeDecodeError:
         return None
+
+
+def _kept_marks(data: bytes, *, is_line: bool) -> str:
+    """Describe the byte order mark and the line ending of data that may be meant as one line. Return an empty string
+    if there is nothing to report.
+
+    Data that is not UTF-8 text may be a binary key whose last byte happens to be a line feed, so it is never changed.
+    """
+    marks = []
+    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        marks.append("starts with the byte order mark of UTF-16")
+        data = data.decode("utf-16", errors="replace").encode()
+    elif data.startswith(codecs.BOM_UTF8):
+        marks.append("starts with a byte order mark")
+    content = data.rstrip(b"\r\n")
+    if content != data and (is_line or b"\n" not in content):
+        marks.append("ends with a line break")
+    return " and ".join(marks)
 
 
 @secret.command(

@@ -5,6 +5,7 @@ resolves the reference later. The file therefore stays correct when the role mov
 standby group becomes active.
 """
 
+import contextvars
 import functools
 import re
 import traceback
@@ -16,14 +17,26 @@ import msgspec
 
 from coordinator import names
 from coordinator.config import findings, references
-from coordinator.config.compiler import layout, parameters, placeholders, sandbox, values
+from coordinator.config.compiler import (
+    late_values,
+    layout,
+    parameters,
+    placeholders,
+    sandbox,
+    source,
+    template_dialect,
+    template_filters,
+    template_values,
+    values,
+)
 
 _UNDEFINED = re.compile(r"'(\w+)' is undefined|has no attribute '(\w+)'|attribute '(\w+)' of .* is unsafe")
 _NO_FILTER = re.compile(r"No (filter|test) named '(\w+)'")
+_VARIABLE = re.compile(r"\{var:([^\s{}]+)\}")
 _NAMES = ("site", "server", "role", "vars", "roles")
 
 
-class _Site(sandbox.Value):
+class _Site(template_values.Value):
     def __init__(self, context: values.Context, site: layout.Site) -> None:
         self._context, self._site = context, site
         self.name, self.labels = site.name, dict(sorted(site.labels.items()))
@@ -47,7 +60,7 @@ class _Site(sandbox.Value):
         return hash(self.name)
 
 
-class _Server(sandbox.Value):
+class _Server(template_values.Value):
     def __init__(self, context: values.Context, server: layout.Server) -> None:
         self._context, self._server = context, server
         self.name = server.name
@@ -67,7 +80,7 @@ class _Server(sandbox.Value):
         return hash(self.name)
 
 
-class _Role(sandbox.Value):
+class _Role(template_values.Value):
     def __init__(self, context: values.Context, role: layout.Role) -> None:
         self._context, self._role = context, role
         self.name, self.short_name = role.name, role.definition.key
@@ -83,7 +96,8 @@ class _Role(sandbox.Value):
 
     @property
     def address(self) -> str:
-        return "{address}" if self._role is self._context.role else f"{{address:{self.name}}}"
+        is_own = self._role is self._context.role and late_values.FILE.get().has_placeholders
+        return "{address}" if is_own else f"{{address:{self.name}}}"
 
     @property
     def port(self) -> str | int | None:
@@ -115,9 +129,7 @@ class _Role(sandbox.Value):
         return hash(self.name)
 
 
-class _Variables(sandbox.Value):
-    name = "vars"
-
+class _Variables(template_values.Value):
     def __init__(self, context: values.Context) -> None:
         self._context = context
 
@@ -125,22 +137,27 @@ class _Variables(sandbox.Value):
         value = self._context.variable(name, placeholders.Filler.SERVER)
         if value is msgspec.UNSET or value is None:
             raise KeyError(name)
-        return _sorted(value)
+        return _template_value(value, self._context.used[name], self._context.shared.numbers)
 
     def __contains__(self, name: str) -> bool:
         return self._context.variable(name, placeholders.Filler.SERVER) not in (msgspec.UNSET, None)
 
+    def __repr__(self) -> str:
+        return "vars"
+
     __iter__ = None
 
 
-def _sorted(value: object) -> object:
-    """Return the value with the keys of all its maps sorted, so that a template's output does not depend on the
-    order of keys in the document.
+def _template_value(value: object, path: findings.Path, numbers: source.Numbers) -> object:
+    """Convert the value of the variable at `path` for a template. A number with its own spelling becomes a number
+    again. The keys of all maps are sorted, so that the output does not depend on their order in the document.
     """
     sandbox.METER.get().spend(1)
     if isinstance(value, dict):
-        return {key: _sorted(value[key]) for key in sorted(value)}
-    return [_sorted(item) for item in value] if isinstance(value, list) else value
+        return {key: _template_value(value[key], (*path, key), numbers) for key in sorted(value)}
+    if isinstance(value, list):
+        return [_template_value(item, (*path, index), numbers) for index, item in enumerate(value)]
+    return template_values.spelled(numbers[path], str(value)) if path in numbers else value
 
 
 def _field(context: values.Context, role: layout.Role, name: str) -> object:
@@ -189,13 +206,23 @@ def _roles(context: values.Context, like: str | None = None, **criteria: Any) ->
     ]
 
 
+class _Compiled(msgspec.Struct, frozen=True):
+    template: jinja2.Template
+    names: frozenset[str]
+    """The names that the template reads directly. Only the variables with these names are evaluated in advance."""
+    variables: frozenset[str]
+    """The names of all variables that the template may read, even in a branch that no role takes."""
+    doubtful_comments: tuple[int, ...]
+
+
 @functools.lru_cache(256)
-def _compiled(text: str) -> tuple[jinja2.Template, frozenset[str]]:
-    """Compile a file template, and return it together with the words inside its Jinja tags. The caller uses those
-    words to skip the evaluation of variables that the template never mentions.
-    """
-    return sandbox.compiled(text), frozenset(
-        re.findall(r"\w+", " ".join(re.findall(r"(?s)\{[{%].*?[%}]\}", text)))
+def _compiled(text: str) -> _Compiled:
+    template, words = sandbox.compiled(text), sandbox.words(text)
+    return _Compiled(
+        template,
+        frozenset(word for word in words if "." not in word),
+        frozenset(word.removeprefix("vars.") for word in words),
+        sandbox.doubtful_comments(text),
     )
 
 
@@ -205,10 +232,10 @@ def rendered(context: values.Context, leaf: parameters.Leaf) -> str:
     """
     text, shared, meter = str(leaf.value), context.shared, sandbox.Meter()
     if context.role.server is None or context.quiet:
+        context.mentioned.update(re.findall(r"[\w-]+", text))
         return text
     try:
-        template, words = _compiled(text)
-        result = sandbox.rendered(template, _names(context, words, meter), meter)
+        result = contextvars.copy_context().run(_render, context, leaf, meter)
     except sandbox.ExceededError as error:
         raise layout.LimitError(context.path(), str(error), "simplify the template") from None
     except (
@@ -233,22 +260,40 @@ def rendered(context: values.Context, leaf: parameters.Leaf) -> str:
     return result
 
 
-def _names(context: values.Context, words: frozenset[str], meter: sandbox.Meter) -> dict[str, object]:
-    role, variables = _Role(context, context.role), _Variables(context)
-    token = sandbox.METER.set(meter)
-    try:
-        direct = {word: variables[word] for word in words if word in variables}
-    finally:
-        sandbox.METER.reset(token)
-    function = sandbox.Function(functools.partial(_roles, context))
-    return {
-        **direct,
-        "site": role.site,
-        "server": role.server,
-        "role": role,
+def _render(context: values.Context, leaf: parameters.Leaf, meter: sandbox.Meter) -> str:
+    """Render a template and report its warnings. The function sets context variables and does not reset them."""
+    text, role = str(leaf.value), _Role(context, context.role)
+    compiled, variables = _compiled(text), _Variables(context)
+    place = {"site": role.site, "server": role.server, "role": role}
+    place_names = {word: owner.name for word, owner in place.items() if owner is not None}
+    late_values.FILE.set(late_values.File(place_names, leaf.filler is placeholders.Filler.SERVER))
+    template_filters.DOUBTS.set({})
+    sandbox.METER.set(meter)
+    context.mentioned |= compiled.variables
+    context.mentioned.update(_VARIABLE.findall(text) if "{var:" in text else ())
+    own = {
+        **compiled.template.globals,
+        **place,
         "vars": variables,
-        "roles": function,
+        "roles": sandbox.Function(functools.partial(_roles, context)),
     }
+    direct = {name: variables[name] for name in sorted(compiled.names) if name in variables}
+    hidden = {name: own[name] for name in own.keys() & direct.keys()}
+    result = sandbox.rendered(compiled.template, {**own, **direct, template_dialect.HIDDEN: hidden}, meter)
+    for number in compiled.doubtful_comments:
+        message = f"the `{{#` on line {number} of the file template starts a comment, which removes all text up to the next `#}}`"
+        hint = "to keep the text, put it between {% raw %} and {% endraw %}"
+        context.error(_line(text, number), message, hint, severity="warning")
+    for number, word in template_filters.DOUBTS.get():
+        message = f"{f'line {number} of ' if number else ''}the file template uses the text {word!r} as a boolean, but any text counts as true in a condition and equals neither true nor false"
+        hint = "write true or false in the variable, or convert the text with the filter `bool`"
+        context.error(_line(text, number) if number else "", message, hint, severity="warning")
+    return result
+
+
+def _line(text: str, number: int) -> str:
+    lines = text.split("\n")
+    return lines[min(number, len(lines)) - 1].strip()
 
 
 def _report(context: values.Context, text: str, error: Exception) -> None:
@@ -263,10 +308,11 @@ def _report(context: values.Context, text: str, error: Exception) -> None:
         if isinstance(error, jinja2.TemplateSyntaxError)
         else (frames[-1].lineno if frames else 1)
     )
-    lines = text.split("\n")
-    line = lines[min(number or 1, len(lines)) - 1].strip()
+    line = _line(text, number or 1)
     reason = (error.message or "") if isinstance(error, jinja2.TemplateError) else ""
-    if undefined := _UNDEFINED.search(reason):
+    if isinstance(error, template_values.HintedError):
+        context.error(line, f"line {number} of the file template cannot be evaluated: {reason}", error.hint)
+    elif undefined := _UNDEFINED.search(reason):
         name = undefined[1] or undefined[2] or undefined[3]
         known = (
             *_NAMES,
@@ -295,7 +341,12 @@ def _report(context: values.Context, text: str, error: Exception) -> None:
             hint if missing[1] == "filter" else "",
         )
     elif isinstance(error, jinja2.TemplateSyntaxError):
-        context.error(line, f"line {number} of the file template has a syntax error: {reason.rstrip('.')}")
+        hint = (
+            "to keep `{#` as text, put it between {% raw %} and {% endraw %}" if "comment" in reason else ""
+        )
+        context.error(
+            line, f"line {number} of the file template has a syntax error: {reason.rstrip('.')}", hint
+        )
     else:
         reason = reason or (
             "an expression divides by zero"

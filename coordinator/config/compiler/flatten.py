@@ -23,7 +23,15 @@ from coordinator.config import (
     second_schema,
     site_heartbeat,
 )
-from coordinator.config.compiler import layout, origins, parameters, placeholders, source, values
+from coordinator.config.compiler import (
+    layout,
+    origins,
+    parameters,
+    placeholders,
+    source,
+    unused_variables,
+    values,
+)
 
 Path = findings.Path
 _Origins = origins.Origins  # from Python 3.14 on, a field hides the module of its name
@@ -44,6 +52,7 @@ def compiled(
     document: source.SourceDocument,
     collector: findings.Findings,
     catalogue: role_api.Catalogue,
+    numbers: source.Numbers | None = None,
 ) -> Compiled | None:
     """Compile a `tiercast/2` source document to a flat document, and report errors to `collector`. Return None if
     the errors prevent a flat document from being built.
@@ -52,7 +61,7 @@ def compiled(
         generated = layout.of(document, collector)
         if findings.invalid(collector.result()):
             return None
-        return _Flattener(values.Shared(document, generated, collector), catalogue).compiled()
+        return _Flattener(values.Shared(document, generated, collector, numbers), catalogue).compiled()
     except layout.LimitError as error:
         collector.add(error.finding)
         return None
@@ -105,6 +114,7 @@ class _Flattener:
         self._implied = dict(self._implied_templates())
         self._common: dict[tuple[str | None, parameters.Keys], Any] = {}
         self._size = 0
+        self._usage = unused_variables.Usage()
 
     def compiled(self) -> Compiled:
         generated = self._shared.layout
@@ -118,6 +128,8 @@ class _Flattener:
             "roles": {item.role.name: self._flat_role(item, templates) for item in filled},
             "structure": self._structure(),
         }
+        if not findings.invalid(self._shared.collector.result()):
+            self._usage.warn(self._source, generated, self._shared.collector)
         document = model.Document(**sections)
         schema = model.SOURCE_SCHEMA if any(second_schema.features(document)) else model.SCHEMA
         return Compiled(msgspec.structs.replace(document, schema=schema), self._origins, self._variables)
@@ -198,12 +210,11 @@ class _Flattener:
         if not shape.leaves and shape.group is None:
             return _Filled(role, shape, [], None)
         context = self._context(role, shape)
-        return _Filled(
-            role,
-            shape,
-            [self._leaf(context, shape, leaf) for leaf in shape.leaves],
-            self._group(context, shape),
-        )
+        filled = [self._leaf(context, shape, leaf) for leaf in shape.leaves]
+        group = self._group(context, shape)
+        if context.mentioned:
+            self._usage.record(context.scopes, context.mentioned)
+        return _Filled(role, shape, filled, group)
 
     def _context(self, role: layout.Role, shape: _Shape) -> values.Context:
         return values.Context(self._shared, role, shape.params, shape.kind, quiet=not shape.enabled)
@@ -314,6 +325,7 @@ class _Flattener:
             context = values.Context(self._shared, no_role, {})
             context.path = functools.partial(self._origins.of_server, server, ("interfaces",))
             fields["interfaces"] = context.value(server.settings.interfaces, placeholders.Filler.COMPILER)
+            self._usage.record(context.scopes, context.mentioned)
         return model.Server(**fields)
 
     def _structure(self) -> dict[str, dict[str, tuple[str, ...]]]:

@@ -181,7 +181,7 @@ def _check_count(things: str, number: int, limit: int, path: Path) -> None:
 def _copied_bytes(layer: source.SiteTemplate) -> int:
     """Return how many bytes of settings, not counting roles, each site inherits from this site template."""
     servers = [
-        server if isinstance(server, str) else msgspec.structs.replace(server, variables={})
+        server if isinstance(server, str | None) else msgspec.structs.replace(server, variables={})
         for server in layer.servers.values()
     ]
     return len(msgspec.json.encode((layer.labels, layer.description, layer.domains, servers)))
@@ -274,6 +274,7 @@ class _Builder:
         if base is None:
             return None
         self._check_depth(len(base.layers), path)
+        self._check_removed_servers(path, layer, base)
         layers = ((path, layer), *base.layers)
         if not layer.roles and not layer.structure:
             return Blueprint(layers, base.roles, base.places)
@@ -282,6 +283,14 @@ class _Builder:
         roles = self._roles(path, layer, base)
         places = {key: place for key, place in base.places.items() if key in roles}
         return Blueprint(layers, roles, places | dict(self._places(path, layer, roles)))
+
+    def _check_removed_servers(self, path: Path, layer: source.SiteTemplate, base: Blueprint) -> None:
+        for key in (key for key, server in layer.servers.items() if server is None):
+            inherited = {name for _path, below in base.layers for name in (*below.servers, *below.structure)}
+            if key not in inherited:
+                hint = self._collector.near(key, inherited, "to add a server, give it an address")
+                message = f"there is no inherited server named {key!r} to remove"
+                self._collector.error("S08", (*path, "servers", key), message, hint)
 
     def _roles(self, path: Path, layer: source.SiteTemplate, base: Blueprint) -> dict[str, Definition]:
         roles = dict(base.roles)
@@ -349,8 +358,12 @@ class _Builder:
             self._collector.error(
                 "S00", blueprint.layers[-1][0], message, hint, subject=findings.Subject(name)
             )
-        for key in dict.fromkeys(key for _path, layer in reversed(blueprint.layers) for key in layer.servers):
-            self._server(site, key)
+        entries = {
+            key: entry for _path, layer in reversed(blueprint.layers) for key, entry in layer.servers.items()
+        }
+        for key, entry in entries.items():
+            if entry is not None:
+                self._server(site, key)
         default = blueprint.pattern("role", ROLE_PATTERN)
         for key, definition in blueprint.roles.items():
             if definition.field("run_on") is None:
@@ -372,6 +385,16 @@ class _Builder:
                 missing[server_key].append(key)
         for server_key, keys in missing.items():
             path = site.blueprint.places[keys[0]][1][:-1]
+            layers = site.blueprint.layers
+            if removed_at := next((at for at, layer in layers if server_key in layer.servers), None):
+                self._collector.error(
+                    "S05",
+                    (*removed_at, "servers", server_key),
+                    f"the server {server_key} is removed, but `structure` still places {wording.listing(keys)} on that server",
+                    f"place these roles on another server, or remove them too, as in `roles: {{{keys[0]}: null}}`",
+                    subject=findings.Subject(site.name),
+                )
+                continue
             users = sum(server_key in other.servers for other in self._document.sites.values())
             self._collector.error(
                 "S05",
@@ -387,10 +410,13 @@ class _Builder:
             for path, layer in site.blueprint.layers
             if key in layer.servers
         ]
-        layers = [
-            (path, source.SiteServer(interfaces={INTERFACE: entry}) if isinstance(entry, str) else entry)
-            for path, entry in entries
-        ]
+        layers = []
+        for path, entry in entries:
+            if entry is None:  # the layers below it were removed
+                break
+            layers.append(
+                (path, source.SiteServer(interfaces={INTERFACE: entry}) if isinstance(entry, str) else entry)
+            )
         patterns = ((layer.name, (*path, "name")) for path, layer in layers if layer.name is not None)
         pattern = next(patterns, None) or site.blueprint.pattern("server", SERVER_PATTERN)
         name = self._name(pattern, site=site.name, server=key)

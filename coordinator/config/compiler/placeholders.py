@@ -10,6 +10,8 @@ from collections.abc import Iterator, Mapping
 
 import msgspec
 
+from coordinator.config import secret_references
+
 OF_THE_SERVER = ("files", "state", "server", "address", "role", "site", "active")
 """The placeholders that a server fills in when it starts a program."""
 OF_THE_PLACE = ("site", "server", "role")
@@ -17,7 +19,10 @@ OF_THE_PLACE = ("site", "server", "role")
 placeholders the server fills in.
 """
 REFERENCES = ("address", "port")
-PASSED_ON: Mapping[str, str] = {"artifact": "artifacts", "secret": "secrets", "secret_value": "secrets"}
+PASSED_ON: Mapping[str, str] = {
+    "artifact": "artifacts",
+    **dict.fromkeys(("secret", *secret_references.INSERTED), "secrets"),
+}
 """The kinds of `{kind:name}` that a server fills in, each with the role parameter that must declare the name.
 
 With the entry `"secret": "secrets"`, the compiler checks `{secret:db}` against `params.secrets` and leaves it in place.

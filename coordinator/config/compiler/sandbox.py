@@ -13,42 +13,17 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
 import jinja2
-import jinja2.sandbox
 from jinja2 import nodes, runtime, visitor
 
 from coordinator import limits
+from coordinator.config.compiler import late_values, template_dialect, template_filters, template_values
 
 FILTERS = (
-    *(
-        "abs",
-        "capitalize",
-        "count",
-        "d",
-        "default",
-        "dictsort",
-        "first",
-        "float",
-        "format",
-        "indent",
-        "int",
-        "items",
-    ),
-    *(
-        "join",
-        "last",
-        "length",
-        "list",
-        "lower",
-        "map",
-        "max",
-        "min",
-        "reject",
-        "rejectattr",
-        "replace",
-        "reverse",
-    ),
-    *("select", "selectattr", "sort", "string", "title", "tojson", "trim", "unique", "upper", "urlencode"),
-)
+    *("abs", "bool", "capitalize", "count", "d", "default", "dictsort", "first", "float", "format", "indent"),
+    *("int", "items", "join", "last", "length", "list", "lower", "map", "max", "min", "reject", "rejectattr"),
+    *("replace", "reverse", "round", "select", "selectattr", "sort", "string", "title", "tojson", "trim"),
+    *("unique", "upper", "urlencode"),
+)  # fmt: skip
 METHODS = frozenset(
     ("items", "keys", "values", "get", "startswith", "endswith", "lower", "upper", "split", "strip", "cycle")
 )
@@ -80,17 +55,6 @@ class Meter:
 
 
 METER: contextvars.ContextVar[Meter] = contextvars.ContextVar("meter")
-
-
-class Value:
-    """The base class of the objects that a Jinja file template may read. If a template prints such an object, the
-    output is the object's name.
-    """
-
-    name: str
-
-    def __repr__(self) -> str:
-        return self.name
 
 
 class Function:
@@ -134,8 +98,23 @@ def _weighed(value: Any) -> Any:  # noqa: ANN401 any value of a template
     return value
 
 
+def _weigh_search(text: str, arguments: Iterable[object]) -> None:
+    """Count the work of searching a text for other texts or characters, which grows with the product of their
+    lengths.
+    """
+    for argument in arguments:
+        if isinstance(argument, tuple):
+            _weighed(argument)
+        elif isinstance(argument, str):
+            METER.get().spend(
+                len(text) * len(argument) // _CHARACTERS_PER_STEP**2 + len(argument) // _CHARACTERS_PER_STEP
+            )
+
+
 def _looped(items: Iterable[object], steps: int) -> Iterator[object]:
     meter = METER.get()
+    if isinstance(items, str):
+        late_values.require_known("a loop", items)
     for item in items:
         meter.spend(steps)
         yield item
@@ -153,6 +132,8 @@ def _check_format(text: object, values: object) -> None:
 def _check_growth(name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> None:
     """Reject a filter call that would expand its arguments beyond the size limit."""
     value, *others = (*args, *kwargs.values())
+    if name in {"trim", "replace"}:
+        _weigh_search(str(value), others[:1])
     if name == "format":
         _check_format(str(value), others)
     elif name == "replace":
@@ -212,15 +193,17 @@ class _Metering(visitor.NodeTransformer):
             )
         node = super().generic_visit(node, *args, **kwargs)
         if isinstance(node, nodes.For):
-            node.iter = _through("_looped", node.iter, nodes.Const(_weight(node)))
+            node.iter = template_dialect.through("_looped", node.iter, nodes.Const(_weight(node)))
         elif isinstance(node, nodes.Macro | nodes.CallBlock):
-            node.body.insert(0, nodes.ExprStmt(_through("_spend", nodes.Const(_weight(node)))))
+            node.body.insert(
+                0, nodes.ExprStmt(template_dialect.through("_spend", nodes.Const(_weight(node))))
+            )
         elif isinstance(node, nodes.Output | nodes.Concat):
-            node.nodes = [_through("_weighed", child) for child in node.nodes]
+            node.nodes = [template_dialect.through("_weighed", child) for child in node.nodes]
         elif isinstance(node, nodes.Operand | nodes.Compare):
-            node.expr = _through("_weighed", node.expr)
+            node.expr = template_dialect.through("_weighed", node.expr)
         if isinstance(node, nodes.Concat | nodes.Literal | nodes.Getitem) and _builds_a_value(node):
-            return _through("_weighed", node)
+            return template_dialect.through("_weighed", node)
         return node
 
 
@@ -234,25 +217,15 @@ def _weight(node: nodes.Node) -> int:
     return 1 + sum(1 for _ in node.find_all(nodes.Node)) // 8
 
 
-def _through(name: str, value: nodes.Node, *args: nodes.Expr) -> nodes.Expr:
-    return nodes.Filter(value, name, list(args), [], None, None, lineno=value.lineno)
-
-
 def _at_run_time(function: Callable[..., object]) -> Callable[..., object]:
     """Wrap a filter so that Jinja calls it only while rendering a template, and never while compiling the template."""
     return jinja2.pass_context(lambda _context, *args: function(*args))
 
 
-def _printed(value: object) -> object:
-    if value is None:
-        raise jinja2.TemplateRuntimeError("an expression evaluates to none, so there is no value to insert")
-    return str(value).lower() if isinstance(value, bool) else value
-
-
-class _Environment(jinja2.sandbox.ImmutableSandboxedEnvironment):
-    intercepted_binops = frozenset(("+", "*", "**", "%"))
-
+class _Environment(template_dialect.Environment):
     def call_binop(self, context: runtime.Context, operator: str, left: Any, right: Any) -> Any:  # noqa: ANN401 any value of a template
+        if operator in {"-", "/", "//"}:  # the result is no larger than the operands
+            return super().call_binop(context, operator, left, right)
         if operator == "%":
             _check_format(left, right)
         elif operator == "**" and isinstance(right, int) and right > 64:
@@ -277,9 +250,12 @@ class _Environment(jinja2.sandbox.ImmutableSandboxedEnvironment):
         return None
 
     def call(__self, __context: runtime.Context, __obj: Any, *args: Any, **kwargs: Any) -> Any:  # noqa: ANN401, N805, PYI063 Jinja's signature
-        _weighed(
-            getattr(__obj, "__self__", None) if isinstance(getattr(__obj, "__self__", None), str) else args
-        )
+        owner = getattr(__obj, "__self__", None)
+        if isinstance(owner, str):
+            _weighed(owner)
+            _weigh_search(owner, (*args, kwargs.get("sep")))
+        else:
+            _weighed(args)
         return _weighed(super().call(__context, __obj, *args, **kwargs))
 
 
@@ -287,19 +263,25 @@ class _Environment(jinja2.sandbox.ImmutableSandboxedEnvironment):
 def _environment() -> _Environment:
     environment = _Environment(
         undefined=jinja2.StrictUndefined,
-        trim_blocks=True,
-        lstrip_blocks=True,
         keep_trailing_newline=True,
         optimized=False,
-        finalize=_printed,
+        finalize=template_values.printed,
     )
-    environment.filters = {name: _metered(name, environment.filters[name]) for name in FILTERS}
+    environment.filters = {
+        name: _metered(name, template_filters.adapted_filter(environment, name)) for name in FILTERS
+    }
+    environment.filters |= {
+        name: jinja2.pass_context(function) for name, function in template_dialect.FILTERS.items()
+    }
     environment.filters |= {
         "_weighed": _at_run_time(_weighed),
         "_looped": _at_run_time(_looped),
         "_spend": _at_run_time(lambda steps: METER.get().spend(steps)),
     }
-    environment.tests = {name: _metered(name, test) for name, test in environment.tests.items()}
+    environment.tests = {
+        name: _metered(name, template_filters.adapted_test(name, test))
+        for name, test in environment.tests.items()
+    }
     environment.globals = {"range": Function(_range), "namespace": Function(_Namespace)}
     return environment
 
@@ -311,13 +293,33 @@ def compiled(text: str) -> jinja2.Template:
     _check_size(len(text))
     environment = _environment()
     try:
-        tree = _Metering().visit(environment.parse(text))
+        tree = template_dialect.Checking().visit(_Metering().visit(environment.parse(text)))
         code = environment.compile(tree.set_environment(environment), filename=FILE_NAME)
     except (RecursionError, SyntaxError, MemoryError, ValueError):  # the limits of Python's own compiler
         raise ExceededError(
             "the file template is nested too deeply or contains an expression that is too long"
         ) from None
     return environment.template_class.from_code(environment, code, environment.globals)
+
+
+def words(text: str) -> frozenset[str]:
+    """Return the names that a valid template reads. A variable that is read through `vars` is listed as `vars.NAME`."""
+    tree = _environment().parse(text)
+    found = {node.name for node in tree.find_all(nodes.Name) if node.ctx == "load"}
+    lookups: list[nodes.Getattr | nodes.Getitem] = [
+        *tree.find_all(nodes.Getattr),
+        *tree.find_all(nodes.Getitem),
+    ]
+    for node in lookups:
+        if isinstance(node.node, nodes.Name) and node.node.name == "vars":
+            key = node.attr if isinstance(node, nodes.Getattr) else getattr(node.arg, "value", "")
+            found.add(f"vars.{key}")
+    return frozenset(found)
+
+
+def doubtful_comments(text: str) -> tuple[int, ...]:
+    """Return the lines of a valid template on which a comment starts that was probably meant as text."""
+    return tuple(_environment().lexer.doubtful_comments(text))
 
 
 def rendered(template: jinja2.Template, names: Mapping[str, object], meter: Meter) -> str:

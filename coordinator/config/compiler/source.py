@@ -18,6 +18,8 @@ from coordinator.config.model import described
 
 Variables = Mapping[str, Any]
 Labels = Mapping[str, str]
+Numbers = Mapping[tuple[str | int, ...], float]
+"""The numbers in variables that were replaced with their spelling, such as `1.50`, by source path."""
 
 
 class _Struct(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
@@ -120,7 +122,10 @@ class SiteTemplate(_Struct, frozen=True):
         Names, described("Patterns for the names of the site's generated servers and roles.")
     ] = Names()
     variables: Annotated[Variables, described("Variables for the roles of the site.")] = {}
-    servers: Annotated[Mapping[str, str | SiteServer], described("The site's servers, by short name.")] = {}
+    servers: Annotated[
+        Mapping[str, str | SiteServer | None],
+        described("The site's servers, by short name. The value `null` removes an inherited server."),
+    ] = {}
     roles: Annotated[
         Mapping[str, SourceRole | None],
         described(

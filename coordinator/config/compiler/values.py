@@ -29,7 +29,9 @@ class Shared:
         document: source.SourceDocument,
         generated: layout.Layout,
         collector: findings.Findings,
+        numbers: source.Numbers | None = None,
     ) -> None:
+        self.numbers = numbers or {}
         self.document = document
         self.layout = generated
         self.collector = collector
@@ -120,6 +122,8 @@ class Context:
         """Returns the place in the source of the value that is being evaluated."""
         self.used: dict[str, Path] = {}
         """The variables that were read, with the places of their definitions."""
+        self.mentioned: set[str] = set()
+        """The names that were looked up as variables, or that a file template may look up."""
         self.quiet = quiet
         self.is_rendered = False
         """Whether the current text was rendered from a file template. Such a text may deliberately refer to roles
@@ -169,6 +173,7 @@ class Context:
         """
         if (name, filler) in self._variables:
             return self._variables[name, filler]
+        self.mentioned.add(name)
         for scope, variables in self.scopes:
             if name in variables:
                 path = self.used[name] = (*scope, name)

@@ -6,6 +6,7 @@ exception for invalid input; the result is either a document or at least one err
 """
 
 import contextlib
+import functools
 import gc
 import re
 from collections.abc import Iterable, Iterator, Sequence
@@ -158,8 +159,8 @@ def _checked(
     """
     value = merge.joined(parts, collector, lost)
     is_source = value.get("schema") == model.SOURCE_SCHEMA
-    if is_source:
-        variable_numbers.keep_spelling(value, lambda path: _part_with(parts, path).written(path))
+    spelling = functools.partial(_spelling, parts)
+    numbers = variable_numbers.keep_spelling(value, spelling) if is_source else {}
     mended = repair.fitted(value, source.SourceDocument if is_source else model.Document)
     whole = () not in lost.parts
     _report_shape(parts, mended.faults, collector, lost, is_source=is_source)
@@ -172,7 +173,7 @@ def _checked(
     faulty = [*missing, *(fault.path for fault in mended.faults if not fault.at_key and not fault.missing)]
     document, compiled = mended.document, None
     if isinstance(document, source.SourceDocument):
-        compiled, errors = _compiled(parts, document, catalogue, collector)
+        compiled, errors = _compiled(parts, document, numbers, catalogue, collector)
         if compiled is None:
             return mended.document, None, None
         document, broken, faulty = compiled.document, broken or bool(errors), [*faulty, *errors]
@@ -217,6 +218,7 @@ def _report_shape(
 def _compiled(
     parts: Sequence[merge.Part],
     document: source.SourceDocument,
+    numbers: source.Numbers,
     catalogue: role.Catalogue | None,
     collector: findings.Findings,
 ) -> tuple[flatten.Compiled | None, list[findings.Path]]:
@@ -224,11 +226,34 @@ def _compiled(
     found errors.
     """
     of_compiler = findings.Findings()
-    compiled = flatten.compiled(document, of_compiler, catalogue or {})
+    compiled = flatten.compiled(document, of_compiler, catalogue or {}, numbers)
+    for finding in _unwritten_removals(parts, document):
+        collector.add(_add_position(parts, finding, key=True))
     reported = of_compiler.result()
     for finding in reported:
         collector.add(_add_position(parts, finding))
     return compiled, [finding.path for finding in reported if finding.severity == "error"]
+
+
+def _unwritten_removals(
+    parts: Sequence[merge.Part], document: source.SourceDocument
+) -> Iterator[findings.Finding]:
+    """Warn about each role or server that is removed by a key without a value. Such a key is what remains if all lines
+    below it are commented out.
+    """
+    for section in ("site_templates", "sites"):
+        for name, site in getattr(document, section).items():
+            for kind in ("role", "server"):
+                for key, entry in getattr(site, f"{kind}s").items():
+                    path = (section, name, f"{kind}s", key)
+                    if entry is None and site.like is not None and not _spelling(parts, path):
+                        message = f"the key {key} has no value, which removes the inherited {kind}"
+                        hint = f"to keep the {kind}, write `{key}: {{}}` or delete the key; to remove the {kind}, write `{key}: null`"
+                        yield findings.Finding("S06", "warning", path, message, hint)
+
+
+def _spelling(parts: Sequence[merge.Part], path: findings.Path) -> str:
+    return _part_with(parts, path).written(path)
 
 
 def _part_with(parts: Sequence[merge.Part], path: findings.Path) -> merge.Part:

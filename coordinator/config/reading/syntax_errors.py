@@ -101,6 +101,9 @@ def explained(error: yaml.YAMLError, text: str, lines_before: int) -> Told:
     )
     message = f"syntax: {_PROBLEMS.get(problem, _INVALID)}{where}"
     lines = text.split("\n", mark.line + 1)[: mark.line + 1]
+    if start is not None and "alias" in (getattr(error, "context", None) or ""):
+        hint = 'put text that starts with * in quotes, as in "*/5 * * * *"'
+        return Told(_place(start), "syntax: a value cannot start with *", hint)
     odd = _ODD_BLANK.search("\n".join(lines[-2:]))
     if odd is not None:
         return Told(

@@ -140,7 +140,9 @@ def _newer_than_written(
 def _is_in_environment(placed: expansion.PlacedRole, key: str) -> bool:
     variables = placed.params.get("environment")
     texts = variables.values() if isinstance(variables, dict) else ()
-    is_inserted = any(f"{{secret_value:{key}}}" in str(text) for text in texts)
+    is_inserted = any(
+        f"{{{kind}:{key}}}" in str(text) for text in texts for kind in secret_references.INSERTED
+    )
     return is_inserted or bool(placed.params[secret_references.PARAMETER][key].get("environment"))
 
 

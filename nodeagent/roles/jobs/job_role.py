@@ -44,6 +44,7 @@ class JobRole:
         self._stopping = False
         self._saved: job_folder.Record | None = None
         self._cannot_save = ""
+        self._unknown_zone = ""
 
     async def start(self, params: job_params.JobParams, context: role.Context) -> None:
         """Check and install the job's program, and start waiting for scheduled times and run requests. Raises
@@ -82,7 +83,10 @@ class JobRole:
 
     async def configured(self, view: role.View) -> None:
         """Update the job's schedule if the site's time zone has changed."""
+        unknown_before = self._unknown_zone
         self._plan(self._schedule(self._params, view))
+        if self._unknown_zone != unknown_before:
+            self._context.changed()
 
     async def stop(self) -> None:
         """Interrupt the current run, and return once all of its processes have exited."""
@@ -102,14 +106,21 @@ class JobRole:
         if is_earlier_run:
             detail = "the run in progress still uses the parameters with which it began"
             return role.Report(role.Health.HEALTHY, role.EARLIER_RUN, detail)
+        if self._unknown_zone:
+            detail = f"this server does not know the time zone {self._unknown_zone}, so the schedule uses UTC; upgrade the package tzdata"
+            return role.Report(role.Health.DEGRADED, "time_zone_unknown", detail)
         return role.Report(role.Health.HEALTHY)
 
     def _schedule(self, params: job_params.JobParams, view: role.View) -> schedule.Schedule | None:
         if params.schedule is None:
+            self._unknown_zone = ""
             return None
         context = self._context
         offset_s = schedule.offset_s(context.server, context.role, units.seconds(params.spread))
-        return schedule.Schedule(params.schedule, _time_zone(view.body, context.site), offset_s)
+        name = _zone_name(view.body, context.site)
+        zone = rollout_settings.zone_named(name)
+        self._unknown_zone = name[:64] if zone is None else ""
+        return schedule.Schedule(params.schedule, zone or dt.UTC, offset_s)
 
     def _plan(self, times: schedule.Schedule | None) -> None:
         self._planner.configure(times, self._context.clock.wall(), catch_up=self._params.catch_up)
@@ -169,10 +180,10 @@ class _Sites(msgspec.Struct):
     sites: dict[names.SiteName, model.Site] = {}
 
 
-def _time_zone(body: bytes, site: names.SiteName) -> dt.tzinfo:
-    """Return the site's time zone without decoding the rest of the document, which may be large."""
+def _zone_name(body: bytes, site: names.SiteName) -> str:
+    """Return the name of the site's time zone without decoding the rest of the document, which may be large."""
     decoded = msgspec.json.decode(body, type=_Sites)
     if decoded.general is None:
-        return dt.UTC
+        return rollout_settings.UTC
     document = model.Document(schema=model.SCHEMA, general=decoded.general, sites=decoded.sites)
-    return rollout_settings.timezone(document, site)
+    return rollout_settings.zone_name(document, site)

@@ -68,6 +68,13 @@ class JobParams(process_params.ProcessParams, frozen=True, forbid_unknown_fields
             raise ValueError(f"timeout must be more than 0s and at most 30d, but it is {self.timeout}")
 
 
+def doubts(params: role.Params) -> tuple[role.Doubt, ...]:
+    """Return warnings about probable mistakes in a job's program and schedule."""
+    assert isinstance(params, JobParams)
+    of_schedule = () if params.schedule is None else schedules.doubts(params.schedule)
+    return (*process_params.doubts(params), *(role.Doubt(("schedule",), *doubt) for doubt in of_schedule))
+
+
 def hot(_old: role.Params, _new: role.Params) -> bool:
     """Return True, because changing a job's parameters never needs a restart. The change applies to the next run
     and does not interrupt the current run.

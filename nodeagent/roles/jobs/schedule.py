@@ -6,6 +6,8 @@ the clocks change. A job with `*` as its hour or minute keeps running at its usu
 
 import datetime as dt
 import hashlib
+import re
+from collections.abc import Iterator
 
 import cronsim
 import msgspec
@@ -28,6 +30,15 @@ _RULES = (
     "the month must be from 1 to 12 or from JAN to DEC",
     "the day of the week must be from 0 to 7 or from SUN to SAT",
 )
+_BOUNDS = ((0, 59), (0, 23), (1, 31), (1, 12), (0, 6))
+_UNITS = (("minutes", "hour"), ("hours", "day"), ("days", "month"), ("months", "year"), ("days", "week"))
+_NAMES = {
+    3: ("", "JAN", "FEB", "MAR", "APR", "MAY", "JUN", "JUL", "AUG", "SEP", "OCT", "NOV", "DEC"),
+    4: ("SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT"),
+}
+"""The names of the values of a field, by the position of the field."""
+_DAY_OF_MONTH = 2
+_TO_SUNDAY = re.compile(r"\b(MON|TUE|WED|THU|FRI|SAT|[1-6])-(?:SUN|0)\b", re.IGNORECASE)
 
 
 class Schedule(msgspec.Struct, frozen=True):
@@ -49,9 +60,15 @@ class Schedule(msgspec.Struct, frozen=True):
     def next_after(self, wall: float) -> float | None:
         """Return the first due time after `wall`, in seconds since 1970, or None if there is none."""
         start = dt.datetime.fromtimestamp(wall - self.offset_s, self.zone)
-        times = cronsim.CronSim(_SHORTHANDS.get(self.expression, self.expression), start)
+        times = cronsim.CronSim(_for_library(self.expression), start)
         # In an hour that is repeated, the library first returns times from the earlier of the two hours.
         return next((due for time in times if (due := time.timestamp() + self.offset_s) > wall), None)
+
+
+def _for_library(expression: str) -> str:
+    """Expand a shorthand, and write Sunday as 7 at the end of a range, where the library would read it as 0."""
+    *fields, weekdays = _SHORTHANDS.get(expression, expression).split() or [""]
+    return " ".join((*fields, _TO_SUNDAY.sub(r"\1-7", weekdays)))
 
 
 def offset_s(server: str, role: str, spread_s: float) -> int:
@@ -85,8 +102,63 @@ def _problem(expression: str) -> str:
         return ""
     for position, field in enumerate(expression.split()):
         if not _is_valid(" ".join(field if other == position else "*" for other in range(5))):
-            return _RULES[position]
+            return _wrapping_range(position, field) or _RULES[position]
     return "the given day does not exist in the given month"
+
+
+def _wrapping_range(position: int, field: str) -> str:
+    """Explain the first range in a field whose end comes before its start, or return an empty string."""
+    names, (lowest, highest) = _NAMES.get(position, ()), _BOUNDS[position]
+    for item in field.upper().split(","):
+        first, _, last = item.partition("/")[0].partition("-")
+        numbers = [
+            names.index(word) if word in names else int(word) if word.isdecimal() else -1
+            for word in (first, last)
+        ]
+        if lowest <= numbers[1] < numbers[0] <= highest + (position == 4):
+            shift = position == 4  # the week is written from Monday (1) to Sunday (7)
+            end = (*names, "SUN")[highest + shift] if first in names else highest + shift
+            start = names[lowest + shift] if last in names else lowest + shift
+            parts = [
+                f"{low}-{high}" if str(low) != str(high) else low
+                for low, high in ((first, end), (start, last))
+            ]
+            return (
+                f"the range {first}-{last} wraps around, but a range must ascend; write {parts[0]},{parts[1]}"
+            )
+    return ""
+
+
+def doubts(expression: str) -> Iterator[tuple[str, str]]:
+    """Yield a message and a hint for each part of a valid cron expression that does not mean what it seems to say."""
+    fields = _SHORTHANDS.get(expression, expression).split()
+    minute, hour, day, _month, weekday = fields
+    if minute == "*" and hour != "*" and ("-" not in hour or "/" in hour):
+        yield (
+            f"the schedule runs the job 60 times in each hour that {hour} selects, because its minute is *",
+            f'to run the job once in such an hour, write "0 {" ".join(fields[1:])}"',
+        )
+    for position, field in enumerate(fields):
+        yield from _uneven_steps(position, field)
+    if not day.startswith("*") and not weekday.startswith("*"):
+        yield (
+            f"the schedule runs the job on day {day} of the month and also on every weekday {weekday}, not only when both match",
+            "set one of the two fields to *, and let the program check the other condition",
+        )
+
+
+def _uneven_steps(position: int, field: str) -> Iterator[tuple[str, str]]:
+    (lowest, highest), (unit, period) = _BOUNDS[position], _UNITS[position]
+    for item in field.split(","):
+        values, _, step = item.partition("/")
+        is_endless = "-" not in values or values == f"{lowest}-{highest}"
+        if not step.isdecimal() or int(step) == 1 or not is_endless:
+            continue
+        if position == _DAY_OF_MONTH or (highest - lowest + 1) % int(step):
+            yield (
+                f"{item} in the schedule does not mean every {int(step)} {unit}, because the count starts again in each {period}",
+                f"list the {unit} at which the job should run, or use a step that divides the {period} evenly",
+            )
 
 
 def _is_valid(expression: str) -> bool:

@@ -170,9 +170,7 @@ class Program:
         file = process_params.File(text=entry) if isinstance(entry, str) else entry
         owner = self.account if file.owner is None else accounts.find(file.owner, None)
         text = self._expand(file.text, files) if file.placeholders else file.text
-        is_secret = file.placeholders and not placeholders.named(file.text, secret_params.VALUE).isdisjoint(
-            self._secrets
-        )
+        is_secret = file.placeholders and not secret_params.inserted_keys(file.text).isdisjoint(self._secrets)
         return program_files.Text(
             text.encode(errors="surrogateescape"), int(file.mode, 8), owner.user, owner.group, is_secret
         )
@@ -258,8 +256,10 @@ class Program:
         if not isinstance(self.files, secret_files.SecretFiles) or "{secret" not in text:
             return text
         values = {(secret_params.PATH, key): str(self.files.path_of(key, files)) for key in self._secrets}
-        for key in placeholders.named(text, secret_params.VALUE).intersection(self._secrets):
-            values[secret_params.VALUE, key] = self._secrets[key].decode(errors="surrogateescape")
+        for key in secret_params.inserted_keys(text).intersection(self._secrets):
+            values |= {
+                (kind, key): value for kind, value in secret_params.encodings(self._secrets[key]).items()
+            }
         return placeholders.fill_named(text, values)
 
 

@@ -38,7 +38,10 @@ def file(template, **attributes):
     ],
 )
 def test_a_template_is_rendered_for_each_role(template, text):
-    assert roles(file(template), VARIABLES)["b002-shop1"].running_params["files"] == {"a.conf": text}
+    variables = {name: value for name, value in VARIABLES["variables"].items() if name in template}
+    assert roles(file(template), {"variables": variables})["b002-shop1"].running_params["files"] == {
+        "a.conf": text
+    }
 
 
 def test_a_template_keeps_the_attributes_of_its_file():

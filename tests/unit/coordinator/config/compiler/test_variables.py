@@ -51,7 +51,9 @@ def test_the_nearest_variable_wins(depth, winner):
     ],
 )
 def test_placeholders_are_filled_in_and_other_braces_stay(text, result):
-    assert filled(text, {"variables": {"db": "pg", "count": 3, "url": "pg://{address:pg}/{site}"}}) == result
+    variables = {"db": "pg", "count": 3, "url": "pg://{address:pg}/{site}"}
+    used = {name: value for name, value in variables.items() if f"{{var:{name}}}" in text}
+    assert filled(text, {"variables": used}) == result
 
 
 def test_a_variable_keeps_its_type_outside_commands():

@@ -1,0 +1,175 @@
+"""Guards the values that are filled in after a file template has been rendered, such as addresses, ports and secrets.
+
+A template sees only the placeholder of such a value, so an operation would change the placeholder instead of the
+value. The functions here allow an operation only if its result is right for every possible value. The module is pure.
+"""
+
+import contextvars
+import re
+from collections.abc import Callable, Mapping
+
+import msgspec
+
+from coordinator.config import secret_references
+from coordinator.config.compiler import placeholders, template_values
+
+_NETWORK = frozenset({"address", "active", "port"})
+_ADDRESS_CHARACTERS = frozenset("0123456789abcdefABCDEF.:")
+_SECRET = secret_references.VALUE
+
+
+class File(msgspec.Struct, frozen=True):
+    """What the guards need to know about the file that is being rendered."""
+
+    place: Mapping[str, str]
+    """The values of `{site}`, `{server}` and `{role}`, which are already known."""
+    has_placeholders: bool
+
+
+FILE: contextvars.ContextVar[File] = contextvars.ContextVar("file")
+
+
+def found(value: object) -> list[re.Match[str]]:
+    """Return the placeholders in a text whose values the template does not know."""
+    if not isinstance(value, str) or "{" not in value:
+        return []
+    has_placeholders = FILE.get().has_placeholders
+    return [
+        match
+        for match in placeholders.matches(value, placeholders.Filler.COMPILER)
+        if (has_placeholders and _is_known(match)) or (match["argument"] and match["kind"] in _NETWORK)
+    ]
+
+
+def _is_known(match: re.Match[str]) -> bool:
+    return f"{match['kind']}{':' if match['argument'] else ''}" in placeholders.known()
+
+
+def _replaced(
+    text: str, placeholder: Callable[[re.Match[str]], str], plain: Callable[[str], str] = str
+) -> str:
+    pieces, end = [], 0
+    for match in found(text):
+        pieces += [plain(text[end : match.start()]), placeholder(match)]
+        end = match.end()
+    return "".join((*pieces, plain(text[end:])))
+
+
+def with_place(value: object) -> object:
+    """Fill in `{site}`, `{server}` and `{role}` in a text, so that an operation sees their values."""
+    if not isinstance(value, str) or "{" not in value:
+        return value
+    return _replaced(value, lambda match: FILE.get().place.get(match["kind"], match[0]))
+
+
+def rejection(operation: str, match: re.Match[str]) -> template_values.HintedError:
+    """Return the error for an operation on a placeholder."""
+    if match["kind"] == placeholders.VARIABLE:
+        hint = f"write vars.{match['argument']} instead of the placeholder"
+    elif match["kind"] == _SECRET:
+        hint = "print the secret unchanged, or through one of the filters `urlencode` and `tojson`"
+    else:
+        hint = "print the value unchanged; to calculate with a value, define it as a variable"
+    return template_values.HintedError(
+        f"{operation} cannot be applied to {match[0]}, because the value is filled in only after the template has been rendered",
+        hint,
+    )
+
+
+def require_known(operation: str, *values: object) -> None:
+    """Raise an error if one of the values, or an item of one, contains a placeholder."""
+    for value in values:
+        if isinstance(value, list | tuple):
+            require_known(operation, *value)
+        for match in found(value):
+            raise rejection(operation, match)
+
+
+def require_no_secret(operation: str, value: object) -> None:
+    """Raise an error if a text contains the unencoded value of a secret."""
+    for match in found(value):
+        if match["kind"] == _SECRET:
+            raise rejection(operation, match)
+
+
+def is_port(value: object) -> bool:
+    """Return whether a value is nothing but the port of a role."""
+    return any(match["kind"] == "port" and match[0] == value for match in found(value))
+
+
+def check_equality(operation: str, left: object, right: object) -> None:
+    """Raise an error unless the placeholders in two values have no influence on whether the values are equal."""
+    if left == right:
+        return
+    for value, other in ((left, right), (right, left)):
+        if isinstance(value, list | tuple) and isinstance(other, list | tuple) and len(value) == len(other):
+            require_known(operation, value)
+        for match in found(value):
+            if isinstance(other, int | float) and not isinstance(other, bool):
+                raise rejection(operation, match)
+            if not isinstance(other, str) or not other:
+                continue
+            lacks_digits = not found(other) and not any(map(str.isdigit, other))
+            if not (match["kind"] in _NETWORK and lacks_digits):  # every address and port has a digit
+                raise rejection(operation, match)
+
+
+def check_search(operation: str, text: object, sought: object) -> None:
+    """Raise an error if `sought` could occur in a placeholder of `text` or in the placeholder's value."""
+    require_known(operation, sought)
+    for match in found(text):
+        is_foreign = sought is None or (
+            isinstance(sought, str)
+            and not any(map(str.isdigit, sought))
+            and not _ADDRESS_CHARACTERS.issuperset(sought)
+            and sought not in match[0]
+            and not {"{", "}"} & set(sought)
+        )
+        if match["kind"] not in _NETWORK or not is_foreign:
+            raise rejection(operation, match)
+
+
+def check_affix(operation: str, text: str, affixes: object, *, at_end: bool) -> None:
+    """Raise an error unless the text outside the placeholders decides whether `text` has a prefix or suffix."""
+    require_known(operation, affixes)
+    matches = found(text)
+    for affix in (affixes if isinstance(affixes, tuple) else (affixes,)) if matches else ():
+        known = text[matches[-1].end() :][::-1] if at_end else text[: matches[0].start()]
+        sought = str(affix)[::-1] if at_end else str(affix)
+        if len(sought) > len(known) and sought.startswith(known):
+            raise rejection(operation, matches[-1 if at_end else 0])
+
+
+def lowered(text: str) -> str:
+    """Convert a text to lower case. Addresses and ports need no conversion."""
+    return _replaced(text, lambda match: _kept("`lower`", match, match["kind"] in _NETWORK), str.lower)
+
+
+def url_encoded(text: str, encode: Callable[[str], str]) -> str:
+    """Encode a text for a URL. The server encodes the secrets in the text."""
+
+    def placeholder(match: re.Match[str]) -> str:
+        if match["kind"] == _SECRET:
+            return f"{{{secret_references.IN_URL}:{match['argument']}}}"
+        return _kept("`urlencode`", match, match["kind"] in _NETWORK)
+
+    return _replaced(text, placeholder, encode)
+
+
+def for_json(text: str) -> str:
+    """Prepare a text for a JSON string. The server escapes the secrets in the text."""
+
+    def placeholder(match: re.Match[str]) -> str:
+        if match["kind"] == _SECRET:
+            return f"{{{secret_references.IN_JSON}:{match['argument']}}}"
+        return _kept(
+            "`tojson`", match, match["kind"] not in {secret_references.IN_JSON, placeholders.VARIABLE}
+        )
+
+    return _replaced(text, placeholder)
+
+
+def _kept(operation: str, match: re.Match[str], is_unchanged: bool) -> str:
+    if not is_unchanged:
+        raise rejection(operation, match)
+    return match[0]

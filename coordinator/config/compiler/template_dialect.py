@@ -1,0 +1,165 @@
+"""Defines the dialect of Jinja in which file templates are written: how names are looked up, and which expressions
+are checked while a template is rendered. The module `sandbox` adds the limits on resources.
+
+Invariant: outside of a call, an expression never evaluates to an attribute or method of a Python object.
+"""
+
+# ruff: noqa: ANN401 the arguments are any values of a template
+
+import functools
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import jinja2
+import jinja2.sandbox
+from jinja2 import nodes, runtime, visitor
+
+from coordinator.config.compiler import late_values, template_filters, template_lexer, template_values
+
+OWN_NAMES = ("site", "server", "role", "vars", "roles", "range", "namespace")
+"""The names that Tiercast provides. A variable with the same name takes precedence."""
+HIDDEN = "hidden names"
+"""The key under which a template's context holds Tiercast's values for the names that variables have taken over."""
+_WITH_ATTRIBUTES = (template_values.Value, runtime.LoopContext, jinja2.utils.Namespace, jinja2.Undefined)
+_COMPARISONS: Mapping[str, Callable[[Any, Any], Any]] = {
+    "eq": lambda left, right: left == right,
+    "ne": lambda left, right: left != right,
+    "lt": lambda left, right: left < right,
+    "lteq": lambda left, right: left <= right,
+    "gt": lambda left, right: left > right,
+    "gteq": lambda left, right: left >= right,
+    "in": lambda left, right: left in right,
+    "notin": lambda left, right: left not in right,
+}
+
+
+class Environment(jinja2.sandbox.ImmutableSandboxedEnvironment):
+    """A Jinja environment in which `value.name` and `value["name"]` find only data."""
+
+    intercepted_binops = frozenset(("+", "-", "*", "/", "//", "**", "%"))
+
+    @functools.cached_property
+    def lexer(self) -> template_lexer.Lexer:
+        return template_lexer.Lexer(self)
+
+    def getattr(self, obj: Any, attribute: str) -> Any:
+        return self.getitem(obj, attribute)
+
+    def getitem(self, obj: Any, argument: Any) -> Any:
+        obj, key = late_values.with_place(template_values.spelling_of(obj)), late_values.with_place(argument)
+        if isinstance(obj, str):
+            late_values.require_known("an index", obj)
+        if isinstance(obj, dict) and key not in obj:
+            key = template_values.spelling_of(key)
+            late_values.require_known("a lookup", key)
+        try:
+            return obj[key]
+        except (TypeError, LookupError):
+            if isinstance(key, str) and isinstance(obj, _WITH_ATTRIBUTES):
+                value = super().getattr(obj, key)
+                if not hasattr(type(value), "__self__"):  # a method
+                    return value
+        return self.undefined(obj=obj, name=key)  # type: ignore[arg-type]  # as in Jinja, an index may be a number
+
+    def method(self, owner: Any, name: str) -> Any:
+        """Return what `owner.name(...)` calls. A key of a map does not hide the method, since data cannot be called."""
+        owner = template_values.spelling_of(owner)
+        return super().getattr(owner, name)
+
+    def call_binop(self, context: runtime.Context, operator: str, left: Any, right: Any) -> Any:
+        return super().call_binop(context, operator, *template_filters.operands(operator, left, right))
+
+    def call(__self, __context: runtime.Context, __obj: Any, *args: Any, **kwargs: Any) -> Any:  # noqa: N805, PYI063 Jinja's signature
+        owner = getattr(__obj, "__self__", None)
+        if not isinstance(owner, str | dict) or not __self.is_safe_callable(__obj):
+            return super().call(__context, __obj, *args, **kwargs)
+        named = {name: value for name, value in kwargs.items() if name not in {"_loop_vars", "_block_vars"}}
+        if args and (isinstance(owner, str) or (__obj.__name__ == "get" and args[0] not in owner)):
+            args = (late_values.with_place(template_values.spelling_of(args[0])), *args[1:])
+        return template_filters.method(owner, __obj.__name__, (*args, *named.values()))(*args, **named)
+
+
+def through(name: str, value: nodes.Node, *args: nodes.Expr) -> nodes.Expr:
+    """Return an expression that passes `value` through the filter `name`."""
+    return nodes.Filter(value, name, list(args), [], None, None, lineno=value.lineno)
+
+
+class Checking(visitor.NodeTransformer):
+    """Rewrites a template's syntax tree, so that the operations that Jinja leaves to Python pass through `FILTERS`."""
+
+    def generic_visit(self, node: nodes.Node, *args: object, **kwargs: object) -> nodes.Node:
+        node = super().generic_visit(node, *args, **kwargs)
+        if isinstance(node, nodes.Compare):
+            operators = nodes.Const(tuple(operand.op for operand in node.ops))
+            others = (operand.expr for operand in node.ops)
+            return through("_compared", node.expr, operators, nodes.Const(node.lineno), *others)
+        if isinstance(node, nodes.Call | nodes.Getattr | nodes.Getitem):
+            node.node = _subject(node)
+        elif isinstance(node, nodes.Concat):
+            node.nodes = [through("_printed", child) for child in node.nodes]
+        elif isinstance(node, nodes.Not):
+            node.node = _condition(node.node)
+        elif isinstance(node, nodes.And):
+            node.left = _condition(node.left)
+        if isinstance(node, nodes.If | nodes.CondExpr | nodes.For) and node.test is not None:
+            node.test = _condition(node.test)
+        return node
+
+
+def _condition(node: Any) -> nodes.Expr:
+    return through("_tested", node, nodes.Const(node.lineno))
+
+
+def _subject(node: nodes.Call | nodes.Getattr | nodes.Getitem) -> nodes.Expr:
+    """Return the rewritten expression that a call, an attribute or an index applies to."""
+    subject = node.node
+    if isinstance(node, nodes.Getitem) and isinstance(node.arg, nodes.Slice):
+        return through("_sliced", subject)
+    if isinstance(node, nodes.Call) and isinstance(subject, nodes.Getattr):
+        return through("_method", subject.node, nodes.Const(subject.attr))
+    if isinstance(subject, nodes.Name) and subject.name in OWN_NAMES:
+        key = (
+            node.attr if isinstance(node, nodes.Getattr) else getattr(getattr(node, "arg", None), "value", "")
+        )
+        if isinstance(node, nodes.Call) or key:
+            return through("_unhidden", subject, nodes.Const(subject.name), nodes.Const(key))
+    return subject
+
+
+def _unhidden(context: runtime.Context, value: Any, name: str, key: Any) -> Any:
+    """Return Tiercast's value for a name such as `site` if the variable of that name cannot be meant, as in
+    `site.labels` if the variable is text. `key` is empty for a call.
+    """
+    own = context[HIDDEN].get(name)
+    if own is None or value is not context.get(name) or (isinstance(value, dict) and key in value):
+        return value
+    is_own = not key or not isinstance(context.environment.getitem(own, key), jinja2.Undefined)
+    return own if is_own else value
+
+
+def _compared(
+    _context: runtime.Context, left: Any, operators: tuple[str, ...], line: int, *others: Any
+) -> bool:
+    return all(
+        _COMPARISONS[operator](*template_filters.compared(operator, first, second, line))
+        for operator, first, second in zip(operators, (left, *others), others, strict=False)
+    )
+
+
+def _sliced(_context: runtime.Context, value: Any) -> Any:
+    value = late_values.with_place(template_values.spelling_of(value))
+    if isinstance(value, str):
+        late_values.require_known("a slice", value)
+    return value
+
+
+FILTERS: Mapping[str, Callable[..., Any]] = {
+    "_compared": _compared,
+    "_method": lambda context, owner, name: context.environment.method(owner, name),
+    "_printed": lambda _context, value: template_values.printed(value),
+    "_sliced": _sliced,
+    "_spelled": lambda _context, number, spelling: template_values.spelled(number, spelling),
+    "_tested": lambda _context, value, line: template_filters.tested(value, line),
+    "_unhidden": _unhidden,
+}
+"""The filters that rewritten templates use. Each takes the template's context first."""

@@ -1,0 +1,150 @@
+"""Defines how a file template prints, tests and converts its values. The module is pure."""
+
+import decimal
+import json
+import re
+from collections.abc import Callable
+from typing import Any
+
+import jinja2
+
+_TRUE = frozenset({"true", "yes", "y", "on", "1"})
+_FALSE = frozenset({"false", "no", "n", "off", "0"})
+_JSON_NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?")
+_NUMBER_MARK = "\udfff"  # a document cannot contain a surrogate
+_MARKED_NUMBER = re.compile(r'"\\udfff([-+.0-9eE]+)"')
+_ROUNDINGS = {"common": decimal.ROUND_HALF_UP, "ceil": decimal.ROUND_CEILING, "floor": decimal.ROUND_FLOOR}
+_DIGITS = 400  # more than any float has before the decimal point
+
+
+class Value:
+    """The base class of the objects that a Jinja file template may read. If a template prints such an object, the
+    output is the object's name.
+    """
+
+    name: str
+
+    def __repr__(self) -> str:
+        return self.name
+
+
+class HintedError(jinja2.TemplateRuntimeError):
+    """An expression cannot be evaluated, and the user can be told what to write instead."""
+
+    def __init__(self, message: str, hint: str) -> None:
+        super().__init__(message)
+        self.hint = hint
+
+
+class Spelled:
+    """A number that is printed as its author spelled it, such as `1.50` or `007`.
+
+    The number may also be a version or a postal code. It therefore acts as its spelling in operations with text.
+    """
+
+    spelling: str
+
+    def __repr__(self) -> str:
+        return self.spelling
+
+    def __str__(self) -> str:
+        return self.spelling
+
+    def __eq__(self, other: object) -> bool:
+        return self.spelling == other if isinstance(other, str) else super().__eq__(other)
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    def __hash__(self) -> int:
+        return super().__hash__()
+
+
+class _SpelledInt(Spelled, int):
+    pass
+
+
+class _SpelledFloat(Spelled, float):
+    pass
+
+
+def spelled(number: float, spelling: str) -> Spelled:
+    """Return a number that is printed as `spelling`."""
+    result = _SpelledInt(number) if isinstance(number, int) else _SpelledFloat(number)
+    result.spelling = spelling
+    return result
+
+
+def spelling_of(value: Any) -> Any:  # noqa: ANN401 any value of a template
+    """Return the spelling of a `Spelled` number, and any other value unchanged."""
+    return value.spelling if isinstance(value, Spelled) else value
+
+
+def printed(value: object) -> str:
+    """Return the text that a value has in a file. Raises a Jinja error if the value cannot be printed."""
+    if isinstance(value, bool):
+        return str(value).lower()
+    if isinstance(value, str | int | float | jinja2.Undefined) or (
+        isinstance(value, Value) and hasattr(value, "name")
+    ):
+        return str(value)
+    if value is None:
+        raise jinja2.TemplateRuntimeError("an expression evaluates to none, so there is no value to insert")
+    kind = (
+        "a map" if isinstance(value, dict) else "a list" if isinstance(value, list | tuple) else "this value"
+    )
+    raise HintedError(
+        f"{kind} cannot be printed; only text, numbers and booleans can",
+        "use a loop, or one of the filters `join` and `tojson`",
+    )
+
+
+def reads_as_false(value: object) -> bool:
+    """Return whether a value is text such as `no`, which is nevertheless true in a condition."""
+    return isinstance(value, str) and len(value) <= len("false") and value.lower() in _FALSE
+
+
+def reads_as_boolean(value: object) -> bool:
+    """Return whether a value is text such as `yes` or `off`."""
+    return isinstance(value, str) and len(value) <= len("false") and value.lower() in _TRUE | _FALSE
+
+
+def boolean(value: object) -> bool:
+    """Implement the filter `bool`, which reads the usual words for true and false, and rejects any other text."""
+    if isinstance(value, int | float):
+        return bool(value)
+    text = printed(value).strip().lower()
+    if text and text not in _TRUE | _FALSE:
+        raise HintedError(
+            f"the filter `bool` cannot convert {text[:40]!r}", "use true, false, yes, no, on, off, 1 or 0"
+        )
+    return text in _TRUE
+
+
+def rounded(value: float, precision: int = 0, method: str = "common") -> float:
+    """Implement the filter `round`. Unlike Python, the filter rounds the decimal number, and rounds a half up."""
+    if method not in _ROUNDINGS:
+        raise jinja2.TemplateRuntimeError("the method of `round` must be common, ceil or floor")
+    context = decimal.Context(prec=_DIGITS, rounding=_ROUNDINGS[method])
+    # Fifteen digits remove the binary error of a calculation, such as that in 1.1 * 3 = 3.3000000000000003.
+    exact = decimal.Decimal(value if isinstance(value, int) else f"{value + 0.0:.15g}")
+    result = context.quantize(exact, context.scaleb(1, -precision))
+    return int(result) if isinstance(value, int) else float(result) + 0.0
+
+
+def to_json(value: object, indent: int | str | None, escape: Callable[[str], str]) -> str:
+    """Implement the filter `tojson`. `escape` is applied to every text before the text is encoded."""
+
+    def plain(item: Any) -> object:  # noqa: ANN401 any value of a template
+        if isinstance(item, Spelled):
+            if _JSON_NUMBER.fullmatch(item.spelling):
+                return _NUMBER_MARK + item.spelling
+            return item.spelling if item.spelling.isdigit() else item  # leading zeros need quotes
+        if isinstance(item, dict):
+            return {escape(key) if isinstance(key, str) else key: plain(item[key]) for key in item}
+        if isinstance(item, list | tuple):
+            return [plain(element) for element in item]
+        return escape(str(item)) if isinstance(item, str | jinja2.Undefined) else item
+
+    encoded = jinja2.utils.htmlsafe_json_dumps(plain(value), json.dumps, sort_keys=True, indent=indent)
+    return _MARKED_NUMBER.sub(r"\1", str(encoded))

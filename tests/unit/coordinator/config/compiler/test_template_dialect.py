@@ -1,0 +1,160 @@
+"""A file template writes what its author meant, or validation says why it cannot."""
+
+import json
+
+import pytest
+
+from coordinator.config import expansion
+from tests.support.source_documents import TEXT, check_text
+
+DB = "{% set db = roles(like='pg') | first %}"
+
+
+def checked(template, variables="{}"):
+    role = (
+        '{type: process, run_on: {site_labels: {ring: pilot}}, name: "{server}-app", params: {command: [app], '
+        f"secrets: {{db: {{from: db}}}}, files: {{f: {{template: {json.dumps(template)}}}}}}}, variables: {variables}}}"
+    )
+    return check_text(TEXT.replace("roles: {mic1:", f"roles: {{app: {role}, mic1:"))
+
+
+def rendered(template, variables="{}"):
+    result = checked(template, variables)
+    assert result.findings == ()
+    return expansion.expand(result.document).roles["b002-a-app"].params["files"]["f"]
+
+
+@pytest.mark.parametrize(
+    ("template", "text"),
+    [
+        ("ssl {% if true %}on{% endif %}\nport 80\n", "ssl on\nport 80\n"),
+        ("  {% if true %}a{% endif %}\nb {# note #}\nc", "  a\nb \nc"),
+        ("a\n  {% if true %} {# note #}  \nb\n\t{% endif %}", "a\nb\n"),
+        ("{% set x = [\n1] %}\n{# one\ntwo #}\n\na", "\na"),
+        ("{% raw %}\n{{ a }}\n{% endraw %}\nb", "{{ a }}\nb"),
+        ("a\n{%- if true -%}\n  b\n{% endif +%}\nc", "ab\n\nc"),
+        ("{% if true %}\r\na {% if true %}b{% endif %}\r\n{% endif %}\r\n", "a b\n"),
+        ("n=${#array[@]} ${#}\necho\n{# note #}\n${#{{ 'a' }}}", "n=${#array[@]} ${#}\necho\n${#a}"),
+        ("5 ${# dollars #}", "5 $"),
+    ],
+)
+def test_only_a_line_of_tags_disappears(template, text):
+    assert rendered(template) == text
+
+
+@pytest.mark.parametrize(
+    ("template", "variables", "text"),
+    [
+        ("{{ fee }} {{ fee * 2 }} {{ fee + 1 }} {{ fee > 1 }} {{ fee is number }}", "{fee: 1.50}", "1.50 3.0 2.5 true true"),
+        ("{{ 'on' if off else 'off' }}", "{off: 0.00}", "off"),
+        ("{{ p | max }} {{ p | sort | join(',') }} {{ p | tojson }}", "{p: [10.50, 9.90]}", "10.50 9.90,10.50 [10.50, 9.90]"),
+        ("{{ v == '1.10' }} {{ 'v' + v }} {{ v.split('.')[1] }} {{ {'1.10': 'a'}[v] }}", "{v: 1.10}", "true v1.10 10 a"),
+        ("{{ m.zip }} {{ m.zip + 1 }} {{ m.zip[:2] }} {{ m | tojson }}", "{m: {zip: 01234}}", '01234 1235 01 {"zip": "01234"}'),
+        ("{{ missing | default(2.50) }} {{ '%s %.1f' % (2.50, 2.50) }}", "{}", "2.50 2.50 2.5"),
+        ("{{ 2.5 | round }} {{ 2.675 | round(2) }} {{ (1.1 * 3) | round(1, 'ceil') }} {{ 7 | round }}", "{}", "3.0 2.68 3.3 7"),
+        ("{{ a | bool }} {{ b | bool }} {{ 0 | bool }}", "{a: no, b: On}", "false true false"),
+        ("{{ 'x=' ~ true }} {{ [true, 1] | join(',') }}", "{}", "x=true true,1"),
+        ("{{ api.keys }} {% for k, v in api.items() %}{{ k }}{% endfor %}", "{api: {keys: a, items: b}}", "a itemskeys"),
+        ("{{ api.values is defined }} {{ api['get'] | default('-') }}", "{api: {}}", "false -"),
+        ("{{ vars.name }} {{ server }} {{ server.name }} {{ role.server }}", "{name: a, server: db}", "a db b002-a b002-a"),
+        ("{{ roles | join }} {{ roles(like='pg') | first }} {{ site.name }}", "{roles: [a], site: {name: b}}", "a b002-pg b"),
+        ("{{ host | upper }} {{ host == 'b002.lan' }}", "{host: '{site}.lan'}", "B002.LAN true"),
+    ],
+)  # fmt: skip
+def test_a_value_has_the_meaning_that_its_author_expects(template, variables, text):
+    assert rendered(template, variables) == text
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [
+        *(
+            "{}.keys",
+            "'a'.upper",
+            "[1]",
+            "{'a': 1}",
+            "roles",
+            "vars",
+            "self",
+            "namespace()",
+            "none ~ ''",
+            "(1).real",
+        ),
+        *(
+            "[[1]] | join",
+            "[1] | string",
+            "'%s' % [1]",
+            "'%s' | format(range)",
+            "{}.items()",
+            "'maybe' | bool",
+        ),
+    ],
+)
+def test_only_text_numbers_and_booleans_are_printed(expression):
+    assert [finding.severity for finding in checked("{{ " + expression + " }}").findings] == ["error"]
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [
+        *("db.port | int", "db.port + 1", "db.port * 2", "db.port > 1", "db.port == 5432", "'%5s' % db.port"),
+        *("db.address | replace('.', '-')", "db.address.startswith('10.')", "db.address.split('.')[0]"),
+        *("db.address[:2]", "db.address | length", "':' in db.address", "db.address in ['10.1.2.12']"),
+        *(
+            "[db] | map(attribute='address') | unique | first",
+            "[db] | selectattr('port', 'eq', 5432) | length",
+        ),
+        *("('x' ~ db.address) | upper", "{'a': 1}.get(db.address, 2)", "db.address == role.address"),
+        *(
+            "'{secret_value:db}' | lower",
+            "'{secret_value:db}' | trim",
+            "'{secret_value:db}' | tojson | urlencode",
+        ),
+        *("'{var:tax}' | int", "'{state}' | replace('/', '-')"),
+    ],
+)
+def test_an_operation_on_a_placeholder_is_rejected(expression):
+    (finding,) = checked(DB + "{{ " + expression + " }}").findings
+    assert (finding.severity, "cannot be applied to {" in finding.message) == ("error", True), finding
+
+
+@pytest.mark.parametrize(
+    ("expression", "text"),
+    [
+        ("'%s:%04d' | format(db.address, 80)", "{address:b002-pg}:0080"),
+        ("db.address | urlencode", "{address:b002-pg}"),
+        ("'%s:%s' % (db.address, db.port)", "{address:b002-pg}:{port:b002-pg}"),
+        ("('http://' + db.address) | replace('http://', 'https://')", "https://{address:b002-pg}"),
+        ("('http://' ~ db.address).startswith('https')", "false"),
+        ("db.address != '' and db.address != 'none'", "true"),
+        ("([db] | sort(attribute='name') | first).port | default(1)", "{port:b002-pg}"),
+        ("'a b{secret_value:db}' | urlencode", "a%20b{secret_url:db}"),
+        ("{'p': '{secret_value:db}'} | urlencode", "p={secret_url:db}"),
+        (
+            "{'p': ['{secret_value:db}', db.address]} | tojson",
+            '{"p": ["{secret_json:db}", "{address:b002-pg}"]}',
+        ),
+    ],
+)
+def test_an_operation_that_is_right_for_every_value_is_allowed(expression, text):
+    assert rendered(DB + "{{ " + expression + " }}") == text
+
+
+@pytest.mark.parametrize(
+    "template",
+    [
+        "{% if debug %}on{% endif %}",
+        "{{ 'on' if not debug else 'off' }}",
+        "{% if false or debug %}on{% endif %}",
+        "{{ debug == false }}",
+        "{{ [debug] | select | length }}",
+        "{{ debug }} {#FSNAME}\n{# note #}",
+    ],
+)
+def test_a_probable_mistake_causes_a_warning(template):
+    assert [finding.severity for finding in checked(template, "{debug: no}").findings] == ["warning"]
+
+
+def test_a_string_method_counts_towards_the_limit_of_steps():
+    template = "{% set a, b = 'a' * 60000, 'b' * 60000 %}{% for i in range(2) %}{{ a.strip(b) | length }}{% endfor %}"
+    assert [finding.rule for finding in checked(template).findings] == ["S19"]
