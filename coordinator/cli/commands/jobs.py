@@ -50,6 +50,8 @@ def jobs(
         )
     console = session.current()
     client = console.client()
+    if cancel:
+        fleet.require_known_names(client, selector)
     rows = select(client, names, selector)
     empty_list.explain(console, client, selector, is_empty=not rows)
     offline = sorted({row.server for row in rows if not row.online})

@@ -14,8 +14,9 @@ import anyio
 
 from coordinator import effects, role
 from coordinator.artifacts import store
-from coordinator.config import artifact_references
+from coordinator.config import artifact_references, secret_references
 from coordinator.host import compatibility, settings
+from coordinator.support import masking
 from nodeagent.roles import placeholders, ports, process_params, secret_params
 from nodeagent.roles.programs import accounts, executables, program_files, resource_limits, secret_files
 from nodeagent.supervision import control_group, orphans
@@ -257,9 +258,11 @@ class Program:
             return text
         values = {(secret_params.PATH, key): str(self.files.path_of(key, files)) for key in self._secrets}
         for key in secret_params.inserted_keys(text).intersection(self._secrets):
-            values |= {
-                (kind, key): value for kind, value in secret_params.encodings(self._secrets[key]).items()
-            }
+            encodings = secret_params.encodings(self._secrets[key])
+            for kind in (secret_references.IN_URL, secret_references.IN_JSON):
+                if key in placeholders.named(text, kind):
+                    masking.of(self.context.log_path).add(encodings[kind].encode(errors="surrogateescape"))
+            values |= {(kind, key): value for kind, value in encodings.items()}
         return placeholders.fill_named(text, values)
 
 

@@ -22,6 +22,9 @@ def driven(tmp_path):
         (b"word", b"word"),
         (b"word\n", b"word"),
         (b" two w\xc3\xb6rds \r\n", b" two w\xc3\xb6rds "),
+        (b"\xef\xbb\xbfword\r\n", b"word"),
+        (b"\xef\xbb\xbfword", b"word"),
+        (b"open\xc2\xa0sesame\n", b"open\xc2\xa0sesame"),
         (b"first\nsecond\n", b"first\nsecond\n"),
         (b"word\n\n", b"word\n\n"),
         (b"\xff\xfe\n", b"\xff\xfe\n"),
@@ -31,6 +34,12 @@ def driven(tmp_path):
 def test_only_the_ending_of_a_single_line_of_text_is_removed(driven, piped, stored):
     assert driven.run("secret", "put", "db/b001", stdin=piped).exit == 0
     assert driven.system.request(PUT).value == stored
+
+
+@pytest.mark.parametrize("piped", ["größe\n".encode("latin-1"), "word\r\n".encode("utf-16"), b"word\n\n"])
+def test_a_line_ending_that_is_kept_is_reported(driven, piped):
+    done = driven.run("secret", "put", "db/b001", stdin=piped)
+    assert (driven.system.request(PUT).value, "ends with a line break" in done.talk) == (piped, True)
 
 
 def test_a_file_is_stored_unchanged(driven, tmp_path):

@@ -72,6 +72,20 @@ def test_a_secret_in_the_environment_needs_a_restart_and_is_masked_in_the_log(tm
         assert node.log.read_bytes() == b"got [secret].\n" * 2
 
 
+def test_a_secret_is_encoded_for_a_url_and_for_json_and_is_still_masked(tmp_path):
+    params = {
+        "command": ["sh", "-c", "cat {files}/app.conf; cp {files}/app.conf seen; exec sleep 60"],
+        "files": {"app.conf": '{secret_url:db} "{secret_json:db}"\n'},
+        "ready": {"exec": ["test", "-s", "seen"]},
+    }
+    with testing.Node(process_type.TYPE, tmp_path) as node:
+        node.start({**params, "secrets": {"db": node.secret('p@ss/"wö\\rd'.encode())}})
+        assert (tmp_path / "state/role1/seen").read_text() == 'p%40ss%2F%22w%C3%B6%5Crd "p@ss/\\"wö\\\\rd"\n'
+        assert b"p%40ss" not in on_disk(tmp_path)
+        node.stop()
+        assert node.log.read_bytes() == b'[secret] "[secret]"\n'
+
+
 def test_without_memory_backed_storage_the_files_are_in_the_run_directory(tmp_path, monkeypatch):
     monkeypatch.setattr(memory_directory, "IN_MEMORY", frozenset())
     assert memory_directory.find(tmp_path) == tmp_path / "run" / "secrets"
@@ -117,7 +131,9 @@ def test_invalid_parameters_are_rejected(params):
 def test_the_compiler_fills_in_the_name_and_leaves_the_placeholders_to_the_server():
     template = {"template": "{% for n in [1] %}{secret_value:db}{% endfor %}"}
     change = source_documents.shop(
-        secrets={"db": {"from": "db/{site}"}}, command=["shop", "{secret:db}"], files={"a": template}
+        secrets={"db": {"from": "db/{site}"}},
+        command=["shop", "{secret:db}", "{var:tax}"],
+        files={"a": template},
     )
     shop = next(
         one
