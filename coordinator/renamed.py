@@ -392,6 +392,8 @@ may use the same name for something else.
 ATTRIBUTES: dict[str, str] = {
     "coordinator.hop.voter_links:Connection": "coordinator.hop.streams:Stream",
     "coordinator.config.compiler.sandbox:Value": "coordinator.config.compiler.template_values:Value",
+    "coordinator.runtime.store.recovery:adopt": "coordinator.runtime.store.adoption:adopt",
+    "coordinator.runtime.store.recovery:summary": "coordinator.runtime.store.recovery_summary:summary",
     "nodeagent.servershell.port_check:answer": "nodeagent.servershell.port_check:check",
     "nodeagent.servershell.permissions:Asker": "coordinator.propagation.operations:Sender",
     "coordinator.apitypes.programs:Exit": "coordinator.support.program_messages:Exit",

@@ -415,6 +415,14 @@ class StatusView(msgspec.Struct, frozen=True):
     failed_jobs: tuple[str, ...] = ()
     """The first 50 jobs whose last run did not succeed."""
     failed_jobs_count: int = 0
+    last_backup_age_s: float | None = None
+    """The age of the last complete backup in seconds, or null if no backup has been created."""
+    newer_sites: Mapping[str, int] = {}
+    """The sites that keep a newer revision than a recovery has found, each with the number of that revision."""
+    lost_secrets: tuple[str, ...] = ()
+    """The secrets that the active revision uses and that must be set again, because the store has lost them."""
+    missing_artifacts: tuple[str, ...] = ()
+    """The artifacts of which the active coordinator has no intact copy."""
 
 
 class Describe(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

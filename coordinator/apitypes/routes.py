@@ -15,6 +15,7 @@ import msgspec
 from coordinator import limits
 from coordinator.apitypes import (
     artifacts,
+    backups,
     base,
     bundles,
     compatibility,
@@ -116,6 +117,10 @@ class Route(msgspec.Struct, frozen=True):
     """
     any_scope: bool = False
     """Whether every token may use the operation, regardless of its scopes. The handler may still check the scopes."""
+    granted_by_scope: bool = False
+    """Whether a token that names the operation's scope may use it with any access role. Only an administrator can
+    create such a token.
+    """
     from_servers: bool = False
     """Whether any server may forward the operation, rather than only web roles."""
     secret: bool = False
@@ -541,6 +546,26 @@ ROUTES = (
           secrets.Reveal, secrets.Value, "secret_verbs:reveal",
           "Return the value of a secret, and record the access in the audit log.",
           mutates=True, body=Body.SMALL, codes=("not_found",)),
+    Route(_V.ADOPT, "POST", CFG + "/recovery/adopt", _ADMINISTRATOR,
+          backups.Decide, base.Applied, "newer_sites:adopt",
+          "Apply the newest revision that a site has kept from before a recovery.",
+          mutates=True, body=Body.SMALL, codes=("not_found", "refused", "conflict", "unreachable")),
+    Route(_V.OVERWRITE, "POST", CFG + "/recovery/overwrite", _ADMINISTRATOR,
+          backups.Decide, backups.Overwritten, "newer_sites:overwrite",
+          "Send the active revision to the sites that have kept a newer revision from before a recovery.",
+          mutates=True, body=Body.SMALL, codes=("not_found", "conflict")),
+    Route(_V.BACKUP_BEGIN, "POST", ADMIN + "/backups", _ADMINISTRATOR,
+          backups.Begin, backups.Begun, "backup.export:begin",
+          "Start a backup: take a snapshot of the store, and return the private keys and the list of artifacts.",
+          mutates=True, granted_by_scope=True, body=Body.SMALL),
+    Route(_V.BACKUP_READ, "POST", ADMIN + "/backups/read", _ADMINISTRATOR,
+          backups.Read, backups.Chunk, "backup.export:read",
+          "Download one chunk of the snapshot or of an artifact of a backup in progress.",
+          mutates=True, frequent=True, granted_by_scope=True, body=Body.SMALL, codes=("not_found",)),
+    Route(_V.BACKUP_FINISH, "POST", ADMIN + "/backups/finish", _ADMINISTRATOR,
+          backups.Finish, backups.LastBackup, "backup.export:finish",
+          "Record that the archive of a backup has been written completely.",
+          mutates=True, granted_by_scope=True, body=Body.SMALL, codes=("not_found",)),
     Route(_V.ARTIFACTS, "GET", ADMIN + "/artifacts", _VIEWER,
           artifacts.ListArtifacts, artifacts.Artifacts, "artifacts.verbs:listed",
           "List the artifacts, each with the number of roles that run it."),

@@ -106,4 +106,9 @@ class Verb(enum.StrEnum):
     SECRET_PUT = "secrets.put"  # noqa: S105 the name of a verb
     SECRET_REMOVE = "secrets.remove"  # noqa: S105 the name of a verb
     SECRET_REVEAL = "secrets.reveal"  # noqa: S105 the name of a verb
+    ADOPT = "cfg.adopt"
+    OVERWRITE = "cfg.overwrite"
+    BACKUP_BEGIN = "backup.begin"
+    BACKUP_READ = "backup.read"
+    BACKUP_FINISH = "backup.finish"
     AUDIT = "audit.list"

@@ -94,6 +94,15 @@ def identity(path: pathlib.Path) -> str:
         return file.read().hex()
 
 
+def read_range(path: pathlib.Path, offset: int, length: int) -> tuple[str, int, bytes]:
+    """Return the id of a pack, its size, and a range of its bytes. The pack then counts as recently used. Raises
+    `OSError` on failure.
+    """
+    os.utime(path)
+    with path.open("rb") as file:
+        return identity(path), os.fstat(file.fileno()).st_size, os.pread(file.fileno(), length, offset)
+
+
 def check(path: pathlib.Path) -> None:
     """Verify a pack file against the checksum at its end, which is also the pack's id. Raises `DamagedPackError` if
     they do not match.

@@ -52,7 +52,7 @@ class Bar:
         )
 
 
-class _Transfer:
+class Transfer:
     """Sends the requests of an artifact transfer, retries them, and adapts the size of each transferred part to the
     speed of the connection.
     """
@@ -101,7 +101,7 @@ def upload(
     """Upload an artifact unless the coordinator already has its content, and return the coordinator's final
     response. `scratch` is the path of the temporary file into which the artifact is packed for the upload.
     """
-    transfer, uploads, announced = _Transfer(console, client), 0, ""
+    transfer, uploads, announced = Transfer(console, client), 0, ""
     request = artifacts.Put(name=name, digest=manifest.digest(manifest.encode(source.entries)))
     while True:
         answer = transfer.post(PATH, request)
@@ -137,7 +137,7 @@ def _write_pack(console: session.Session, source: sources.Source, path: pathlib.
         ) from error
 
 
-def _send(console: session.Session, line: _Transfer, path: pathlib.Path) -> str:
+def _send(console: session.Session, line: Transfer, path: pathlib.Path) -> str:
     bar, part = (
         Bar(console, "uploading"),
         artifacts.UploadPart(pack=pack.identity(path), size=path.stat().st_size),
@@ -154,7 +154,7 @@ def _send(console: session.Session, line: _Transfer, path: pathlib.Path) -> str:
 
 def download(console: session.Session, client: api_client.Client, name: str, path: pathlib.Path) -> str:
     """Download a packed artifact to a file, and return the artifact's digest."""
-    transfer, bar, pack_id = _Transfer(console, client), Bar(console, "downloading"), ""
+    transfer, bar, pack_id = Transfer(console, client), Bar(console, "downloading"), ""
     with path.open("wb") as file:
         while True:
             query = urllib.parse.urlencode(

@@ -118,6 +118,12 @@ COMMANDS: dict[str, Listed] = {
         "server", f"{_COMMANDS}.bundle:bundle", "Update an offline site by carrying a file to it"
     ),
     "token": Listed("server", f"{_COMMANDS}.join_tokens:token", "Create, list and revoke join tokens"),
+    "backup": Listed("server", f"{_COMMANDS}.backup:backup", "Create and verify backups of the whole system"),
+    "recovery": Listed(
+        "server",
+        f"{_COMMANDS}.recovery:recovery",
+        "Adopt or overwrite a site's newer revision after a restore",
+    ),
     "store": Listed("server", "", "Check, back up and recover the coordinator's store"),
     "compat": Listed("server", f"{_COMMANDS}.compat:compat", "Turn a compatibility mode off or on"),
     "login": Listed(

@@ -9,7 +9,8 @@ import ipaddress
 
 import msgspec
 
-from coordinator.config import model
+from coordinator import names
+from coordinator.config import expansion, model
 
 
 def kept(old: model.Document, new: model.Document) -> model.Document:
@@ -24,6 +25,16 @@ def kept(old: model.Document, new: model.Document) -> model.Document:
         if interfaces != server.interfaces:
             changed[name] = msgspec.structs.replace(server, interfaces=interfaces)
     return msgspec.structs.replace(new, servers={**new.servers, **changed}) if changed else new
+
+
+def with_control_address(document: model.Document, server: names.ServerName, address: str) -> model.Document:
+    """Return the document in which a server has another address on its control interface, without a migration."""
+    definition = document.servers.get(server)
+    if definition is None or expansion.control_address(definition) == address:
+        return document
+    interfaces = {**definition.interfaces, expansion.control_interface(definition): address}
+    moved = msgspec.structs.replace(definition, interfaces=interfaces, former={})
+    return msgspec.structs.replace(document, servers={**document.servers, server: moved})
 
 
 def _value(text: str) -> str:

@@ -11,9 +11,15 @@ from coordinator import names
 from coordinator.config import model
 
 LABEL = "tiercast.network"
+PUBLIC_LABEL = "tiercast.public"
 PRIVATE = "private"
 ROUTED = ""
 """The network of all sites that are not private."""
+
+
+def public(server: model.Server) -> str:
+    """Return the name or address under which other sites reach a server, or an empty string if it has none."""
+    return server.labels.get(PUBLIC_LABEL, "")
 
 
 def of_site(document: model.Document, site: names.SiteName | None) -> str:

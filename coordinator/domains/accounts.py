@@ -99,6 +99,8 @@ class Person(msgspec.Struct, frozen=True):
     """When the token expires, as Unix time, or 0 if it never expires."""
     sites: Sites | None = None
     """The sites to which the account is limited, or None if it has no such limit."""
+    is_demoted: bool = False
+    """Whether the account's access role was lowered after the token had been created."""
 
     def called(self, master: str) -> str:
         """Return the account's unique name. For an account of the master domain, the name omits the domain."""
@@ -180,9 +182,17 @@ class TokenRecord(msgspec.Struct, frozen=True, array_like=True):
     @property
     def person(self) -> Person:
         """The account with the rights that this token grants."""
-        first = self.kind is Kind.FIRST
+        first, is_demoted = self.kind is Kind.FIRST, self.rank < self.cap
         return Person(
-            self.name, self.rank, self.id, self.domain, self.scopes, first, self.expires, self.sites
+            self.name,
+            self.rank,
+            self.id,
+            self.domain,
+            self.scopes,
+            first,
+            self.expires,
+            self.sites,
+            is_demoted,
         )
 
     def of(self, rank: Rank, sites: Sites | None = None) -> "TokenRecord":

@@ -20,7 +20,8 @@ from coordinator import errors, limits, names
 from coordinator.apitypes import base
 from coordinator.config import document_pair
 from coordinator.host import logs
-from coordinator.mic import dispatch
+from coordinator.mic import dispatch, newer_sites
+from coordinator.mic.backup import losses, memberships
 from coordinator.mic.config import drafts, returning
 from coordinator.mic.holds import verbs
 from coordinator.mic.jobs import collector
@@ -96,6 +97,10 @@ CONTROLLERS = (
     controllers.Controller("login attempts", login_attempts.save),
     controllers.Controller("old keys", _retire_keys),
     controllers.Controller("secrets", upkeep.encrypt_again),
+    controllers.Controller("newer sites", newer_sites.reconcile),
+    controllers.Controller("lost memberships", memberships.reconcile),
+    controllers.Controller("losses", losses.find),
+    controllers.Controller("lost artifacts", losses.fetch_artifacts),
 )
 """The background controllers that need only the request context. `Mic._controllers` adds the controllers that
 keep their own state.

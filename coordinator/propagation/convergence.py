@@ -80,6 +80,7 @@ class Convergence:
         """For each connection, the servers that are reported as connected through it."""
         self.expected = expected.Expected()
         self._has_window = False
+        self._recovered: tuple[names.Serial, ...] = ()
         self._failed: set[names.ServerId] = set()
         """The servers whose state was `failed` when it was last computed."""
 
@@ -91,6 +92,7 @@ class Convergence:
         """
         before, self.expected = self.expected, expected.Expected(target)
         self._has_window = target is not None and target.window is not None
+        self._recovered = () if target is None else target.recovered
         targeted = ((server, item.site) for server, item in self.asked.items())
         for server in self.expected.changed(before, targeted):
             facts = self.facts[server]
@@ -333,6 +335,7 @@ class Convergence:
                 and not expectation.leaving
                 and ack.version != version
                 and not ack.code
+                and ack.version.generation == version.generation
             ):
                 if before is not _APPLYING and not keep_since:
                     facts.since = now
@@ -449,8 +452,12 @@ class Convergence:
         """
         moving = Sync.LEAVING if leaving else Sync.APPLYING
         if ack is None or ack.version != self.version or ack.digest != self.digest:
-            return Sync.STALE if ack is not None and ack.code == messages.STALE else moving
+            is_stale = ack is not None and (ack.code == messages.STALE or self._is_unrecovered(ack))
+            return Sync.STALE if is_stale else moving
         return self._progress(ack, messages.Level.RELEASED if leaving else messages.Level.READY, moving)
+
+    def _is_unrecovered(self, ack: messages.AckState) -> bool:
+        return objects.is_unrecovered(ack.holds.target, self._recovered)
 
     @staticmethod
     def _progress(ack: messages.AckState, wanted: messages.Level, moving: Sync) -> Sync:
@@ -512,7 +519,12 @@ class Convergence:
         """
         facts = self.facts[server]
         refused = f"refused: {facts.refused}" if facts.refused and not facts.links else ""
-        parts = (self.remark(server), self._state_reason(server), refused)
+        state_reason = self._state_reason(server)
+        if facts.links and facts.ack is not None and self._is_unrecovered(facts.ack):
+            state_reason = (
+                f"keeps revision {facts.ack.version.revision}, which is newer than the recovered one"
+            )
+        parts = (self.remark(server), state_reason, refused)
         return "; ".join(part for part in parts if part)
 
     def remark(self, server: names.ServerId) -> str:

@@ -4,7 +4,7 @@ agents, tracks convergence, and sends requests to servers.
 Invariants:
 
 - Every object that the state machine distributes comes from the store, through a call of `serve`.
-- The state machine never accepts an object from a child.
+- The state machine never accepts an object from a child. It only reports what children have.
 - If a child presents a verified target that is newer than the store's target, the state machine emits
   `NeedsRecovery` once.
 """
@@ -17,7 +17,14 @@ import msgspec
 from coordinator import errors, limits, names
 from coordinator.config import core_params, expansion, site_heartbeat, topology
 from coordinator.propagation import convergence, mirror, operations, store_signs
-from coordinator.propagation.parent import authorization, drain, parked_servers, publisher, requests
+from coordinator.propagation.parent import (
+    authorization,
+    drain,
+    offered_revisions,
+    parked_servers,
+    publisher,
+    requests,
+)
 from coordinator.propagation.protocol import events, messages, objects, split_acks, versions
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import signing
@@ -136,6 +143,12 @@ class Master:
         has lost data.
         """
         self.asks = requests.Asks()
+        self.offers = offered_revisions.Offers()
+        """The revisions of the children that `Target.recovered` protects."""
+        self.relays_to_ask: set[names.LinkId] = set()
+        """The site relays that may have membership records or revocations which the store has lost. The caller
+        removes a relay when it asks that relay.
+        """
         self.publisher = publisher.Publisher(cluster, server_id, served.content, shelf, self._authorize)
         self.publisher.metered.intervals_s = _relay_intervals_s(served.expanded)
         self._cluster = cluster
@@ -202,6 +215,7 @@ class Master:
         was_temporary, self.served = _is_temporary(self.served.content), served
         if admissions_changed:
             self.sightings.keep(self._membership.parked)
+        self._forget_settled_offers()
         offers, self._served_at = self.publisher.publish(content), now
         outputs = self._process(offers, now)
         return (
@@ -209,6 +223,30 @@ class Master:
             if was_temporary and not _is_temporary(content)
             else outputs
         )
+
+    def _forget_settled_offers(self) -> None:
+        content = self.served.content
+        self.offers.by_child = {
+            key: offered
+            for key, offered in self.offers.by_child.items()
+            if content.spares(offered.content.numbers.target) and key[0] not in self._keyring.revoked
+        }
+
+    @property
+    def newer_sites(self) -> dict[str, int]:
+        """Return the sites that keep a newer revision than a recovery has found, each with that revision. A server
+        without a site is listed under its own name.
+        """
+        sites, result = self._membership.sites, dict[str, int]()
+        for (server, _kind), offered in self.offers.by_child.items():
+            site = sites.get(server) or offered.server
+            result[site] = max(offered.content.version.revision, result.get(site, 0))
+        return dict(sorted(result.items()))
+
+    def request_report(self, link: names.LinkId) -> tuple[Output, ...]:
+        """Ask a site relay to report all of its servers again."""
+        is_connected = link in self.publisher.children
+        return (events.Send((link,), messages.Newest(objects.Numbers())),) if is_connected else ()
 
     @property
     def convergence(self) -> convergence.Convergence:
@@ -263,6 +301,8 @@ class Master:
                 outputs += self._process(self.publisher.handle(event, now), now)
             case _:
                 outputs += self._process(self.publisher.handle(event, now), now)
+        if self.offers.by_child:
+            outputs += self.offers.pulls(now)
         if self._drain.over(self.publisher.children.values(), self.served.content.version, now):
             outputs.append(Drained())
         return tuple(outputs)
@@ -346,8 +386,10 @@ class Master:
                     self.signs.shown(raw, self._keyring)
                 case publisher.UpwardOffer(link, offer):
                     outputs += self._inspect_offer(offer)
-                case publisher.UpwardChunk():
-                    pass  # the coordinator never accepts a body from a child
+                    self.offers.take(self.publisher.children[link], offer, self._keyring)
+                    self._forget_settled_offers()
+                case publisher.UpwardChunk(link, chunk):
+                    self.offers.piece(link, chunk)
                 case requests.Answered(number) if number in self._raising:
                     del self._raising[number]
                 case _:
@@ -358,17 +400,29 @@ class Master:
         """Record the state that a directly connected server agent reports. `is_new` means that the agent has just
         connected.
         """
+        if is_new:
+            self._note_connected(child)
         if child.hello.kind is not messages.ChildKind.SHELL:
             return ()
         row = messages.Row(child.peer, True, child.ack, child.remark)
         outputs = self._report_row(child.link, row, now)
         return (*outputs, *self._check_admission(child)) if is_new else outputs
 
+    def _note_connected(self, child: publisher.Child) -> None:
+        own, held = self.served.content.numbers, child.hello.numbers
+        if not self.served.content.spares(held.target):
+            self.offers.by_child.pop((child.peer, child.hello.kind), None)
+        is_from_before_recovery = 0 < held.target.generation < own.target.generation
+        is_ahead = held.admission > own.admission or held.trust > own.trust
+        if child.hello.kind is messages.ChildKind.IC and (is_from_before_recovery or is_ahead):
+            self.relays_to_ask.add(child.link)
+
     def _on_disconnect(self, event: publisher.ChildDown | publisher.ChildRefused, now: float) -> None:
         if isinstance(event, publisher.ChildDown):
             silent = event.reason == publisher.SILENT
             self.convergence.link_down(event.child.link, now, event.child.heard if silent else None)
             self.sightings.link_down(event.child.link)
+            self.offers.gone(event.child.link)
         elif event.kind is messages.ChildKind.SHELL and event.peer in self.convergence.asked:
             self.convergence.row(_NO_LINK, messages.Row(event.peer, False, None, event.reason), now)
 
@@ -407,6 +461,10 @@ class Master:
         parked, rows = self._membership.parked, self._trusted_rows(reported_rows, site)
         self.sightings.rows(link, [row for row in reported_rows if row.server in parked], full=full)
         self.convergence.rows(link, full, rows, now)
+        if len(rows) < len(reported_rows):
+            known = self._membership.admissions
+            if any(row.linked and row.server not in known for row in reported_rows):
+                self.relays_to_ask.add(link)
         return [output for row in rows for output in self._after_row(row)]
 
     def _trusted_rows(self, rows: Sequence[messages.Row], site: names.SiteName) -> Sequence[messages.Row]:

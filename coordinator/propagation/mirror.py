@@ -123,6 +123,13 @@ class Content(msgspec.Struct, frozen=True, dict=True):
             admission=greatest,
         )
 
+    def spares(self, held: names.Serial) -> bool:
+        """Return whether a server whose target has the serial number `held` must not receive this target, because
+        the server's revision is newer than the one that a recovery found.
+        """
+        recovered = () if self.target is None else self.target.content.recovered
+        return bool(recovered) and objects.is_unrecovered(held, recovered)
+
     def take(self, signed: AnySigned) -> "Content":
         """Return a copy of this content in which `signed` replaces the previous object of its kind. The caller must
         have checked that `signed` is newer.

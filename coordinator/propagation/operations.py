@@ -13,7 +13,7 @@ from typing import Any, Generic, TypeVar, cast
 import msgspec
 
 from coordinator import errors
-from coordinator.propagation import bundles, stopwatch
+from coordinator.propagation import bundles, holdings, stopwatch
 from coordinator.propagation.child import prepared_body
 from coordinator.propagation.parent import requests, restart_permits
 from coordinator.propagation.protocol import activity, join_messages, orders, port_messages, server_status
@@ -136,6 +136,11 @@ ACTIVITY = Operation("activity", activity.Decisions, activity.Answer, _PARENT, 3
 JOBS = Operation("jobs", _Empty, job_messages.Report, _PARENT, 4)
 JOB_START = Operation("job-start", orders.JobOrder, _Empty, _PARENT, 4, signed=orders.JOB_KIND, action="run jobs")
 JOB_RESULT = Operation("job-result", job_messages.ResultRequest, job_messages.Result, _PARENT, 4)
+
+# From the coordinator to a site relay
+HOLDINGS = Operation("holdings", _Empty, holdings.Holdings, _PARENT, 5, Handler.RELAY, binary=True)
+READ_ARTIFACT = Operation("read-artifact", holdings.ReadArtifact, holdings.ArtifactChunk, _PARENT, 5, Handler.RELAY,
+                          binary=True)
 
 # From a local command to the server agent
 STOP = Operation("stop", _Empty, _Empty, _LOCAL, 1)

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 import msgspec
 
 from coordinator import errors, limits, names
-from coordinator.propagation import expected, mirror, operations
+from coordinator.propagation import expected, holdings, mirror, operations
 from coordinator.propagation.child import intake, subscriber
 from coordinator.propagation.parent import (
     ack_table,
@@ -24,7 +24,7 @@ from coordinator.propagation.parent import (
     requests,
     restart_permits,
 )
-from coordinator.propagation.protocol import events, messages, split_acks
+from coordinator.propagation.protocol import events, messages, objects, split_acks
 from coordinator.propagation.transfer import encoding
 
 
@@ -441,6 +441,17 @@ class Relay:
         child = self.publisher.by_peer(names.ServerId(request.server), messages.ChildKind.SHELL)
         down = None if child is None else child.link
         return self._process(self.asks.ask(owner, down, request.verb, request.server, request.data, now), now)
+
+    def list_holdings(self, artifacts: tuple[str, ...]) -> holdings.Holdings:
+        """Return what a restored coordinator may have lost. `artifacts` lists the digests in the relay's cache."""
+        content, site = self.content, self._site(self.subscriber.me.server_id)
+        stored = (
+            signed.raw
+            for signed in content.admissions.values()
+            if signed.content.site == site or signed.content.state is objects.AdmissionState.EXPELLED
+        )
+        presented = (child.hello.admission for child in self.publisher.children.values())
+        return holdings.Holdings(content.trust.raw, tuple(dict.fromkeys((*stored, *presented))), artifacts)
 
     def _permit(self, request: requests.Asked, now: float) -> tuple[str, bytes]:
         """Handle a server's request for permission to restart its replicas. Return the response as (error code,

@@ -345,3 +345,14 @@ def _read(disk: effects.Disk, name: str) -> bytes:
         )
         raise errors.NotFoundError(f"the file {name} is missing from the server's directory", hint=hint)
     return data
+
+
+def identity_files(disk: effects.Disk) -> dict[str, bytes]:
+    """Return the content of every file in a server's `identity` directory, for a backup.
+
+    The files are read until two passes agree, because the server agent may be renewing its key and certificate.
+    """
+    files: dict[str, bytes] = {}
+    while files != (again := {name: disk.read(name) or b"" for name in disk.names(DIRECTORY)}):
+        files = again
+    return files

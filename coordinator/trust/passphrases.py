@@ -91,5 +91,10 @@ def unsealed(file: bytes, passphrase: str) -> bytes:
 
 
 def _key(header: _Header, passphrase: str) -> bytes:
-    kdf = scrypt.Scrypt(header.salt, KEY_BYTES, header.cost, header.block, header.lanes)
+    return derive_key(passphrase, header.salt, header.cost)
+
+
+def derive_key(passphrase: str, salt: bytes, cost: int) -> bytes:
+    """Derive an AES-256 key from a passphrase with scrypt."""
+    kdf = scrypt.Scrypt(salt, KEY_BYTES, cost, BLOCK, LANES)
     return kdf.derive(passphrase.encode(errors="surrogateescape"))

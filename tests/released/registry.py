@@ -14,7 +14,7 @@ from coordinator.api.http import answer_cache as kept_answers
 from coordinator.api.http import forwarding
 from coordinator.api.requests import parameters
 from coordinator.api.responses import headers as api_answers
-from coordinator.apitypes import base, kv, people, routes, sessions, stages, views
+from coordinator.apitypes import backups, base, kv, people, routes, sessions, stages, views
 from coordinator.artifacts import manifest, pack, retention, worker
 from coordinator.artifacts import messages as artifact_messages
 from coordinator.cli import local_socket, plan_file
@@ -27,7 +27,7 @@ from coordinator.config.changes import change_summary, removal_guard
 from coordinator.config.compiler import source
 from coordinator.domains import accounts, login_limits, sso
 from coordinator.hop import ledger
-from coordinator.host import contexts, settings
+from coordinator.host import backup_archive, contexts, settings
 from coordinator.mic.artifacts import catalogue
 from coordinator.mic.servers import ws_certificate
 from coordinator.mic.sso import provider, tickets
@@ -42,7 +42,7 @@ from coordinator.mic.state import (
     rollout_summaries,
     secret_index,
 )
-from coordinator.propagation import bundles, stopwatch
+from coordinator.propagation import bundles, holdings, stopwatch
 from coordinator.propagation.child import prepared_body
 from coordinator.propagation.failover import records as failover_records
 from coordinator.propagation.keys import messages as key_messages
@@ -182,6 +182,10 @@ _MSGPACK: dict[str, Any] = {
     "seed": bootstrap._File,
     "store members file": handover._File,
     "key backup": key_backup.Backup,
+    "backup archive": backup_archive.Manifest,
+    "holdings": holdings.Holdings,
+    "artifact request to a relay": holdings.ReadArtifact,
+    "artifact chunk from a relay": holdings.ArtifactChunk,
     "sealed box": sealing._Box,
     "sealed file": passphrases._File,
     "sealed file header": passphrases._Header,
@@ -232,6 +236,7 @@ _JSON: dict[str, Any] = {
     "problem": base.Problem,
     "check answer": prepared_body.Told,
     "value artifact": catalogue.Record,
+    "value last backup": backups.LastBackup,
     "history of releases": dict[str, retention.Ran],
     "roster": people.Roster,
     "events of MIC": views.EventsView,

@@ -128,6 +128,11 @@ EXPECTED: dict[Verb, Who] = {
     Verb.SECRET_PUT: Who(O, True, True),
     Verb.SECRET_REMOVE: Who(O, True, True),
     Verb.SECRET_REVEAL: Who(A, True, True),
+    Verb.ADOPT: Who(A, True, True),
+    Verb.OVERWRITE: Who(A, True, True),
+    Verb.BACKUP_BEGIN: Who(A, True, True),
+    Verb.BACKUP_READ: Who(A, True, True),
+    Verb.BACKUP_FINISH: Who(A, True, True),
     Verb.AUDIT: Who(A, True, False),
 }
 FOR_ANYONE = {Verb.LOGIN, Verb.SSO_OFFER, Verb.SSO_START, Verb.SSO_FINISH}
@@ -139,6 +144,8 @@ SCOPES = {
     "keys": "kv:/app/:rw",
     "secrets": "secrets:db/:rw",
     "audit": "audit:r",
+    "backup": "backup",
+    "backup-read": "backup:r",
 }
 
 
@@ -207,6 +214,17 @@ async def test_a_token_of_a_lesser_rank_than_its_person_has_that_rank(rank: acco
     token = await world.new_token(served, "eve", role=rank.word)
     expected = {verb: "not_allowed" for verb, row in EXPECTED.items() if rank < row.least}
     assert await refused(world, served, token) == expected
+
+
+@pytest.mark.parametrize("rank", [O, A])
+async def test_the_backup_scope_allows_backups_until_the_account_is_demoted(rank: accounts.Rank) -> None:
+    world, served, _ = await world_with(rank, MASTER)
+    token = await world.new_token(served, "eve", scopes=("backup",))
+    verbs = {Verb.BACKUP_BEGIN, Verb.BACKUP_READ, Verb.BACKUP_FINISH}
+    assert verbs.isdisjoint(await refused(world, served, token))
+    code, _ = await world.ask(served, Verb.PERSON_ROLE, apitypes_people.SetRole(name="eve", role="viewer"))
+    assert code == ""
+    assert verbs <= (await refused(world, served, token)).keys()
 
 
 async def test_an_expired_a_revoked_a_foreign_and_a_removed_ones_token_open_nothing() -> None:

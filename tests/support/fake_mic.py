@@ -10,6 +10,7 @@ from coordinator.config import schema
 from tests.support import (
     builders,
     fake_mic_artifacts,
+    fake_mic_backups,
     fake_mic_holds,
     fake_mic_kv,
     fake_mic_migration,
@@ -155,6 +156,7 @@ GOOD: dict[str, Any] = {
     **fake_mic_prepare.GOOD,
     **fake_mic_holds.GOOD,
     **fake_mic_artifacts.GOOD,
+    **fake_mic_backups.GOOD,
     base.Verb.COMPATIBILITY: compatibility.CompatibilitySet(False, True, ("web1",)),
     **fake_mic_migration.GOOD,
     **fake_mic_views.GOOD,

@@ -5,7 +5,7 @@ counted, and all offline sites are named on a single line. This module only form
 and prints nothing.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 
 import msgspec
 
@@ -133,6 +133,7 @@ def remarks(view: base.StatusView, *, every: bool) -> Iterator[str]:
     if view.trial:
         until, number = printing.moment(view.trial.until), view.trial.version.revision
         yield f"revision {number} by {view.trial.author} will be reverted at {until} unless you run `tiercast confirm`"
+    yield from _after_recovery(view)
     yield from _failed_jobs(view)
     yield from hold_lines(view.holds)
     yield from _compatibility(view)
@@ -157,6 +158,24 @@ def _stages(following: base.NextRevision | None) -> str:
     if not following.asked:  # no server runs the revision yet, for example because a window is closed
         return f": {following.state}, {following.reason or 'no server has been updated yet'}"
     return f": {following.state}, {rollouts.numbers(following)}"
+
+
+def newer_sites(sites: Mapping[str, int]) -> str:
+    """Name the sites that keep a newer revision than a recovery has found."""
+    listed = wording.listing(f"{site} (revision {revision})" for site, revision in sites.items())
+    return f"newer than the recovered revision: {listed}"
+
+
+def _after_recovery(view: base.StatusView) -> Iterator[str]:
+    if view.newer_sites:
+        yield f"{newer_sites(view.newer_sites)}; run `tiercast recovery adopt` or `tiercast recovery overwrite`"
+    if view.lost_secrets:
+        yield f"secrets that must be set again: {', '.join(view.lost_secrets)}; run `tiercast secret put NAME`"
+    if view.missing_artifacts:
+        yield (
+            f"artifacts that the coordinator lacks: {wording.listing(view.missing_artifacts)}; they are fetched "
+            "from a site relay that has them, or you can upload them again"
+        )
 
 
 def _dependent_groups(view: base.StatusView) -> Iterator[str]:

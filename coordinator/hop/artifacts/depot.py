@@ -138,6 +138,18 @@ class Depot:
         """
         return self.start((digest, base), lambda _job: self.perform(worker.Task("export", digest, base)))
 
+    async def has_pack(self, digest: str, timeout_s: float) -> bool:
+        """Return whether an intact pack of a whole artifact is ready within `timeout_s` seconds. If it is not, the
+        packing continues, unless the artifact is missing or damaged. Raises `TiercastError` if the packing fails.
+        """
+        if not self.store.has(digest):
+            return False
+        job = self.pack(digest, "")
+        has_ended = await job.wait(timeout_s)
+        if job.error is not None and self.store.has(digest):
+            raise job.error
+        return has_ended and job.error is None
+
     async def tidy(self, unused: Callable[[tuple[store.Held, ...]], list[str]]) -> None:
         """Free disk space by removing old transfer files (packs) and unused artifacts. `unused` receives the stored
         artifacts and returns the digests to remove. Errors are logged, not raised.

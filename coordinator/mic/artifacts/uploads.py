@@ -5,7 +5,6 @@ Invariant: a name is committed only after a majority of the coordinator servers 
 """
 
 import functools
-import pathlib
 
 import anyio
 import anyio.to_thread
@@ -60,23 +59,24 @@ async def upload(
     store.checked_digest(request.pack)
     ctx.may_change()
     artifact_store = catalogue.of(ctx).depot.store
-    path = artifact_store.partial(request.pack)
+    chunk = request.pack, request.offset, request.size, request.data
     async with ctx.component(Uploads).appending:
         try:
-            return artifacts.Received(await anyio.to_thread.run_sync(_append, artifact_store, path, request))
+            return artifacts.Received(await anyio.to_thread.run_sync(append, artifact_store, *chunk))
         except OSError as error:
             raise worker.translated(error) from error
 
 
-def _append(artifact_store: store.Store, path: pathlib.Path, request: artifacts.UploadPart) -> int:
+def append(artifact_store: store.Store, pack_id: str, offset: int, size_bytes: int, data: bytes) -> int:
+    """Append a chunk to a partial pack if the chunk continues the pack, and return how many bytes are stored."""
     artifact_store.create()
-    with path.open("ab") as file:
-        if file.tell() > request.size:
+    with artifact_store.partial(pack_id).open("ab") as file:
+        if file.tell() > size_bytes:
             file.truncate(0)
             file.seek(0)
-        store.check_space(artifact_store.root, request.size - file.tell())
-        if file.tell() == request.offset:
-            file.write(request.data)
+        store.check_space(artifact_store.root, size_bytes - file.tell())
+        if file.tell() == offset:
+            file.write(data)
         return file.tell()
 
 

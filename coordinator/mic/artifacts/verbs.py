@@ -1,8 +1,6 @@
 """The API operations that list, describe, download and remove artifacts."""
 
 import collections
-import os
-import pathlib
 from collections.abc import Iterator
 
 import anyio.to_thread
@@ -10,7 +8,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import artifacts
-from coordinator.artifacts import pack, store, worker
+from coordinator.artifacts import pack, worker
 from coordinator.config import artifact_references, expansion
 from coordinator.config.artifact_references import Reference
 from coordinator.mic.artifacts import catalogue, uploads, usage
@@ -118,28 +116,22 @@ async def download(
             f"cannot download {request.length} bytes at offset {request.offset}: the offset must not be negative, and the length must be from 1 to {artifacts.CHUNK_BYTES}"
         )
     path = depot.store.pack(record.digest)
-    if depot.store.has(record.digest) and (request.offset == 0 or not path.exists()):
-        job = depot.pack(record.digest, "")
-        if not await job.wait(uploads.ANSWER_S):
-            return artifacts.Content(record.digest)
-        if job.error is not None and depot.store.has(record.digest):
-            raise job.error
+    is_packed = (request.offset > 0 and path.exists()) or await depot.has_pack(
+        record.digest, uploads.ANSWER_S
+    )
+    if not is_packed and depot.store.has(record.digest):
+        return artifacts.Content(record.digest)
     if not depot.store.has(record.digest):
         raise errors.NotFoundError(
             f"the active coordinator has no intact copy of the artifact {record.name}",
             hint="wait until the artifact has been fetched from another coordinator, or upload the same content again",
         )
     try:
-        return await anyio.to_thread.run_sync(_read, path, record.digest, request)
+        offset = min(request.offset, uploads.PACK_BYTES)
+        chunk = await anyio.to_thread.run_sync(pack.read_range, path, offset, request.length)
     except OSError as error:
         raise worker.translated(error) from error
-
-
-def _read(path: pathlib.Path, digest: str, request: artifacts.Download) -> artifacts.Content:
-    store.touch(path)
-    with path.open("rb") as file:
-        data = os.pread(file.fileno(), request.length, min(request.offset, uploads.PACK_BYTES))
-        return artifacts.Content(digest, pack.identity(path), os.fstat(file.fileno()).st_size, data)
+    return artifacts.Content(record.digest, *chunk)
 
 
 async def remove(

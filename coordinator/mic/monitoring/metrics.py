@@ -9,6 +9,7 @@ from collections.abc import Iterator
 
 from coordinator import limits, names, program
 from coordinator.apitypes import views
+from coordinator.mic.backup import export
 from coordinator.mic.jobs import listing
 from coordinator.mic.programs import places
 from coordinator.mic.request import context, server_requests
@@ -106,6 +107,12 @@ def _of_mic(ctx: context.RequestContext) -> Iterator[measurements.Family]:
         "mic_needs_recovery",
         "Whether the coordinator rejects changes until the store is recovered",
         bool(ctx.recovery),
+    )
+    backup_age_s = export.age_s(ctx)
+    yield _labelled(
+        "backup_age_seconds",
+        "The age of the last complete backup; there is no value before the first backup",
+        [] if backup_age_s is None else [({}, backup_age_s)],
     )
     yield _values("queue_length", "Number of requests waiting in the active coordinator", "queue", ctx.queues)
 

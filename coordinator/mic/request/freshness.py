@@ -34,6 +34,7 @@ async def sign(ctx: context.RequestContext) -> float:
             content.numbers.trust,
             ctx.clock.wall(),
             None if point is None else objects.StorePoint(point.group, point.index, point.term),
+            () if content.target is None else content.target.content.recovered,
         )
         ctx.master.freshen(ctx.sign(objects.Kind.FRESH, heartbeat))
     return limits.HEARTBEAT_S

@@ -114,6 +114,10 @@ AT_SITES = frozenset(
 """The operations that an account may use if it is limited to sites. Their handlers apply `visibility.sites`."""
 
 
+def _areas(person: accounts.Person) -> set[str]:
+    return {scope.area for scope in person.scopes}
+
+
 def check(person: accounts.Person, request: routes.Route, master: str) -> None:
     """Raise `NotAllowedError` unless the account may make the request. `master` is the name of the master domain."""
     verb, needed = request.verb, least(request)
@@ -130,7 +134,8 @@ def check(person: accounts.Person, request: routes.Route, master: str) -> None:
             "read logs, restart roles and run jobs",
             hint="use an account without a site limit, or ask an administrator",
         )
-    if person.rank < needed:
+    is_granted = request.granted_by_scope and not person.is_demoted and area(verb) in _areas(person)
+    if person.rank < needed and not is_granted:
         raise errors.NotAllowedError(
             f"this operation requires the role {needed.word}, but your role is {person.rank.word}",
             hint="ask an administrator of the master domain",

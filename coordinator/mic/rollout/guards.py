@@ -99,7 +99,8 @@ def _stranded_servers_exist(ctx: context.RequestContext, proposal: request.Propo
 
 
 def _artifacts_exist(ctx: context.RequestContext, proposal: request.Proposal) -> None:
-    pinning.check(ctx, proposal.requested)
+    if proposal.request.adopted is None:
+        pinning.check(ctx, proposal.requested)
 
 
 def _no_rollout_in_progress(_ctx: context.RequestContext, proposal: request.Proposal) -> None:

@@ -45,6 +45,10 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
     """The secret version to roll out, if the change rotates a secret. The change then starts from the active
     document and ignores `source`.
     """
+    adopted: document_source.Prepared | None = None
+    """A document that a site has kept from before a recovery. It replaces `source`, and keeps its versions of
+    secrets and artifacts even if the store has lost them.
+    """
 
 
 class Proposal(msgspec.Struct, frozen=True, kw_only=True):

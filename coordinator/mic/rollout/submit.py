@@ -95,7 +95,9 @@ async def _submit(
 ) -> base.Applied:
     if earlier := _earlier_response(ctx, caller, change):
         return earlier
-    document = None if change.is_rollback or change.rotation else await _resolve(ctx, change.source)
+    document = change.adopted
+    if not (document or change.is_rollback or change.rotation):
+        document = await _resolve(ctx, change.source)
     async with ctx.write_lock:
         ctx.may_change()
         if earlier := _earlier_response(
@@ -227,7 +229,7 @@ async def _propose(
     requested: document_source.Prepared,
 ) -> request.Proposal:
     # This is not a resolver: it applies to rollbacks too, and a rotation must not be committed after it.
-    requested = await secret_pins.pinned(ctx, requested, change.rotation)
+    requested = change.adopted or await secret_pins.pinned(ctx, requested, change.rotation)
     document, merged, policy = requested, None, request.policy_of(change, requested)
     if change.rotation is not None and not (policy.window or change.options.at_once):
         # A rotation shows no plan, so it must not end the wait for an earlier change without being asked to.

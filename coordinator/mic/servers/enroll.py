@@ -15,7 +15,7 @@ from coordinator import errors, limits, names
 from coordinator.apitypes import base
 from coordinator.config import topology
 from coordinator.mic.request import context
-from coordinator.mic.servers import admissions
+from coordinator.mic.servers import admissions, revoke
 from coordinator.mic.state import bootstrap, keys, membership
 from coordinator.propagation.protocol import objects
 from coordinator.store import commands
@@ -121,7 +121,8 @@ async def readmit(ctx: context.RequestContext, shown: objects.Admission) -> None
     has been restored from a backup. `shown` is the server's own copy of the record.
 
     A server rejects a record whose serial number is lower than that of its own copy. The restored record therefore
-    gets a higher serial number. The record also gets the site that the active document specifies.
+    gets a higher serial number. The record also gets the site that the active document specifies. If the server has
+    replaced another server of the same name, that server is revoked again.
     """
     async with ctx.write_lock:
         current, server = ctx.state, shown.server_id
@@ -131,10 +132,14 @@ async def readmit(ctx: context.RequestContext, shown: objects.Admission) -> None
             ctx.recovery
             or server in current.content.trust.content.revoked
             or (member is not None and member.content.serial >= shown.serial)
-            or (name_owner is not None and name_owner.server_id != server)
         ):
             return
-        new = membership.readmitted(current.content, current.expanded, shown)
+        if name_owner is not None and name_owner.server_id != server:
+            if name_owner.server_id == ctx.deps.server_id or not membership.is_successor(shown, name_owner):
+                return
+            detail = f"server {shown.name} ({name_owner.server_id}) had been replaced by {server}"
+            await ctx.commit(revoke.change(ctx, name_owner.server_id, revoke.RECOVERY, detail))
+        new = membership.readmitted(ctx.state.content, current.expanded, shown)
         await ctx.commit(admissions.change(ctx, (new,)))
 
 

@@ -7,6 +7,7 @@ record as `expelled`. Every parent closes the server's connections when the new 
 import msgspec
 
 from coordinator import names
+from coordinator.apitypes import base
 from coordinator.mic.request import context
 from coordinator.mic.servers import admissions
 from coordinator.mic.state import keys, membership
@@ -14,6 +15,9 @@ from coordinator.propagation import mirror
 from coordinator.propagation.protocol import objects
 from coordinator.store import commands
 from coordinator.trust import signing
+
+RECOVERY = context.Caller("store recover", "", base.Verb.EXPEL, "")
+"""The author, in the audit log, of a revocation that a restored store had lost."""
 
 
 async def revoke(
@@ -41,10 +45,7 @@ def change(
     signed: list[mirror.AnySigned] = [trust(ctx, msgspec.structs.replace(body, revoked=revoked))]
     admission = content.admissions.get(server)
     if admission is not None:
-        expelled_state = objects.AdmissionState.EXPELLED
-        expelled = msgspec.structs.replace(
-            admission.content, state=expelled_state, site=names.SiteName(""), parents=()
-        )
+        expelled = membership.expelled(admission.content)
         signed += admissions.signed(ctx, membership.numbered(content, (expelled,)))
     new_state = msgspec.structs.replace(ctx.state, content=content.take_all(tuple(signed)))
     return context.Change(puts(signed), new_state, caller=caller, detail=detail, publish=True)

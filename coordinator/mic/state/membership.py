@@ -8,7 +8,7 @@ does the server become unassigned. As long as a membership record says "placed",
 the server.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
@@ -131,6 +131,34 @@ def readmitted(
     return msgspec.structs.replace(new, generation=shown.generation, seq=shown.seq + 1)
 
 
+def is_successor(admission: objects.Admission, other: objects.Admission) -> bool:
+    """Return whether the server of `admission` received its name after the server of `other`, which has the same
+    name. A name becomes free only by a revocation, so the other server must have been revoked.
+    """
+    generation = min(admission.generation, other.generation)
+    own_serial, other_serial = (
+        one.serial if one.generation == generation else one.earlier or one.serial
+        for one in (admission, other)
+    )
+    return own_serial > other_serial
+
+
+def replaced(admissions: Iterable[objects.Admission]) -> set[names.ServerId]:
+    """Return the servers whose name belongs to another server according to a newer membership record."""
+    owners: dict[names.ServerName, objects.Admission] = {}
+    live = [admission for admission in admissions if admission.state is not objects.AdmissionState.EXPELLED]
+    for admission in live:
+        if admission.name not in owners or is_successor(admission, owners[admission.name]):
+            owners[admission.name] = admission
+    return {admission.server_id for admission in live if owners[admission.name] is not admission}
+
+
+def expelled(admission: objects.Admission) -> objects.Admission:
+    """Return a server's membership record as it is after a revocation, without a new serial number."""
+    state, nowhere = objects.AdmissionState.EXPELLED, names.SiteName("")
+    return msgspec.structs.replace(admission, state=state, site=nowhere, parents=())
+
+
 def numbered(
     content: mirror.Content, admissions: tuple[objects.Admission, ...]
 ) -> tuple[objects.Admission, ...]:
@@ -139,6 +167,11 @@ def numbered(
     generation = max(last.generation, content.version.generation, 1)
     first = last.seq + 1 if last.generation == generation else 1
     return tuple(
-        msgspec.structs.replace(admission, generation=generation, seq=first + number)
+        msgspec.structs.replace(
+            admission,
+            generation=generation,
+            seq=first + number,
+            earlier=admission.serial if 0 < admission.generation < generation else admission.earlier,
+        )
         for number, admission in enumerate(admissions)
     )

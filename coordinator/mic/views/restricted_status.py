@@ -33,6 +33,9 @@ async def status(
         expelled_count=0,
         trial=None,
         holds=(),
+        newer_sites={},
+        lost_secrets=(),
+        missing_artifacts=(),
     )
 
 

@@ -14,6 +14,7 @@ from coordinator import errors, names
 from coordinator.apitypes import base, stages
 from coordinator.config import expansion, findings, topology
 from coordinator.mic.artifacts import usage
+from coordinator.mic.backup import export, losses
 from coordinator.mic.config import revision_traces
 from coordinator.mic.holds import verbs
 from coordinator.mic.request import context, long_poll, other_names, server_requests
@@ -260,6 +261,10 @@ async def status(
         remarked_count=len(remarked),
         failed_jobs=tuple(failed_jobs[:NAMED]),
         failed_jobs_count=len(failed_jobs),
+        last_backup_age_s=export.age_s(ctx),
+        newer_sites=ctx.master.newer_sites,
+        lost_secrets=ctx.component(losses.Losses).secrets,
+        missing_artifacts=tuple(one.name for one in ctx.component(losses.Losses).artifacts),
         programs=_programs(ctx, wanted, sites),
         trial=confirmation(ctx, record) if record is not None and record.awaits_confirmation else None,
         holds=verbs.views(ctx)[:NAMED],

@@ -39,6 +39,7 @@ class Freshness(msgspec.Struct):
     """
     order: tuple[int, int, int] = (0, 0, 0)
     spoken: objects.Numbers = objects.Numbers()
+    recovered: tuple[names.Serial, ...] = ()
     wall: float = 0.0
     """The coordinator's wall-clock time in its newest heartbeat, or 0 if the heartbeat contains no time."""
     is_live: bool = False
@@ -65,6 +66,7 @@ class Freshness(msgspec.Struct):
         )
         self.order, self.raw, self.received = fresh.order, raw, now
         self.spoken, self.wall = objects.Numbers(fresh.target, fresh.trust), fresh.wall
+        self.recovered = fresh.recovered
         return True
 
     def ahead_s(self, wall: float, now: float) -> float:
@@ -89,6 +91,7 @@ class Freshness(msgspec.Struct):
         target, or its server is unassigned.
         """
         served = mine.target > names.NO_SERIAL and not unserved  # WS and DC never get a target
+        served = served and not objects.is_unrecovered(mine.target, self.recovered)
         behind = self.spoken.trust > mine.trust or (served and self.spoken.target > mine.target)
         if not behind:
             self.withheld = None

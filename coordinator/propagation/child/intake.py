@@ -288,6 +288,8 @@ class Intake:
                 next_target.OUTDATED, link, f"offered {new.version}, accepted {self._floor}"
             )
         if current is not None and not new.follows(current.content):
+            if not self.led and objects.is_unrecovered(current.content.serial, new.recovered):
+                return ()  # a parent of an earlier release does not withhold such a target
             complaint = next_target.out_of_order(signed, current)
             if complaint is not None:
                 phrase, detail = complaint

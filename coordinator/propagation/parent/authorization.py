@@ -146,6 +146,8 @@ def _shell(_situation: Situation, admission: objects.Admission, hello: messages.
 def _shell_elsewhere(situation: Situation, admission: objects.Admission, hello: messages.Hello) -> Verdict:
     if situation.content.target is None:
         return publisher.Refuse("this parent has no configuration yet", NOT_READY_S)
+    if situation.content.spares(hello.numbers.target):  # only the coordinator can adopt that revision
+        return publisher.Refuse("the server has a newer revision than the recovered one", 5.0)
     return _shell(situation, admission, hello)
 
 

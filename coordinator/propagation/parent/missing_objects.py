@@ -124,12 +124,15 @@ def is_local(child: children.Child) -> bool:
 def due(content: mirror.Content, child: children.Child) -> objects.Numbers:
     """Return the serial numbers of the newest signed objects that this child is permitted to receive."""
     scope = child.admit.scope
+    is_spared = scope is not _NODE and content.spares(child.sent.target)
     if scope is _EVERYTHING:
-        return content.numbers
+        return (
+            msgspec.structs.replace(content.numbers, target=names.NO_SERIAL) if is_spared else content.numbers
+        )
     if scope is _NO_SCOPE:
         return objects.Numbers()
     own, numbers = None if scope is _NODE else content.admissions.get(child.peer), content.numbers
-    target = names.NO_SERIAL if scope is _PARKED else numbers.target
+    target = names.NO_SERIAL if scope is _PARKED or is_spared else numbers.target
     return objects.Numbers(target, numbers.trust, names.NO_SERIAL if own is None else own.content.serial)
 
 
@@ -145,8 +148,15 @@ def announced(
     """
     groups: dict[objects.Numbers, list[names.LinkId]] = {}
     up_to_date: list[names.LinkId] = []
+    has_recovered = content.target is not None and bool(content.target.content.recovered)
     for child in below:
-        if child.placed and not child.missing:
+        if has_recovered and content.spares(child.sent.target):
+            # An older target makes the child repeat its offer, so the coordinator learns if that offer changes.
+            older = names.Serial(child.sent.target.generation, 1)
+            groups.setdefault(msgspec.structs.replace(due(content, child), target=older), []).append(
+                child.link
+            )
+        elif child.placed and not child.missing:
             up_to_date.append(child.link)
         else:
             groups.setdefault(due(content, child), []).append(child.link)

@@ -128,6 +128,10 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     """Those of the target's revisions whose source is a `tiercast/2` document. A compiled document does not show
     that.
     """
+    recovered: tuple[names.Serial, ...] = ()
+    """For each generation that a recovery has ended, the newest target that the coordinator knows of. A server with
+    a still newer target keeps it until an operator has decided; see `is_unrecovered`.
+    """
 
     @property
     def serial(self) -> names.Serial:
@@ -158,6 +162,18 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
             and self.seq > other.seq
             and self.active.revision > other.active.revision
         )
+
+
+def is_unrecovered(held: names.Serial, recovered: tuple[names.Serial, ...]) -> bool:
+    """Return whether a server's target `held` was issued before a recovery that did not find it. `recovered` is the
+    field of the current target. Sending the current target to such a server would undo the server's revision.
+    """
+    return any(held.generation == known.generation and held.seq > known.seq for known in recovered)
+
+
+def with_recovered(recovered: tuple[names.Serial, ...], *known: names.Serial) -> tuple[names.Serial, ...]:
+    """Return the value of `Target.recovered` that also covers the targets `known`."""
+    return tuple({serial.generation: serial for serial in sorted((*recovered, *known))}.values())
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True):
@@ -225,6 +241,10 @@ class Admission(msgspec.Struct, frozen=True, array_like=True):
     parents: tuple[ParentAddress, ...]
     former: str = ""
     """The digest of the server's former key, which stays valid until the server reports that it uses the new one."""
+    earlier: names.Serial | None = None
+    """The serial number of this server's last record in an earlier generation. After a recovery, it shows which of
+    two servers received a name later.
+    """
 
     def names_key(self, digest: str) -> bool:
         """Return whether the public key with this digest may authenticate as this server. If the membership record
@@ -262,6 +282,8 @@ class Fresh(msgspec.Struct, frozen=True, array_like=True):
     """The store's commit position, which reveals a store that was restored to an older state. It is None if the
     backend cannot provide one.
     """
+    recovered: tuple[names.Serial, ...] = ()
+    """A copy of `Target.recovered`, so that a server knows that its parent has a reason to withhold the target."""
 
     @property
     def order(self) -> tuple[int, int, int]:

@@ -10,13 +10,14 @@ import anyio
 import anyio.to_thread
 
 from coordinator import errors, names, role
-from coordinator.artifacts import retention, store
+from coordinator.artifacts import pack, retention, store
 from coordinator.config import artifact_references, bandwidth, expansion, topology
 from coordinator.hop.artifacts import depot, download, replication, service
 from coordinator.host import logs, settings
 from coordinator.mic.artifacts import catalogue
+from coordinator.mic.backup import export
 from coordinator.mic.request import context as request_context
-from coordinator.propagation import mirror
+from coordinator.propagation import holdings, mirror
 from coordinator.propagation.parent import authorization
 from coordinator.propagation.protocol import objects
 from coordinator.runtime import server_state
@@ -79,6 +80,24 @@ class AtRelay:
         coordinators = server_state.coordinators(self._home, self._context.view().body)
         addresses = [(parent.address, parent.port) for parent in coordinators]
         return download.Route(_admission(self._content(), self._home), addresses)
+
+    async def digests(self) -> tuple[str, ...]:
+        """Return the digests of the intact artifacts in the cache."""
+        cached = await anyio.to_thread.run_sync(self._depot.store.held)
+        return tuple(one.digest for one in cached if self._depot.store.has(one.digest))
+
+    async def read(self, request: holdings.ReadArtifact) -> holdings.ArtifactChunk:
+        """Return one chunk of a packed artifact to a coordinator that has lost it. Raises `NotFoundError` if the
+        cache has no intact copy.
+        """
+        if request.offset == 0 and not await self._depot.has_pack(request.digest, service.WAITING_S):
+            if not self._depot.store.has(request.digest):
+                raise errors.NotFoundError("the site relay has no intact copy of the artifact")
+            return holdings.ArtifactChunk()
+        path = self._depot.store.pack(request.digest)
+        return holdings.ArtifactChunk(
+            *await anyio.to_thread.run_sync(pack.read_range, path, request.offset, request.length)
+        )
 
     async def _tidy(self) -> None:
         while True:
@@ -168,14 +187,18 @@ class AtCoordinator:
             except errors.TiercastError as error:
                 _LOG.debug("cannot read the list of artifacts", reason=error.message)
                 continue
-            await self.depot.tidy(functools.partial(self._unused, records))
+            in_backups = frozenset() if ctx is None else export.needed_artifacts(ctx)
+            await self.depot.tidy(functools.partial(self._unused, records, in_backups))
             stored = sorted((one for one in records.values() if not one.removed), key=lambda one: one.created)
             await replication.pull(self.depot, [(one.digest, one.name) for one in stored])
 
     def _unused(
-        self, records: Mapping[str, catalogue.Record], local_artifacts: tuple[store.Held, ...]
+        self,
+        records: Mapping[str, catalogue.Record],
+        in_backups: frozenset[str],
+        local_artifacts: tuple[store.Held, ...],
     ) -> list[str]:
-        needed = {one.digest for one in records.values() if not one.removed}
+        needed = in_backups.union(one.digest for one in records.values() if not one.removed)
         listed, now = {one.digest for one in records.values()}, self._context.clock.wall()
         unused = [
             one.digest

@@ -227,11 +227,8 @@ class IcRole:
                 _LOG.info("mirrored", revision=str(version))
                 self._follow(body)
                 self._ready.set()
-            case requests.Asked(link, number, verb, data=data):
-                code, answer = self._respond(verb, data)
-                now = self._context.clock.monotonic()
-                assert self._driver is not None
-                self._driver.act(self._relay.answer(link, number, code, answer, now))
+            case requests.Asked():
+                self._context.background(functools.partial(self._respond, self._relay, output))
             case requests.Answered(number, code, data):
                 self._upward.answered(number, code, data)
             case relay.Drained():
@@ -239,15 +236,29 @@ class IcRole:
             case _:
                 raise AssertionError(f"unexpected output from the site relay: {output}")
 
-    def _respond(self, verb: str, data: bytes) -> tuple[str, bytes]:
+    async def _respond(self, machine: relay.Relay, request: requests.Asked) -> None:
         """Respond to a request that the coordinator addresses to the relay itself."""
-        trace = operations.TRACE
-        if verb != trace.name:
-            return errors.NotAllowedError.code, b""
         try:
-            return "", trace.encode_response(self._timed.watch.answer(trace.decode_request(data)))
-        except errors.TiercastError as error:
-            return operations.failure(error)
+            code, data = "", await self._response(request.verb, request.data)
+        except operations.FAILURES as error:
+            code, data = operations.failure(error)
+        if self._driver is not None and machine is self._relay:  # a suspension ends all connections
+            self._driver.act(
+                machine.answer(request.link, request.id, code, data, self._context.clock.monotonic())
+            )
+
+    async def _response(self, verb: str, data: bytes) -> bytes:
+        trace, read = operations.TRACE, operations.READ_ARTIFACT
+        match verb:
+            case trace.name:
+                return trace.encode_response(self._timed.watch.answer(trace.decode_request(data)))
+            case operations.HOLDINGS.name:
+                cached = await self._artifacts.digests()
+                return operations.HOLDINGS.encode_response(self._machine.list_holdings(cached))
+            case read.name:
+                return read.encode_response(await self._artifacts.read(read.decode_request(data)))
+            case _:
+                raise errors.NotAllowedError("a site relay does not have this operation")
 
     def _body(self) -> bytes | None:
         assert self._relay is not None

@@ -23,6 +23,7 @@ from coordinator.hop import driver, enrollment, former_addresses, serve, streams
 from coordinator.host import compatibility, disk, logs, role_types, settings
 from coordinator.mic import passing_on, service, standby, startup
 from coordinator.mic.artifacts import catalogue
+from coordinator.mic.backup import export
 from coordinator.mic.kv import publishing
 from coordinator.mic.members import prepare
 from coordinator.mic.people import login
@@ -391,6 +392,8 @@ class MicRole:
         served = await startup.open_mic(deps, store, _load_local_state(home, context))
         assert self._artifacts is not None
         await catalogue.attach(served.ctx, self._artifacts.depot)
+        backups = pathlib.Path(context.server_directory, export.DIRECTORY)
+        await export.attach(served.ctx, export.Source(home.root, backups, store.snapshot))
         await self._stop_listening("this coordinator is becoming the leader")
         self._move.copies.active = True
         leader_driver = driver.Driver(served.machine, home.ground(context), served.perform)

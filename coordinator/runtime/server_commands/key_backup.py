@@ -6,7 +6,7 @@ and `tiercast store recover` fetches the configuration from the running servers.
 """
 
 import pathlib
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 import msgspec
 
@@ -55,7 +55,7 @@ def export(layout: settings.Layout, output: pathlib.Path, passphrase: str, clock
             f"the server in {layout.root} does not have the system's authority keys", hint=hint
         ) from problem
     identity = authority.Identity.load(root)
-    files = {name: root.read(name) or b"" for name in root.names(authority.DIRECTORY)}
+    files = authority.identity_files(root)
     backup = Backup(FORMAT, identity.cluster, identity.server_id, clock.wall(), files)
     data = passphrases.sealed(msgspec.msgpack.encode(backup), passphrase)
     disk.DirectoryDisk(output.absolute().parent).write(output.name, data)
@@ -72,12 +72,19 @@ def restore(layout: settings.Layout, file: bytes, passphrase: str) -> Backup:
     staging.check_unused(layout.root)
     backup = _opened(passphrases.unsealed(file, passphrase))
     with staging.filled(layout.root) as root:
-        for name, data in backup.files.items():
-            root.write(name, data)
-        authority_keys, identity = authority.Authority.load(root), authority.Identity.load(root)
-        if authority_keys.cluster != identity.cluster:
-            raise errors.DamagedError("the backup contains keys from two different systems")
+        write_identity(root, backup.files)
     return backup
+
+
+def write_identity(root: effects.Disk, files: Mapping[str, bytes]) -> None:
+    """Write the files of a backed-up `identity` directory. Raises `DamagedError` if they do not belong together."""
+    if not all(name.startswith(authority.DIRECTORY) for name in files):
+        raise errors.DamagedError("the backup contains files outside the identity directory")
+    for name, data in files.items():
+        root.write(name, data)
+    authority_keys, identity = authority.Authority.load(root), authority.Identity.load(root)
+    if authority_keys.cluster != identity.cluster:
+        raise errors.DamagedError("the backup contains keys from two different systems")
 
 
 def restore_by(layout: settings.Layout, file: bytes, readings: Sequence[str]) -> Backup:
@@ -103,6 +110,4 @@ def _opened(data: bytes) -> Backup:
         raise errors.DamagedError(
             f"the backup has an unsupported format: {backup.format} (expected {FORMAT})"
         )
-    if not all(name.startswith(authority.DIRECTORY) for name in backup.files):
-        raise errors.DamagedError("the backup contains files outside the identity directory")
     return backup

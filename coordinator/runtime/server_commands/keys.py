@@ -9,22 +9,13 @@ import sys
 
 import click
 
-from coordinator import errors
-from coordinator.host import secret_input, settings
-from coordinator.support import decoding
+from coordinator.host import passphrase_option, secret_input, settings
 
-STDIN = "-"
 _DIR = click.option(
     "--dir",
     "directory",
     default=None,
     help="The server's directory (default /var/lib/tiercast, or TIERCAST_DIR).",
-)
-_PASSPHRASE = click.option(
-    "--passphrase-file",
-    default=None,
-    metavar="FILE",
-    help="Read the passphrase from the first line of this file (`-`: standard input) instead of a prompt.",
 )
 
 
@@ -33,26 +24,10 @@ def _layout(directory: str | None) -> settings.Layout:
 
 
 def _passphrases(file: str | None, *, new: bool) -> tuple[str, ...]:
-    """Read the passphrase from `file` or from a prompt. For a `new` backup, return only the passphrase itself. For
-    an existing backup, return every variant of the passphrase that may decrypt it, in the order in which to try
-    them.
-
-    Raises `UsageError` if there is neither a terminal nor a passphrase file.
-    """
-    if file is None:
-        if not sys.stdin.isatty():
-            raise errors.UsageError(
-                "cannot prompt for the passphrase without a terminal",
-                hint="pass the passphrase in a file with --passphrase-file",
-            )
-        typed: str = click.prompt("passphrase", hide_input=True, confirmation_prompt=new, err=True)
-        variants: tuple[str, ...] = (decoding.composed(typed), typed)
-    elif file == STDIN:
-        variants = secret_input.piped(sys.stdin.buffer, new=new)
-    else:
-        variants = secret_input.file(pathlib.Path(file), new=new)
+    """Read the passphrase. For an existing backup, add the variants that release 0.1.0 may have used."""
+    variants = passphrase_option.read(file, sys.stdin.buffer, new=new)
     if new:
-        return variants[:1]
+        return variants
     from coordinator.trust import passphrases  # noqa: PLC0415 heavy, and only this needs it
 
     return tuple(dict.fromkeys((*variants, *passphrases.former(variants[0]))))
@@ -66,7 +41,7 @@ def _passphrases(file: str | None, *, new: bool) -> tuple[str, ...]:
     type=click.Path(path_type=pathlib.Path, dir_okay=False),
     help="Write the encrypted backup to this file, which must not exist yet.",
 )
-@_PASSPHRASE
+@passphrase_option.OPTION
 @_DIR
 def export_keys(output: pathlib.Path, passphrase_file: str | None, directory: str | None) -> None:
     """Back up the system's keys and this server's identity to an encrypted file.
@@ -91,7 +66,7 @@ def export_keys(output: pathlib.Path, passphrase_file: str | None, directory: st
 
 @click.command(name="import-keys")
 @click.argument("file", type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False))
-@_PASSPHRASE
+@passphrase_option.OPTION
 @_DIR
 def import_keys(file: pathlib.Path, passphrase_file: str | None, directory: str | None) -> None:
     """Restore a backup made by `export-keys` into an empty directory.

@@ -13,6 +13,7 @@ import click
 
 from coordinator import errors
 from coordinator.host import command_group, settings
+from coordinator.runtime.server_commands import recovery_options
 
 if TYPE_CHECKING:
     from coordinator.runtime.store import handover, inspect
@@ -266,7 +267,9 @@ def _store_env(directory: str | None) -> "handover.StoreEnv":
 @_USER
 @_CERT
 @_KEY
-@click.option("--yes", is_flag=True, help="Adopt the newest configuration without asking for confirmation.")
+@recovery_options.listen(default=None)
+@recovery_options.REVISION
+@recovery_options.YES
 @_DIR
 def recover(  # noqa: PLR0913 one parameter per option
     *,
@@ -277,6 +280,8 @@ def recover(  # noqa: PLR0913 one parameter per option
     user_file: pathlib.Path | None,
     cert_file: pathlib.Path | None,
     key_file: pathlib.Path | None,
+    listen_s: float | None,
+    revision: int | None,
     directory: str | None,
     yes: bool,
 ) -> None:
@@ -284,11 +289,14 @@ def recover(  # noqa: PLR0913 one parameter per option
 
     The coordinator must be stopped. With --into, the command writes the configuration and the history to a
     different storage backend. This starts a new generation of the configuration.
+
+    If sites are behind NAT, use --listen. Without that option, a site that cannot be queried is taken back to the
+    recovered revision even if it runs a newer one.
     """
     import sys  # noqa: PLC0415 as above
 
     from coordinator.host import lock  # noqa: PLC0415
-    from coordinator.runtime.store import engine, etcd, recovery  # noqa: PLC0415 as above
+    from coordinator.runtime.store import adoption, engine, etcd, recovery  # noqa: PLC0415 as above
     from coordinator.support import endpoints  # noqa: PLC0415
 
     for address in addresses:
@@ -307,21 +315,10 @@ def recover(  # noqa: PLR0913 one parameter per option
         lock.DirectoryLock(
             env.layout.root
         ).release()  # refuses at once, and not after the wait for other servers
-    result = recovery.look(env, file, addresses, etcd_access, lambda line: click.echo(line, err=True))
-    for line in recovery.summary(result):
-        click.echo(line)
-    if not yes:
-        if not sys.stdin.isatty():
-            raise errors.UsageError(
-                "the recovery needs confirmation, but there is no terminal; nothing was changed",
-                hint="confirm with --yes",
-            )
-        click.confirm("adopt this configuration?", abort=True, err=True)
-    note = recovery.adopt(env, result, etcd_access)
+    listening = None if listen_s is None else recovery.Listening(listen_s)
+    result = recovery.look(env, file, addresses, etcd_access, recovery_options.say, listen=listening)
+    result = recovery_options.confirmed(result, revision, yes=yes)
+    note = adoption.adopt(env, result, etcd_access)
     click.echo(f"adopted   {result.version}" + (f"; {note}" if note else ""))
     click.echo(f"engine    {etcd_access.address if etcd_access is not None else 'raft'}")
-    click.echo(
-        f"next: tiercast server run{settings.given(directory)}; nothing restarts, because the "
-        "configuration is unchanged",
-        err=True,
-    )
+    click.echo(f"next: tiercast server run{settings.given(directory)}", err=True)

@@ -1,43 +1,40 @@
-"""Implements `tiercast store recover`, which rebuilds the store from the newest configuration on the running
-servers.
+"""Searches for the newest configuration after the store was lost or restored from an old copy.
 
-The command finds the configuration with the highest (generation, revision), and reissues it as (generation + 1,
-revision). Every server accepts the reissued configuration, because its generation is higher. No role restarts,
-because the document's digest is unchanged. The recovered store contains the newest trust bundle that was found, the
-revocations from all sources, and the newest membership record of each server.
-
-Recovery is never automatic: an operator first sees what was found and which servers did not respond.
+The search covers the store or a snapshot, this server's caches, the servers that can be dialled and, on request, the
+sites that connect while the recovery listens. `recovery_summary` describes the result, and `adoption` creates the new
+store from it. Recovery is never automatic: an operator first sees what was found and which servers did not respond.
 
 Invariants:
 
 - Only verified objects are used.
-- The old store is moved aside, and is never overwritten.
+- The search changes nothing, neither here nor on another server.
 """
 
-import contextlib
+import functools
 import pathlib
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from typing import NamedTuple
 
 import anyio
 import msgspec
 
-from coordinator import effects, errors, names
+from coordinator import errors, names
+from coordinator.config import addresses as document_addresses
 from coordinator.config import expansion, model, networks, topology
 from coordinator.hop import ledger
-from coordinator.host import disk, lock
-from coordinator.mic.state import bootstrap, chunks, keys, records
-from coordinator.propagation import mirror, signed_revision
-from coordinator.propagation.protocol import objects
+from coordinator.host import disk
+from coordinator.mic.state import bootstrap, chunks, keys, membership
+from coordinator.propagation import mirror, roll_call
+from coordinator.propagation.parent import authorization
+from coordinator.propagation.protocol import effective, messages, objects
 from coordinator.runtime import server_state
-from coordinator.runtime.store import engine, etcd, files, fleet_query, handover, member_setup
-from coordinator.store import commands, membership, mvcc, revision_jump
+from coordinator.runtime.store import engine, etcd, files, fleet_query, handover, listening
+from coordinator.store import commands, mvcc
 from coordinator.store.backends.etcd import access
 from coordinator.store.backends.raft import log
-from coordinator.store.backends.raft.disk import journal, snapshot
-from coordinator.support import wording
-from coordinator.trust import authority, sealing, signing
+from coordinator.trust import signing
 
-ROLLOUT_BYTES = 3
+STORE = "the store"
 
 
 class Source(msgspec.Struct, frozen=True):
@@ -46,6 +43,12 @@ class Source(msgspec.Struct, frozen=True):
     name: str
     content: mirror.Content
     body: bytes | None
+    server: names.ServerName = names.ServerName("")
+    """The other server that has reported the configuration, if it was not found on this machine."""
+
+    @property
+    def order(self) -> tuple[names.Version, names.Serial]:
+        return self.version, self.content.numbers.target
 
     @property
     def version(self) -> names.Version:
@@ -55,7 +58,14 @@ class Source(msgspec.Struct, frozen=True):
         return names.NO_VERSION if self.body is None or self.content.record is None else self.content.version
 
 
-class Found(msgspec.Struct, frozen=True):
+class Running(msgspec.Struct, frozen=True):
+    """The document that a server runs, and the serial number of the server's newest target."""
+
+    digest: names.Digest
+    target: names.Serial
+
+
+class Found(msgspec.Struct, frozen=True, dict=True):
     """The results of the search for the newest configuration. The operator reviews them before confirming the
     recovery.
     """
@@ -74,12 +84,64 @@ class Found(msgspec.Struct, frozen=True):
     end: log.Position
     private: tuple[names.ServerName, ...] = ()
     """The servers that were not queried, because they are on a private site."""
+    server: names.ServerName = names.ServerName("")
+    """The name of this server."""
+    address: str = ""
+    """The address of this machine if the recovery has listened, and otherwise an empty string."""
+    running: Mapping[names.ServerName, Running] = {}
+    refusals: tuple[str, ...] = ()
+    """The servers that connected and were denied, each with the reason."""
+
+    def choosing(self, revision: int) -> "Found":
+        """Return the result with another revision chosen. Raises `NotFoundError` if that revision was not found."""
+        best = _best([source for source in self.sources if source.version.revision == revision])
+        if best is None:
+            found = sorted({source.version.revision for source in self.sources} - {0})
+            raise errors.NotFoundError(
+                f"revision {revision} was not found; nothing was changed",
+                hint=f"choose one of these revisions: {', '.join(map(str, found))}",
+            )
+        return msgspec.structs.replace(self, best=best)
+
+    @functools.cached_property
+    def body(self) -> bytes:
+        """Return the document that the recovered store will have. It has the address of this machine."""
+        assert self.best.body is not None
+        document = model.decode(self.best.body)
+        moved = (
+            document_addresses.with_control_address(document, self.server, self.address)
+            if self.address
+            else document
+        )
+        return self.best.body if moved is document else model.canonical(moved)
+
+    @property
+    def is_moved(self) -> bool:
+        return self.body != self.best.body
+
+    @property
+    def recovered(self) -> tuple[names.Serial, ...]:
+        """Return the value for `Target.recovered`. A recovery that has listened protects the revisions that are
+        newer than all that it found. The protections of earlier recoveries stay.
+        """
+        targets = [one.content.target.content for one in self.sources if one.content.target and one.body]
+        inherited = objects.with_recovered((), *(serial for target in targets for serial in target.recovered))
+        chosen = self.best.content.numbers.target
+        known = [chosen] if objects.is_unrecovered(chosen, inherited) else []
+        if self.address:
+            known.append(max(target.serial for target in targets))
+        return objects.with_recovered(inherited, *known)
 
     @property
     def version(self) -> names.Version:
         """Return the version that the recovered store will have."""
         highest = max(source.content.version.generation for source in self.sources)
-        return names.Version(highest + 1, self.best.version.revision)
+        revision = self.best.version.revision
+        if self.is_moved:  # another document needs another number
+            revision = 1 + max(
+                *history_revision(self.state), *(one.version.revision for one in self.sources), 0
+            )
+        return names.Version(highest + 1, revision)
 
     @property
     def missing(self) -> tuple[names.ServerName, ...]:
@@ -92,12 +154,22 @@ class Found(msgspec.Struct, frozen=True):
 # --- searching --------------------------------------------------------------------------------------------------------
 
 
+class Listening(msgspec.Struct, frozen=True):
+    """The request to let the sites connect before a configuration is chosen."""
+
+    limit_s: float
+    address: Callable[[model.Server], str] = expansion.control_address
+    """Returns the address of this machine, given this server's definition in the document."""
+
+
 def look(
     ground: handover.StoreEnv,
     file: pathlib.Path | None,
     addresses: Sequence[str] = (),
     into: access.Access | None = None,
     say: Callable[[str], None] = lambda _line: None,
+    *,
+    listen: Listening | None = None,
 ) -> Found:
     """Search for the newest configuration in the local store and on the running servers. If `file` is given, that
     snapshot is read instead of the local store. If the local store is unreadable, the etcd store `into` is read
@@ -111,51 +183,181 @@ def look(
     """
     home = server_state.load(ground.layout, ground.clock)
     state, end, reason = _read_stored(ground, home, file, into)
-    sources = [*_of_state(state, home), *_of_ledgers(ground, home), *_of_seed(home)]
-    if home.content.target is not None:
-        sources.append(Source("this server", home.content, home.body))
-    home = _with_newest_admission(home, sources)
-    responses: dict[fleet_query.Place, fleet_query.Told | None] = {}
+    return search(ground, Stored(state, end, reason), addresses, say, listen)
+
+
+class Stored(NamedTuple):
+    """The state of the store or snapshot, the end of its log, and the reason why it could not be read."""
+
+    state: mvcc.State
+    end: log.Position
+    reason: str = ""
+
+
+def search(
+    ground: handover.StoreEnv,
+    stored: Stored,
+    addresses: Sequence[str],
+    say: Callable[[str], None],
+    listen: Listening | None,
+) -> Found:
+    """Search for a newer configuration than the one in `stored`. Raises the same errors as `look`."""
+    progress = _Search(ground, stored.state, say)
     places = [fleet_query.Place(names.ServerName(""), address) for address in addresses]
-    while places := [place for place in (*places, *_places(_best(sources), home)) if place not in responses]:
-        say(fleet_query.announced(places))
-        replies = anyio.run(fleet_query.ask, home, ground.clock, ground.random, places)
-        responses.update({place: replies.get(place) for place in places})
-        sources += [Source(f"server {item.server}", item.content, item.body) for item in replies.values()]
-    best, answers = _best(sources), [item for item in responses.values() if item is not None]
-    if best is None:
-        raise errors.NotFoundError(
-            "no configuration was found to recover from",
-            hint="pass a snapshot with --snapshot FILE, or a running server with --ask ADDRESS",
-        )
-    responders = {item.server for item in answers}
-    silent = [
-        place.title for place, item in responses.items() if item is None and place.title not in responders
-    ]
-    trust = max(
-        (source.content.trust for source in sources), key=lambda signed_trust: signed_trust.content.serial
-    )
+    address = "" if listen is None or _best(progress.sources) is None else progress.own_address(listen)
+    progress.query(places)
+    if listen is not None:
+        address = address or progress.own_address(listen)
+        progress.listen(address, listen.limit_s)
+        progress.query([])
+    best, sources = progress.best, progress.sources
+    admissions = _newest(admission for source in sources for admission in source.content.admissions.values())
     revoked = {server for source in sources for server in source.content.trust.content.revoked}
-    stored_admissions = [admission for source in sources for admission in source.content.admissions.values()]
-    admissions = _newest([*stored_admissions, *(item.admission for item in answers)])
-    private = tuple(sorted(networks.private_servers(model.decode(best.body or b"")).keys() - responders))
-    return Found(
-        best,
-        trust,
-        tuple(sorted(revoked)),
-        admissions,
-        tuple(sources),
-        tuple(silent),
-        state,
-        reason,
-        end,
-        private,
+    expelled = objects.AdmissionState.EXPELLED
+    revoked |= {server for server, signed in admissions.items() if signed.content.state is expelled}
+    revoked |= membership.replaced(
+        signed.content for server, signed in admissions.items() if server not in revoked
     )
+    if progress.home.identity.server_id in revoked:
+        raise errors.IdentityError(
+            f"the server {progress.server} was revoked after this backup; nothing was changed",
+            hint="use a newer backup, or recover on a server that runs the coordinator in the newest revision",
+        )
+    responders = {source.server for source in sources} | progress.running.keys()
+    return Found(
+        best=best,
+        trust=max((source.content.trust for source in sources), key=lambda signed: signed.content.serial),
+        revoked=tuple(sorted(revoked)),
+        admissions=admissions,
+        sources=tuple(sources),
+        silent=tuple(title for title in progress.unanswered if title not in responders),
+        state=stored.state,
+        reason=stored.reason,
+        end=stored.end,
+        private=tuple(sorted(networks.private_servers(model.decode(best.body or b"")).keys() - responders)),
+        server=progress.server,
+        address=address,
+        running=progress.running,
+        refusals=tuple(progress.refusals),
+    )
+
+
+class _Search:
+    """The sources that a recovery has found so far."""
+
+    def __init__(self, ground: handover.StoreEnv, state: mvcc.State, say: Callable[[str], None]) -> None:
+        self._ground, self._say = ground, say
+        home = server_state.load(ground.layout, ground.clock)
+        self.sources = [*_of_state(state, home), *_of_ledgers(ground, home), *_of_seed(home)]
+        if home.content.target is not None:
+            self.sources.append(Source("this server", home.content, home.body))
+        self.home = _with_newest_admission(home, self.sources)
+        own = self.home.content.admissions.get(home.identity.server_id)
+        self.server = names.ServerName("") if own is None else own.content.name
+        self.running: dict[names.ServerName, Running] = {}
+        self.unanswered: list[str] = []
+        self.refusals: list[str] = []
+        self._queried: set[fleet_query.Place] = set()
+
+    @property
+    def best(self) -> Source:
+        best = _best(self.sources)
+        if best is None:
+            raise errors.NotFoundError(
+                "no configuration was found to recover from",
+                hint="pass a snapshot with --snapshot FILE, or a running server with --ask ADDRESS",
+            )
+        return best
+
+    def query(self, places: Sequence[fleet_query.Place]) -> None:
+        """Query the `places` and the servers of the newest configuration, until no newer one lists more servers."""
+        ground = self._ground
+        while places := [
+            place
+            for place in (*places, *_places(_best(self.sources), self.home))
+            if place not in self._queried and place.server not in self.running
+        ]:
+            self._say(fleet_query.announced(places))
+            replies = anyio.run(fleet_query.ask, self.home, ground.clock, ground.random, places)
+            self._queried.update(places)
+            self.unanswered += [place.title for place in places if place not in replies]
+            for reply in replies.values():
+                content, own = reply.content.take(reply.admission), reply.admission.content
+                self.sources.append(Source(f"server {reply.server}", content, reply.body, reply.server))
+                if content.target is not None and content.target.content.unconfirmed is None:
+                    pointer = effective.running(content.target.content, own.server_id, own.site)
+                    self.running[reply.server] = Running(pointer.digest, content.numbers.target)
+
+    def own_address(self, listen: Listening) -> str:
+        return listen.address(model.decode(self.best.body or b"").servers[self._coordinator().server])
+
+    def _coordinator(self) -> topology.Parent:
+        """Return this server's coordinator role according to the newest configuration that has one."""
+        for source in sorted(self.sources, key=lambda source: source.order, reverse=True):
+            expanded = authorization.Reader().read(source.content.digest, source.body)
+            for parent in () if expanded is None else topology.coordinator_parents(expanded):
+                if parent.server == self.server:
+                    return parent
+        raise errors.NotFoundError(
+            f"cannot listen for the sites, because no known revision runs the coordinator on {self.server}",
+            hint="name a running server with --ask ADDRESS, or recover without --listen",
+        )
+
+    def listen(self, address: str, limit_s: float) -> None:
+        """Let the sites connect, and add what they hold to the sources."""
+        at, document = self._coordinator(), model.decode(self.best.body or b"")
+        if at.address == expansion.control_address(document.servers[self.server]):
+            at = msgspec.structs.replace(at, address=address)
+        known = _newest(signed for source in self.sources for signed in source.content.admissions.values())
+        content = msgspec.structs.replace(
+            self.home.content, admissions=known | dict(self.home.content.admissions)
+        )
+        listen = functools.partial(
+            listening.listen, at=at, limit_s=limit_s, missing=self._missing, say=self._say
+        )
+        home = msgspec.structs.replace(self.home, content=content)
+        heard = anyio.run(listen, home, self._ground.clock, self._ground.random)
+        self.sources += _of_offers(heard)
+        for trust in (content.trust, *heard.trusts.values()):
+            self.sources.append(Source("", mirror.Content(trust, admissions=heard.admissions), None))
+        names_by_id = {server: signed.content.name for server, signed in heard.admissions.items()}
+        for server, ack in heard.acks.items():
+            if server in names_by_id and ack.outcome is not messages.Outcome.REFUSED:
+                self.running[names_by_id[server]] = Running(ack.digest, ack.holds.target)
+        self.refusals = [
+            f"{names_by_id.get(server, server)} ({why})" for server, why in heard.refusals.items()
+        ]
+
+    def _missing(self, heard: roll_call.RollCall) -> tuple[names.SiteName, ...]:
+        sources = [*self.sources, *_of_offers(heard)]
+        best = _best(sources)
+        assert best is not None
+        expanded = authorization.Reader().read(best.content.digest, best.body)
+        assert expanded is not None
+        return unreported_sites(expanded.document, sources, self.server)
+
+
+def _of_offers(heard: roll_call.RollCall) -> list[Source]:
+    return [
+        Source(f"server {one.server}", one.content, heard.offers.bodies.get(one.content.digest), one.server)
+        for one in heard.offers.by_child.values()
+    ]
+
+
+def unreported_sites(
+    document: model.Document, sources: Iterable[Source], own: names.ServerName
+) -> tuple[names.SiteName, ...]:
+    """Return the sites from which no server has reported its revision. A site that has no other server than this
+    one, `own`, is left out.
+    """
+    sites = topology.places(document)
+    reported = {sites.get(source.server) for source in sources}
+    return tuple(sorted({site for server, site in sites.items() if server != own and site not in reported}))
 
 
 def _best(sources: Sequence[Source]) -> Source | None:
     usable = [source for source in sources if source.version > names.NO_VERSION]
-    return max(usable, key=lambda source: source.version, default=None)
+    return max(usable, key=lambda source: source.order, default=None)
 
 
 def _with_newest_admission(home: server_state.Home, sources: list[Source]) -> server_state.Home:
@@ -254,7 +456,7 @@ def _of_state(state: mvcc.State, home: server_state.Home) -> tuple[Source, ...]:
         return ()
     if body is None or model.digest(body) != content.digest:
         return ()
-    return (Source("the store", content, body),)
+    return (Source(STORE, content, body),)
 
 
 def _of_seed(home: server_state.Home) -> tuple[Source, ...]:
@@ -279,200 +481,6 @@ def _of_ledgers(ground: handover.StoreEnv, home: server_state.Home) -> Iterator[
             continue
         body = None if content.target is None else cache.body(content.digest)
         yield Source(f"role {head.parent.name}", content, body)
-
-
-# --- adopting -------------------------------------------------------------------------------------------------------
-
-
-def adopt(ground: handover.StoreEnv, result: Found, into: access.Access | None = None) -> str:
-    """Create a new store from the configuration that the search found, and record that configuration as accepted by
-    this server. The store is created in etcd if `into` is given, and otherwise as a single Raft member.
-
-    The old store is moved aside, and the returned note says where it is. Raises `InUseError` if the server is
-    running, and `NotFoundError` if the server has no authority keys. Errors from the file system and from etcd are
-    propagated.
-    """
-    with lock.DirectoryLock(ground.layout.root):
-        home = server_state.load(ground.layout, ground.clock)
-        puts = _puts(ground, home, result)
-        state = revision_jump.jumped(_with(result.state, puts), ground.clock.wall())
-        if into is None:
-            text = _into_raft(ground, home, result, state)
-        else:
-            text = etcd.begin(into, home.identity.cluster, state)
-            text += _put_aside(ground)
-        engine.save(home.root, into)
-        _write_local_cache(ground, home, result, {put.key: put.value for put in puts})
-        return text
-
-
-def _into_raft(ground: handover.StoreEnv, home: server_state.Home, result: Found, state: mvcc.State) -> str:
-    header = snapshot.Header(snapshot.FORMAT, home.identity.cluster, result.end, ())
-    member = ground.random.token(membership.TOKEN_BYTES)
-    handover.begin(ground, home.identity.cluster, member, (member,), b"".join(snapshot.encode(header, state)))
-    text = _put_aside(ground)
-    member_setup.rename(ground.next, ground.layout.store)
-    return text
-
-
-def _put_aside(ground: handover.StoreEnv) -> str:
-    """Move the files of the built-in Raft store aside, if there are any. Return a note that says where they are."""
-    if not ground.layout.store.exists():
-        return ""
-    aside = ground.layout.root / f"store.before-{ground.random.token(membership.TOKEN_BYTES)}"
-    with files.held(ground.layout.store) as store_files:
-        has_journal = journal.exists(store_files)
-        member_setup.rename(ground.layout.store, aside)
-    return f"the old store's files are in {aside}" if has_journal else ""
-
-
-def _write_local_cache(
-    ground: handover.StoreEnv, home: server_state.Home, result: Found, values: Mapping[bytes, bytes]
-) -> None:
-    """Write the recovered configuration to the server's local configuration cache. Without this step, a server that
-    has lost its cache would never start the coordinator.
-    """
-    me = home.identity.server_id
-    raws = {
-        mirror.TRUST_KEY: values[keys.TRUST],
-        mirror.TARGET_KEY: values[keys.TARGET],
-        mirror.RECORD_KEY: values[keys.record(result.version.revision)],
-    }
-    if keys.admission(me) in values:
-        raws[mirror.ADMISSION_PREFIX + me] = values[keys.admission(me)]
-    assert result.best.body is not None
-    body = (result.best.content.digest, result.best.body)
-    ledger.Ledger(disk.DirectoryDisk(ground.layout.ledger)).store(raws, body, ())
-
-
-def _with(state: mvcc.State, operations: tuple[commands.Put, ...]) -> mvcc.State:
-    """Return the state after applying `operations` as one transaction, without the usual size limit."""
-    unsealed = msgspec.structs.replace(state, sealed=())
-    after, result = mvcc.apply(unsealed, commands.Txn((), operations))
-    assert isinstance(result, mvcc.Applied), result
-    return after
-
-
-def _puts(ground: handover.StoreEnv, home: server_state.Home, result: Found) -> tuple[commands.Put, ...]:
-    best, version = result.best, result.version
-    assert best.content.record is not None
-    assert best.body is not None
-    signer, wall = _signer(home.root, home.identity, result), ground.clock.wall()
-    old = best.content.record.content
-    message = _message(best.version, old.message)
-    record = msgspec.structs.replace(old, generation=version.generation, message=message, issued=wall)
-    signed = mirror.SignedRecord(signer.sign(objects.Kind.RECORD, objects.encode(record)), record)
-    rollout = names.RolloutId(f"r{version.revision}-{ground.random.token(ROLLOUT_BYTES)}")
-    pointer = objects.Pointer(version.revision, old.digest)
-    mode = "" if best.content.target is None else best.content.target.content.published_mode
-    target = objects.Target(
-        version.generation,
-        1,
-        pointer,
-        None,
-        rollout,
-        0,
-        compatible=mode in {None, "0.1"},
-        compatible_0_2=mode != "",
-    )
-    expanded = expansion.expand(model.decode(best.body))
-    rollout_record = records.Rollout(
-        rollout,
-        version,
-        old.digest,
-        wall,
-        roles=sum(role.running for role in expanded.roles.values()),
-        sites=len(expanded.document.sites),
-        asked=len(topology.places(expanded.document)),
-        author="store recover",
-    )
-    prefix = keys.body(old.digest)
-    has_body = any(key.startswith(prefix) for key, _item in result.state.keys.pairs())
-    first = home.root.read(bootstrap.FILE)
-    token = None if first is None else bootstrap.decode(first).token
-    return (
-        commands.put(keys.TRUST, _trust(result, signer, version)),
-        commands.put(keys.TARGET, signed_revision.sign_target(signer, target, signed).raw),
-        commands.put(keys.record(version.revision), signed.raw),
-        commands.put(keys.rollout(rollout), records.encode(rollout_record)),
-        *(
-            commands.put(keys.admission(server), admission.raw)
-            for server, admission in result.admissions.items()
-        ),
-        *(() if has_body else chunks.split(prefix, best.body)),
-        *(
-            ()
-            if token is None or result.state.revision
-            else (commands.put(token.key, records.encode(token)),)
-        ),
-    )
-
-
-def _signer(root: effects.Disk, identity: authority.Identity, result: Found) -> signing.Signer:
-    """Return a signer for the newest signing key. The key comes either from the server's directory, or from the
-    encrypted copy that the store keeps for this server.
-
-    Raises `IdentityError` if the servers no longer trust that key.
-    """
-    authority_keys, trust = authority.Authority.load(root), result.trust.content
-    sealed = result.state.keys.get(keys.sealed(identity.server_id))
-    if sealed is not None:
-        with contextlib.suppress(errors.DamagedError):  # sealed to a former key of this server
-            opened = sealing.opened(identity.key_pem, sealed.value, identity.server_id)
-            authority_keys = max(
-                authority_keys, authority.Authority.decode(opened), key=lambda one: one.number
-            )
-    signer = authority_keys.signer()
-    if signer.key_id not in {key.id for key in trust.keys}.difference(trust.retired):
-        raise errors.IdentityError(
-            "the cluster no longer trusts this server's signing key, because the key was rotated; "
-            "nothing was changed",
-            hint="import a backup that `tiercast server export-keys` made after the rotation, or pass a "
-            "--snapshot that was taken after the rotation",
-        )
-    return signer
-
-
-def _message(version: names.Version, former: str) -> str:
-    return f"recovered from {version}: {former}" if former else f"recovered from {version}"
-
-
-def _trust(result: Found, signer: signing.Signer, version: names.Version) -> bytes:
-    """Return the newest trust bundle that the recovery found. If other sources list further revoked servers, those
-    servers are added and the bundle is signed again.
-    """
-    body = result.trust.content
-    if result.trust.raw and set(body.revoked) == set(result.revoked):
-        return result.trust.raw
-    merged = msgspec.structs.replace(body, generation=version.generation, seq=1, revoked=result.revoked)
-    return signer.sign(signing.TRUST, msgspec.msgpack.encode(merged))
-
-
-def summary(result: Found) -> Iterator[str]:
-    """Yield the summary that the operator reads before confirming the recovery."""
-    if result.reason:
-        yield f"store     cannot be read: {result.reason}"
-    for source in sorted(result.sources, key=lambda item: item.version, reverse=True):
-        yield f"found     {source.version} {source.content.digest[:12]}  {source.name}"
-    yield f"offline   {', '.join(result.silent) or 'none: every queried server responded'}"
-    if result.private:
-        yield f"private   {wording.listing(result.private)}: not queried, because a private site cannot be reached from here"
-    yield f"adopt     {result.best.version} of {result.best.name}, as {result.version}"
-    if result.state.revision == 0:
-        yield (
-            "lost      history, drafts, the audit log and all tokens except the first: no store or "
-            "snapshot was readable"
-        )
-    else:
-        first, last = max(history_revision(result.state), default=0) + 1, result.best.version.revision - 1
-        if first <= last:
-            revision_range = f"revision {first}" if first == last else f"revisions {first} to {last}"
-            yield f"lost      records of {revision_range}, if there were any"
-    if result.missing:
-        yield (
-            f"lost      the membership records for {', '.join(result.missing)}: running servers "
-            "restore their own records; enroll the other servers again"
-        )
 
 
 def history_revision(state: mvcc.State) -> Iterator[int]:

@@ -9,7 +9,7 @@ from coordinator import errors, names
 from coordinator.config import model, networks
 from coordinator.mic.state import bootstrap, keys
 from coordinator.propagation import mirror
-from coordinator.runtime.store import fleet_query, recovery
+from coordinator.runtime.store import adoption, fleet_query, recovery, recovery_summary
 from coordinator.store import commands, mvcc
 from coordinator.store.backends.raft import log
 from coordinator.trust import authority, certificates, sealing, signing
@@ -38,7 +38,7 @@ def found(world: mic_world.World, *revoked: tuple[names.ServerId, ...]) -> recov
 def test_revocations_of_all_are_kept_whoever_has_the_newest_trust() -> None:
     world = mic_world.World()
     told = found(world, (A,), (B,))
-    raw = recovery._trust(told, world.authority.signer(), told.version)
+    raw = adoption._trust(told, world.authority.signer(), told.version)
     keyring = signing.Keyring.trusting(raw, mic_world.CLUSTER)
     assert keyring.revoked == {A, B}
     assert keyring.body.serial == names.Serial(2, 1)
@@ -47,7 +47,7 @@ def test_revocations_of_all_are_kept_whoever_has_the_newest_trust() -> None:
 def test_trust_that_says_it_all_stays_as_it_was_signed() -> None:
     world = mic_world.World()
     told = found(world, (A,), (A, B))
-    assert recovery._trust(told, world.authority.signer(), told.version) == b"raw"
+    assert adoption._trust(told, world.authority.signer(), told.version) == b"raw"
 
 
 def test_the_new_generation_is_above_every_one_that_was_seen() -> None:
@@ -55,7 +55,7 @@ def test_the_new_generation_is_above_every_one_that_was_seen() -> None:
     told = found(world, ())
     assert told.version == names.Version(2, 1)
     assert told.missing == ("c1",)
-    lines = "\n".join(recovery.summary(told))
+    lines = "\n".join(recovery_summary.summary(told))
     assert "adopt     r1 of s0, as g2.r1" in lines
     assert "enroll the other servers again" in lines
 
@@ -72,8 +72,8 @@ def test_lost_records_are_named_only_where_some_can_be_lost(known: int, lost: st
     target = msgspec.structs.replace(best.content.target.content, active=active)
     signed = msgspec.structs.replace(best.content.target, content=target)
     best = msgspec.structs.replace(best, content=msgspec.structs.replace(best.content, target=signed))
-    state = recovery._with(mvcc.State(), (commands.put(keys.record(known), b"record"),))
-    lines = list(recovery.summary(msgspec.structs.replace(told, best=best, state=state)))
+    state = adoption.with_puts(mvcc.State(), (commands.put(keys.record(known), b"record"),))
+    lines = list(recovery_summary.summary(msgspec.structs.replace(told, best=best, state=state)))
     named = [line for line in lines if "records of" in line]
     assert named == ([f"lost      records of {lost}, if there were any"] if lost else [])
 
@@ -82,7 +82,7 @@ def test_lost_records_are_named_only_where_some_can_be_lost(known: int, lost: st
 def test_the_message_of_the_adopted_revision_ends_where_the_former_one_is_empty(
     before: str, after: str
 ) -> None:
-    assert recovery._message(names.Version(1, 1), before) == after
+    assert adoption._message(names.Version(1, 1), before) == after
 
 
 def test_a_person_reads_who_is_asked_and_how_long_that_takes() -> None:
@@ -100,7 +100,7 @@ def test_keys_from_before_a_rotation_sign_only_where_the_store_has_the_new_ones(
     key = certificates.new_key()
     here = authority.Identity(A, mic_world.CLUSTER, key, b"", b"")
     told = found(world, ())
-    assert recovery._signer(world.disk, here, told).key_id == old.key_id
+    assert adoption._signer(world.disk, here, told).key_id == old.key_id
 
     body = told.trust.content
     new = signing.SigningKey(after.signer().key_id, b"")
@@ -109,17 +109,17 @@ def test_keys_from_before_a_rotation_sign_only_where_the_store_has_the_new_ones(
     with pytest.raises(
         errors.IdentityError, match=r"no longer trusts this server's signing key.*nothing was changed"
     ):
-        recovery._signer(world.disk, here, told)
+        adoption._signer(world.disk, here, told)
 
     for owner, found_here in ((certificates.new_key(), False), (key, True)):
         box = sealing.sealed(certificates.public_pem(owner), after.encode(), A)
-        state = recovery._with(mvcc.State(), (commands.put(keys.sealed(A), box),))
+        state = adoption.with_puts(mvcc.State(), (commands.put(keys.sealed(A), box),))
         told = msgspec.structs.replace(told, state=state)
         if found_here:
-            assert recovery._signer(world.disk, here, told).key_id == new.id
+            assert adoption._signer(world.disk, here, told).key_id == new.id
         else:
             with pytest.raises(errors.IdentityError):
-                recovery._signer(world.disk, here, told)
+                adoption._signer(world.disk, here, told)
 
 
 @pytest.mark.parametrize(("labels", "queried"), [({}, True), ({networks.LABEL: networks.PRIVATE}, False)])
@@ -133,4 +133,4 @@ def test_the_servers_of_a_private_site_are_not_queried(labels, queried):
 
 def test_the_summary_names_the_servers_that_were_not_queried():
     result = msgspec.structs.replace(found(mic_world.World(), ()), private=("n1", "n2"))
-    assert any(line.startswith("private   n1, n2") for line in recovery.summary(result))
+    assert any(line.startswith("private   n1, n2") for line in recovery_summary.summary(result))

@@ -1,0 +1,155 @@
+"""Defines `tiercast backup`, which writes and verifies encrypted backup archives."""
+
+import contextlib
+import os
+import pathlib
+from collections.abc import Iterator, Sequence
+from typing import BinaryIO
+
+import click
+import msgspec
+
+from coordinator import errors
+from coordinator.apitypes import backups
+from coordinator.cli import artifact_transfer, exits, options, session
+from coordinator.cli.http import api_client
+from coordinator.cli.output import printing
+from coordinator.host import backup_archive, command_group, passphrase_option, secret_input
+from coordinator.support import new_file, redaction, units, wording
+from coordinator.trust import passphrases
+
+PATH = f"{api_client.ADMIN}/backups"
+
+
+@click.group(cls=command_group.Group)
+def backup() -> None:
+    """Create and verify backups of the whole system.
+
+    A backup is one encrypted archive with the keys, the store and the artifacts. To restore it, run `tiercast
+    server restore` on the new machine.
+    """
+
+
+@backup.command(epilog=options.examples("tiercast backup create -o hq.tcb --passphrase-file ~/passphrase"))
+@click.option("-o", "--output", "path", required=True, type=click.Path(path_type=pathlib.Path, dir_okay=False),
+              metavar="FILE", help="Write the archive to this file, which must not exist yet.")  # fmt: skip
+@passphrase_option.OPTION
+@options.system
+def create(path: pathlib.Path, passphrase_file: str | None) -> int:
+    """Write the keys, the store and the artifacts to an encrypted archive.
+
+    The command needs an administrator or a token with the scope `backup`. The system keeps running, and the archive
+    is encrypted on this machine.
+    """
+    console = session.current()
+    (passphrase,) = passphrase_option.read(passphrase_file, console.stdin, new=True)
+    passphrases.check(passphrase)
+    if odd := secret_input.oddity(passphrase):
+        console.message(f"check the passphrase: {odd}")
+    transfer = artifact_transfer.Transfer(console, console.client())
+    with _new_archive(path, console.random.token(4)) as output:
+        begun = transfer.post(PATH, backups.Begin()).as_(backups.Begun)
+        manifest = msgspec.convert(begun, backup_archive.Manifest, from_attributes=True)
+        download = _Download(console, transfer, begun)
+        backup_archive.write(output, passphrase, manifest, download.parts())
+    console.say(f"wrote {path} ({units.written_size(path.stat().st_size)}): {_contents(manifest)}")
+    _warn_of_missing(console, download.missing)
+    try:
+        transfer.post(f"{PATH}/finish", backups.Finish(begun.id))
+    except errors.TiercastError as error:
+        console.message(
+            f"warning: the archive is complete, but the coordinator has not recorded it: {error.message}"
+        )
+    return exits.Exit.OK
+
+
+@contextlib.contextmanager
+def _new_archive(path: pathlib.Path, suffix: str) -> Iterator[BinaryIO]:
+    """Yield a file that gets the name `path` only when it is complete and durable."""
+    partial = path.with_name(f".{path.name[:100]}.partial-{suffix}")
+    taken = errors.InUseError(
+        f"{path} already exists", hint="choose a different file name; a backup is never overwritten"
+    )
+    if os.path.lexists(path):
+        raise taken
+    try:
+        with new_file.created(partial) as output:
+            yield output
+        if os.path.lexists(path):
+            partial.unlink()
+            raise taken
+        partial.rename(path)
+        directory = os.open(path.absolute().parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        with contextlib.suppress(OSError):  # some network file systems cannot sync a directory
+            os.fsync(directory)
+        os.close(directory)
+    except OSError as error:
+        if errors.lacking(error):
+            raise errors.NoSpaceError(f"cannot write {path}: {redaction.reason(error)}") from error
+        raise errors.UsageError(f"cannot write {path}: {redaction.reason(error)}") from error
+
+
+class _Download:
+    """Downloads the parts of one backup, and shows the progress of all parts in one bar."""
+
+    def __init__(
+        self, console: session.Session, transfer: artifact_transfer.Transfer, begun: backups.Begun
+    ) -> None:
+        self._transfer, self._begun = transfer, begun
+        self._bar = artifact_transfer.Bar(console, "backing up")
+        self._done_bytes = 0
+        self._total_bytes = begun.snapshot_bytes + sum(one.size_bytes for one in begun.artifacts)
+        self.missing: list[str] = []
+
+    def parts(self) -> Iterator[Iterator[bytes]]:
+        yield self._part(backups.SNAPSHOT, backups.SNAPSHOT, self._begun.snapshot_bytes)
+        for artifact in self._begun.artifacts:
+            yield self._part(artifact.digest, artifact.name, artifact.size_bytes)
+        self._bar.draw(self._total_bytes, self._total_bytes)
+
+    def _part(self, part: str, name: str, weight_bytes: int) -> Iterator[bytes]:
+        offset, chunk = 0, backups.Chunk(backups.PREPARING)
+        while chunk.state == backups.PREPARING or offset < chunk.size:
+            request = backups.Read(self._begun.id, part, offset, self._transfer.part_bytes)
+            chunk = self._transfer.post(f"{PATH}/read", request).as_(backups.Chunk)
+            offset += len(chunk.data)
+            yield chunk.data
+            self._bar(self._done_bytes + weight_bytes * offset // max(chunk.size, 1), self._total_bytes)
+        if chunk.state == backups.MISSING:
+            self.missing.append(name)
+        self._done_bytes += weight_bytes
+
+
+@backup.command(epilog=options.examples("tiercast backup verify hq.tcb --passphrase-file ~/passphrase"))
+@click.argument("file", type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False))
+@passphrase_option.OPTION
+def verify(file: pathlib.Path, passphrase_file: str | None) -> int:
+    """Check that an archive is complete and that the passphrase decrypts it.
+
+    The command reads the whole archive, writes nothing, and needs no connection to the system.
+    """
+    console = session.current()
+    variants = passphrase_option.read(passphrase_file, console.stdin, new=False)
+    with file.open("rb") as opened:
+        reader = backup_archive.Reader(opened, variants, artifact_transfer.Bar(console, "verifying"))
+        if sum(map(len, reader.part())) != reader.manifest.snapshot_bytes:
+            raise errors.DamagedError("the archive is damaged: the snapshot of the store is incomplete")
+        missing = reader.check_artifacts()
+    console.say(f"{file} is intact: {_contents(reader.manifest)}")
+    _warn_of_missing(console, [artifact.name for artifact in missing])
+    return exits.Exit.OK
+
+
+def _contents(manifest: backup_archive.Manifest) -> str:
+    return (
+        f"revision {manifest.version.revision} of {printing.moment(manifest.created)}, with the keys of "
+        f"{manifest.server} and {wording.count(len(manifest.artifacts), 'artifact')}"
+    )
+
+
+def _warn_of_missing(console: session.Session, artifacts: Sequence[str]) -> None:
+    if artifacts:
+        console.message(
+            f"warning: the archive lacks the content of {wording.listing(artifacts)}, because the coordinator had "
+            "no intact copy; upload the content again, and then create another backup"
+        )

@@ -1,0 +1,195 @@
+"""The API operations that give a client the keys, the store and the artifacts as one consistent state.
+
+The client encrypts the archive, so the coordinator never sees the passphrase.
+
+Invariants:
+
+- The keys, the snapshot and the list of artifacts are taken while no change can be committed.
+- The content of a listed artifact is kept until the backup has ended.
+- Only the token that began a backup can read it.
+"""
+
+import os
+import pathlib
+import shutil
+from collections.abc import Awaitable, Callable
+
+import anyio
+import anyio.to_thread
+import msgspec
+
+from coordinator import effects, errors
+from coordinator.apitypes import artifacts, backups
+from coordinator.artifacts import store
+from coordinator.mic.artifacts import catalogue, uploads
+from coordinator.mic.request import context
+from coordinator.mic.state import keys
+from coordinator.store import commands
+from coordinator.support import redaction
+from coordinator.trust import authority
+
+DIRECTORY = "backups"
+"""The folder in the data directory that holds the snapshots of the backups in progress."""
+IN_PROGRESS = 4  # each has a snapshot on disk; a further backup replaces the one that has been idle longest
+IDLE_S = 600.0  # a client stops retrying after a minute
+ID_BYTES = 8
+
+
+class Source(msgspec.Struct, frozen=True):
+    """The parts of a backup that the request context does not provide."""
+
+    root: effects.Disk
+    directory: pathlib.Path
+    snapshot: Callable[[pathlib.Path], Awaitable[int]]
+
+
+class _Backup(msgspec.Struct):
+    token: str
+    record: backups.LastBackup
+    snapshot: pathlib.Path
+    digests: frozenset[str]
+    used_at: float
+
+
+class Backups:
+    """The backups in progress at the active coordinator, and the last complete backup."""
+
+    def __init__(self) -> None:
+        self.source: Source | None = None
+        self.in_progress: dict[str, _Backup] = {}
+        self.last: backups.LastBackup | None = None
+        self.last_id = ""
+
+    def end(self, backup_id: str) -> None:
+        if (backup := self.in_progress.pop(backup_id, None)) is not None:
+            backup.snapshot.unlink(missing_ok=True)
+
+    def end_idle(self, now: float) -> None:
+        for backup_id, backup in tuple(self.in_progress.items()):
+            if now - backup.used_at > IDLE_S:
+                self.end(backup_id)
+
+
+async def attach(ctx: context.RequestContext, source: Source) -> None:
+    """Enable backups on a coordinator that is about to serve requests."""
+    state, stored = ctx.component(Backups), await ctx.store.get(keys.LAST_BACKUP)
+    state.source = source
+    state.last = None if stored is None else msgspec.json.decode(stored.value, type=backups.LastBackup)
+    shutil.rmtree(source.directory, ignore_errors=True)
+
+
+def age_s(ctx: context.RequestContext) -> float | None:
+    """Return the age of the last complete backup, or None if there is none."""
+    last = ctx.component(Backups).last
+    return None if last is None else max(0.0, ctx.clock.wall() - last.created)
+
+
+def needed_artifacts(ctx: context.RequestContext) -> frozenset[str]:
+    """End the abandoned backups, and return the digests of the artifacts that the other backups still need."""
+    state = ctx.component(Backups)
+    state.end_idle(ctx.clock.monotonic())
+    return frozenset().union(*(backup.digests for backup in state.in_progress.values()))
+
+
+async def begin(
+    ctx: context.RequestContext, caller: context.Caller, _request: backups.Begin
+) -> backups.Begun:
+    """Record the request in the audit log, take a snapshot of the store, and return the keys. Raises
+    `NoSpaceError` if the snapshot cannot be written.
+    """
+    state, backup_id = ctx.component(Backups), ctx.deps.random.token(ID_BYTES)
+    if (source := state.source) is None:
+        raise errors.NoCoordinatorError("the coordinator is not ready for backups yet", hint="try again")
+    path = source.directory / backup_id
+    async with ctx.write_lock:
+        await ctx.commit(context.Change((), ctx.state, caller=caller, detail=f"backup {backup_id} started"))
+        while len(state.in_progress) >= IN_PROGRESS:
+            state.end(min(state.in_progress, key=lambda other: state.in_progress[other].used_at))
+        try:
+            await anyio.Path(source.directory).mkdir(mode=0o700, exist_ok=True)
+            await source.snapshot(path)
+            identity = await anyio.to_thread.run_sync(authority.identity_files, source.root)
+        except OSError as error:
+            raise errors.NoSpaceError(
+                f"the coordinator cannot write a snapshot of the store: {redaction.reason(error)}",
+                hint="free some space on the server of the active coordinator",
+            ) from error
+        listed: dict[str, backups.Artifact] = {}
+        for one in catalogue.of(ctx).stored:
+            listed.setdefault(one.digest, backups.Artifact(one.name, one.digest, one.size_bytes))
+        record = backups.LastBackup(ctx.clock.wall(), caller.name, ctx.state.version)
+        now = ctx.clock.monotonic()
+        state.in_progress[backup_id] = _Backup(caller.person.token, record, path, frozenset(listed), now)
+    return backups.Begun(
+        id=backup_id,
+        cluster=ctx.deps.cluster,
+        server=ctx.deps.server,
+        version=record.version,
+        created=record.created,
+        identity=identity,
+        snapshot_bytes=(await anyio.Path(path).stat()).st_size,
+        artifacts=tuple(listed.values()),
+    )
+
+
+async def read(ctx: context.RequestContext, caller: context.Caller, request: backups.Read) -> backups.Chunk:
+    """Return one chunk of the snapshot or of a packed artifact. Raises `NotFoundError` if the backup or the part
+    does not exist, and `UsageError` if the offset or length is invalid.
+    """
+    backup = _find(ctx, caller, request.id)
+    if not (0 <= request.offset <= uploads.PACK_BYTES and 0 < request.length <= artifacts.CHUNK_BYTES):
+        raise errors.UsageError(
+            f"cannot read {request.length} bytes at offset {request.offset} (limit {artifacts.CHUNK_BYTES} bytes)"
+        )
+    path = backup.snapshot
+    if request.part != backups.SNAPSHOT:
+        if request.part not in backup.digests:
+            raise errors.NotFoundError(f"the backup has no part {request.part[:80]!r}")
+        depot = catalogue.of(ctx).depot
+        path = depot.store.pack(request.part)
+        if request.offset == 0 and not await depot.has_pack(request.part, uploads.ANSWER_S):
+            return backups.Chunk(backups.PREPARING if depot.store.has(request.part) else backups.MISSING)
+    try:
+        return await anyio.to_thread.run_sync(_read, path, request)
+    except OSError as error:
+        raise errors.NotFoundError(
+            f"the coordinator cannot read a part of the backup: {redaction.reason(error)}",
+            hint="create the backup again",
+        ) from error
+
+
+def _read(path: pathlib.Path, request: backups.Read) -> backups.Chunk:
+    store.touch(path)
+    with path.open("rb") as file:
+        data = os.pread(file.fileno(), request.length, request.offset)
+        return backups.Chunk(backups.READY, os.fstat(file.fileno()).st_size, data)
+
+
+async def finish(
+    ctx: context.RequestContext, caller: context.Caller, request: backups.Finish
+) -> backups.LastBackup:
+    """Record that the client has written the whole archive. Raises `NotFoundError` if the backup does not exist."""
+    state = ctx.component(Backups)
+    async with ctx.write_lock:
+        if state.last is not None and request.id == state.last_id:  # a repeated request
+            return state.last
+        record = _find(ctx, caller, request.id).record
+        last = record if state.last is None or record.created >= state.last.created else state.last
+        put = commands.put(keys.LAST_BACKUP, msgspec.json.encode(last))
+        detail = f"backup {request.id} of revision {record.version.revision} completed"
+        await ctx.commit(context.Change((put,), ctx.state, caller=caller, detail=detail))
+        state.last, state.last_id = last, request.id
+        state.end(request.id)
+    ctx.views_changed()
+    return last
+
+
+def _find(ctx: context.RequestContext, caller: context.Caller, backup_id: str) -> _Backup:
+    backup = ctx.component(Backups).in_progress.get(backup_id)
+    if backup is None or backup.token != caller.person.token:
+        raise errors.NotFoundError(
+            "the backup is no longer in progress; the coordinator may have restarted",
+            hint="create the backup again",
+        )
+    backup.used_at = ctx.clock.monotonic()
+    return backup

@@ -1,0 +1,46 @@
+"""Fetches from the site relays the membership records and revocations that a restored store has lost.
+
+`propagation.master` decides which relays to ask.
+"""
+
+from coordinator import names
+from coordinator.mic.request import context, server_requests
+from coordinator.mic.servers import enroll, revoke
+from coordinator.propagation import holdings, mirror, operations
+from coordinator.propagation.protocol import objects
+from coordinator.trust import signing
+
+CHECK_S = 1.0
+
+
+async def reconcile(ctx: context.RequestContext) -> float:
+    """Ask the relays that may know more than the store, and store what they know."""
+    links = {link: (link, None) for link in ctx.master.relays_to_ask}
+    ctx.master.relays_to_ask.clear()
+    for link, response in (await ctx.servers.call_each(operations.HOLDINGS, links) if links else {}).items():
+        if isinstance(response, server_requests.Failure):
+            if response.is_temporary and link in ctx.master.publisher.children:
+                ctx.master.relays_to_ask.add(link)
+        elif await _merge(ctx, response):
+            ctx.act(ctx.master.request_report(link))  # its reports about these servers were ignored
+    return CHECK_S
+
+
+async def _merge(ctx: context.RequestContext, held: holdings.Holdings) -> bool:
+    """Store the revocations and the newer membership records of one relay, and return whether there were any."""
+    before = ctx.state.content
+    stored = {signed.raw for signed in before.admissions.values()}
+    unknown = holdings.Holdings(held.trust, tuple(raw for raw in held.admissions if raw not in stored))
+    verified = unknown.verified(signing.Keyring(ctx.deps.cluster, before.trust.content))
+    admissions = [signed.content for signed in verified if isinstance(signed, mirror.SignedAdmission)]
+    revoked: set[names.ServerId] = {
+        admission.server_id for admission in admissions if admission.state is objects.AdmissionState.EXPELLED
+    }
+    for signed in verified:
+        revoked.update(signed.content.revoked if isinstance(signed, mirror.SignedTrust) else ())
+    for server in sorted(revoked - {ctx.deps.server_id, *before.trust.content.revoked}):
+        await revoke.revoke(ctx, revoke.RECOVERY, server, f"server {server} had been revoked")
+    for admission in sorted(admissions, key=lambda admission: admission.serial):
+        if admission.server_id != ctx.deps.server_id:  # its key comes from the backup
+            await enroll.readmit(ctx, admission)
+    return ctx.state.content.admissions is not before.admissions

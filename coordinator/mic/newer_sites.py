@@ -1,0 +1,131 @@
+"""Handles the sites that connect after a recovery with a newer revision than the recovery has found.
+
+Such a site is not sent the target, so it keeps its revision (see `Target.recovered`). The protection ends when an
+operator overwrites the site's revision, or when the site's document has become the active one. An adoption is
+therefore an ordinary change, which follows the document's rollout settings.
+"""
+
+import anyio.to_thread
+
+from coordinator import errors, names
+from coordinator.apitypes import backups, base
+from coordinator.config import addresses, expansion, model
+from coordinator.config.changes import removal_guard
+from coordinator.mic.config import document_source
+from coordinator.mic.request import context, idempotency
+from coordinator.mic.rollout import request, submit, transaction
+from coordinator.propagation.parent import offered_revisions
+from coordinator.propagation.protocol import objects
+
+CHECK_S = 1.0
+
+
+class _Compared:
+    """The digests of the last offered and active documents that turned out to be different."""
+
+    digests = ("", "")
+
+
+async def reconcile(ctx: context.RequestContext) -> float:
+    """End the protection of the newest site once its document is the active one."""
+    newest, target, compared = ctx.master.offers.newest, ctx.state.content.target, ctx.component(_Compared)
+    if newest is None or target is None or target.content.unconfirmed is not None:
+        return CHECK_S
+    digests = newest.content.digest, ctx.state.content.digest
+    if digests != compared.digests and (document := await _document(ctx, newest)) is not None:
+        async with ctx.write_lock:
+            if document.digest != ctx.state.content.digest:
+                compared.digests = digests
+            elif ctx.state.content.target is target:
+                await _release(ctx, None, newest)
+    return CHECK_S
+
+
+async def adopt(
+    ctx: context.RequestContext, caller: context.Caller, arguments: backups.Decide
+) -> base.Applied:
+    """Apply the document of the newest site, with the versions of secrets and artifacts that it names. Raises
+    `NotFoundError` if no site has a newer revision, `UnreachableError` if the document has not arrived, and the
+    errors of an apply.
+    """
+    newest = _newest(ctx, arguments)
+    document, record = await _document(ctx, newest), newest.content.record
+    if document is None or record is None:
+        raise errors.UnreachableError(
+            f"the document of revision {newest.content.version.revision} has not arrived from {newest.server} yet",
+            hint="try again when that server has been connected for a moment",
+        )
+    message = f"adopted {newest.content.version} from {newest.server}: {record.content.message}"
+    change = request.ChangeRequest(
+        source=base.Source(),
+        message=message.removesuffix(": "),
+        dry_run=arguments.dry_run,
+        allow_removals=removal_guard.UNGUARDED,
+        steps=-1,
+        digest=idempotency.digest(caller, arguments),
+        adopted=document,
+    )
+    return await submit.submit(ctx, caller, change)
+
+
+async def overwrite(
+    ctx: context.RequestContext, caller: context.Caller, arguments: backups.Decide
+) -> backups.Overwritten:
+    """Send the active revision to the sites that have a newer one. Raises `NotFoundError` if there is no such
+    site.
+    """
+    async with ctx.write_lock:
+        ctx.may_change()
+        newest, sites = _newest(ctx, arguments), ctx.master.newer_sites
+        if not arguments.dry_run:
+            await _release(ctx, caller, newest)
+    return backups.Overwritten(ctx.state.version, sites)
+
+
+def _newest(ctx: context.RequestContext, arguments: backups.Decide) -> offered_revisions.Offered:
+    newest = ctx.master.offers.newest
+    if newest is None:
+        raise errors.NotFoundError(
+            "no site has reported a newer revision than the recovered one",
+            hint="run `tiercast status` to see which sites are offline",
+        )
+    revision = newest.content.version.revision
+    if arguments.revision not in {0, revision}:
+        raise errors.ConflictError(
+            f"the newest revision at the sites is {revision}, but the request expects {arguments.revision}",
+            hint="run the command again",
+        )
+    return newest
+
+
+async def _document(
+    ctx: context.RequestContext, offered: offered_revisions.Offered
+) -> document_source.Prepared | None:
+    """Return a site's document, or None if it has not arrived. The coordinator's server keeps its current address,
+    because the restore may have changed that address.
+    """
+    body, own = (
+        ctx.master.offers.bodies.get(offered.content.digest),
+        ctx.state.document.servers.get(ctx.deps.server),
+    )
+    if body is None or own is None:
+        return None
+
+    def prepare() -> document_source.Prepared:
+        original = model.decode(body)
+        document = addresses.with_control_address(original, ctx.deps.server, expansion.control_address(own))
+        encoded = body if document is original else model.canonical(document)
+        return document_source.Prepared(document, encoded, model.digest(encoded), (), ())
+
+    return await anyio.to_thread.run_sync(prepare)
+
+
+async def _release(
+    ctx: context.RequestContext, caller: context.Caller | None, newest: offered_revisions.Offered
+) -> None:
+    """End the protection of every target up to that of `newest`. The caller must hold `write_lock`."""
+    txn = transaction.Transaction(ctx, caller)
+    known: names.Serial = newest.content.numbers.target
+    txn.retarget(recovered=objects.with_recovered(txn.target.recovered, known))
+    txn.detail = f"overwrote {newest.content.version} of {newest.server} with {ctx.state.version}"
+    await txn.commit()

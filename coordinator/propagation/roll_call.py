@@ -1,0 +1,145 @@
+"""Implements the state machine with which a recovery listens on the coordinator's port before it issues anything.
+
+Sites behind NAT cannot be dialled, but they keep trying to connect to their coordinator. The state machine accepts
+them as a parent that has no configuration, so each child offers its own. The state machine also collects the
+servers' acks, membership records and revocations.
+
+Invariants:
+
+- No target is sent, so no server changes what it runs.
+- Only verified objects are collected.
+"""
+
+from coordinator import errors, names
+from coordinator.propagation import holdings, mirror, operations
+from coordinator.propagation.parent import authorization, offered_revisions, publisher, requests
+from coordinator.propagation.protocol import events, messages, objects, split_acks
+from coordinator.propagation.transfer import encoding
+from coordinator.trust import signing
+
+Output = events.Send | events.Authenticated | events.Close
+
+
+def _admit_relay(
+    _situation: authorization.Situation, admission: objects.Admission, _hello: messages.Hello
+) -> authorization.Verdict:
+    """Admit a relay without asking the document, because the relay may be newer than every known document."""
+    return publisher.Admit(publisher.Scope.EVERYTHING, admission.name)
+
+
+_CHILDREN: authorization.Table = {
+    messages.ChildKind.IC: _admit_relay,
+    messages.ChildKind.SHELL: authorization.MIC[messages.ChildKind.SHELL],
+}
+
+
+class RollCall:
+    """Collects what the connecting sites hold."""
+
+    def __init__(self, cluster: names.ClusterId, server_id: names.ServerId, known: mirror.Content) -> None:
+        """`known` has the trust bundle and the membership records that the recovery has found so far."""
+        content = mirror.Content(known.trust, admissions=known.admissions)
+        self._situation = authorization.Situation(
+            content, signing.Keyring(cluster, known.trust.content), None
+        )
+        self._publisher = publisher.Publisher(
+            cluster, server_id, content, encoding.BodyCache(), self._authorize
+        )
+        self._asks = requests.Asks()
+        self._asked: set[int] = set()
+        self.offers = offered_revisions.Offers()
+        self.admissions: dict[names.ServerId, mirror.SignedAdmission] = dict(known.admissions)
+        self.trusts: dict[bytes, mirror.SignedTrust] = {}
+        self.acks: dict[names.ServerId, messages.AckState] = {}
+        self.refusals: dict[names.ServerId, str] = {}
+        """Why each denied server that is not revoked was denied."""
+
+    @property
+    def deadline(self) -> float:
+        return self._publisher.deadline
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a document or a relay's membership records are still being transferred."""
+        return self.offers.is_downloading or bool(self._asked)
+
+    def handle(self, event: events.Input, now: float) -> tuple[Output, ...]:
+        inner: list[publisher.Output | requests.Output] = []
+        match event:
+            case events.Heard(link, messages.Ask() as ask) if ask.last and link in self._publisher.children:
+                inner += self._asks.answer(link, ask.id, requests.UNREACHABLE, b"")
+            case events.Heard(link, messages.Answer() as answer):
+                inner += self._asks.answered(link, answer)
+            case events.Gone(link):
+                inner += self._asks.gone(link)
+            case events.Tick():
+                inner += self._asks.tick(now)
+            case _:
+                pass
+        inner += self._publisher.handle(event, now)
+        return (*(output for one in inner for output in self._process(one, now)), *self.offers.pulls(now))
+
+    def drained(self, _link: names.LinkId, _now: float) -> tuple[Output, ...]:
+        return ()
+
+    def _authorize(
+        self, peer: names.ServerId, hello: messages.Hello, proof: events.Proof
+    ) -> authorization.Verdict:
+        return authorization.judge(_CHILDREN, self._situation, peer, hello, proof)
+
+    def _process(self, output: publisher.Output | requests.Output, now: float) -> tuple[Output, ...]:
+        keyring = self._situation.keyring
+        match output:
+            case events.Send() | events.Authenticated() | events.Close():
+                return (output,)
+            case publisher.ChildUp(link):
+                return self._on_connected(self._publisher.children[link], now)
+            case publisher.ChildAck(link, ack):
+                self.acks[self._publisher.children[link].peer] = ack
+            case publisher.ChildRollup(_, rollup):
+                rows = (*rollup.rows, *split_acks.rows(rollup.groups))
+                self.acks |= {row.server: row.ack for row in rows if row.linked and row.ack is not None}
+            case publisher.UpwardOffer(link, offer):
+                self.offers.take(self._publisher.children[link], offer, keyring)
+            case publisher.UpwardChunk(link, chunk):
+                self.offers.piece(link, chunk)
+            case publisher.ChildDown(child):
+                self.offers.gone(child.link)
+            case publisher.ChildRefused(peer, kind, reason) if (
+                kind in _CHILDREN and peer not in keyring.revoked
+            ):
+                self.refusals[peer] = reason
+            case requests.Answered():
+                self._on_holdings(output)
+            case _:
+                pass
+        return ()
+
+    def _on_connected(self, child: publisher.Child, now: float) -> tuple[Output, ...]:
+        self.refusals.pop(child.peer, None)
+        self._keep(holdings.Holdings(admissions=(child.hello.admission,)).verified(self._situation.keyring))
+        if child.hello.kind is not messages.ChildKind.IC:
+            self.acks |= {} if child.ack is None else {child.peer: child.ack}
+            return ()
+        self._asked.add(child.link)
+        owner = requests.Owner(None, child.link)
+        sent = self._asks.ask(owner, child.link, operations.HOLDINGS.name, "", b"", now)
+        return tuple(output for one in sent for output in self._process(one, now))
+
+    def _on_holdings(self, answered: requests.Answered) -> None:
+        self._asked.discard(answered.id)
+        if answered.code:  # as from a relay of an earlier release
+            return
+        try:
+            self._keep(operations.HOLDINGS.decode_response(answered.data).verified(self._situation.keyring))
+        except errors.ProtocolError:
+            return
+
+    def _keep(self, signed_objects: tuple[mirror.AnySigned, ...]) -> None:
+        for signed in signed_objects:
+            if isinstance(signed, mirror.SignedTrust):
+                self.trusts[signed.raw] = signed
+            elif isinstance(signed, mirror.SignedAdmission):
+                known = self.admissions.get(signed.content.server_id)
+                if known is None or known.content.serial < signed.content.serial:
+                    self.admissions[signed.content.server_id] = signed

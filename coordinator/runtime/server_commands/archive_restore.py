@@ -1,0 +1,164 @@
+"""Creates the directory of a lost coordinator from a backup archive. All functions block.
+
+Invariants:
+
+- Nothing is written before the whole archive has been verified.
+- The directory becomes a server's directory in one step, so an interrupted restore can be repeated.
+"""
+
+import contextlib
+import datetime as dt
+import fcntl
+import functools
+import os
+import pathlib
+import time
+from collections.abc import Callable, Iterator
+
+import msgspec
+
+from coordinator import errors
+from coordinator.apitypes import backups
+from coordinator.artifacts import content, sources, store
+from coordinator.config import expansion, model, networks
+from coordinator.host import backup_archive, clock, machine_addresses, settings, staging
+from coordinator.mic.state import consistency_check, keys
+from coordinator.runtime.server_commands import bootstrap, key_backup
+from coordinator.runtime.store import adoption, handover, recovery
+from coordinator.store import commands
+from coordinator.store.backends.raft.disk import snapshot
+from coordinator.support import wording
+
+PROGRESS_S = 5.0
+
+Say = Callable[[str], None]
+
+
+class Request(msgspec.Struct, frozen=True):
+    file: pathlib.Path
+    passphrases: tuple[str, ...]
+    layout: settings.Layout
+    listen_s: float
+    address: str = ""
+    """The address of this machine, if the operator has given one."""
+
+    def __repr__(self) -> str:
+        return f"Request(file={self.file!r})"
+
+
+def restore(
+    request: Request, confirm: Callable[[recovery.Found], recovery.Found], show: Say, say: Say
+) -> None:
+    """Restore an archive. `confirm` chooses among the revisions that were found, `show` prints results, and `say`
+    prints progress.
+
+    Raises `InUseError` if the directory is not empty, `NotAllowedError` if the passphrase is wrong, `DamagedError`
+    if the archive is corrupt, and `OSError` if the directory cannot be written.
+    """
+    root = request.layout.root
+    request.layout.check()
+    staging.check_unused(root)
+    if not request.file.is_file():
+        raise errors.UsageError(
+            f"{request.file} is not a regular file",
+            hint="copy the archive to a file, because it is read twice",
+        )
+    manifest, stored, missing = _verify(request, say)
+    created = dt.datetime.fromtimestamp(manifest.created, dt.UTC)
+    show(
+        f"archive   server {manifest.server}, revision {manifest.version.revision}, {created:%Y-%m-%d %H:%M:%S} UTC"
+    )
+    if missing:
+        show(f"missing   the content of the artifacts {wording.listing(one.name for one in missing)}")
+    with _exclusive(root), staging.filled(root) as stage:
+        store.check_space(root, manifest.snapshot_bytes + sum(one.size_bytes for one in manifest.artifacts))
+        key_backup.write_identity(stage, manifest.identity)
+        env = handover.StoreEnv(settings.Layout(stage.root), clock.SystemClock(), clock.SystemRandom())
+        listening = recovery.Listening(request.listen_s, functools.partial(_own_address, request.address))
+        found = confirm(recovery.search(env, stored, (), say, listening))
+        _unpack_artifacts(request, store.Store(env.layout.artifacts), say)
+        adoption.adopt(env, found)
+    artifacts = wording.count(len(manifest.artifacts) - len(missing), "artifact")
+    show(f"restored  {root} with {found.version} and {artifacts}")
+
+
+def _verify(
+    request: Request, say: Say
+) -> tuple[backup_archive.Manifest, recovery.Stored, tuple[backup_archive.Artifact, ...]]:
+    """Read the whole archive. Return its manifest, its store, and the artifacts whose content it lacks."""
+    with request.file.open("rb") as file:
+        reader = backup_archive.Reader(file, request.passphrases, _progress("verifying the archive", say))
+        manifest, loaded = reader.manifest, snapshot.decode("the archive's store", b"".join(reader.part()))
+        missing = reader.check_artifacts()
+    items = tuple(item for _key, item in loaded.state.keys.pairs())
+    if findings := consistency_check.inspect(items, manifest.cluster).findings:
+        raise errors.DamagedError(f"the archive's store cannot be used: {findings[0]}")
+    record = backups.LastBackup(manifest.created, "server restore", manifest.version)
+    state = adoption.with_puts(loaded.state, (commands.put(keys.LAST_BACKUP, msgspec.json.encode(record)),))
+    return manifest, recovery.Stored(state, loaded.header.end), missing
+
+
+def _unpack_artifacts(request: Request, artifacts: store.Store, say: Say) -> None:
+    with request.file.open("rb") as file:
+        reader = backup_archive.Reader(file, request.passphrases, _progress("unpacking the artifacts", say))
+        for _piece in reader.part():
+            pass  # the snapshot
+        artifacts.create()
+        for artifact in reader.manifest.artifacts:
+            path = artifacts.partial(artifact.digest)
+            with path.open("wb") as pack:
+                pack.writelines(reader.part())
+            if path.stat().st_size:
+                content.import_pack(artifacts, path, artifact.digest, artifact.name)
+            path.unlink()
+
+
+def _progress(activity: str, say: Say) -> sources.Progress:
+    said_at = time.monotonic()
+
+    def report(done: int, total: int) -> None:
+        nonlocal said_at
+        if time.monotonic() - said_at >= PROGRESS_S:
+            said_at = time.monotonic()
+            say(f"{activity}: {100 * done // total}%")
+
+    return report
+
+
+@contextlib.contextmanager
+def _exclusive(root: pathlib.Path) -> Iterator[None]:
+    """Keep a second restore from clearing the directory while this one runs."""
+    existed = root.exists()
+    root.mkdir(mode=0o700, parents=True, exist_ok=True)
+    directory = os.open(root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        try:
+            fcntl.flock(directory, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise errors.InUseError(f"{root} is in use by another process") from None
+        yield
+    finally:
+        os.close(directory)
+        if not existed:
+            with contextlib.suppress(OSError):  # it is not empty after a successful restore
+                root.rmdir()
+
+
+def _own_address(given: str, server: model.Server) -> str:
+    """Return the address that the restored server gets. If the other sites use the server's public name, the server
+    can take this machine's only address without being told.
+    """
+    address, own = given or expansion.control_address(server), machine_addresses.ipv4()
+    try:
+        bootstrap.check_address(address)
+    except errors.UsageError as error:
+        if given:
+            raise
+        if not (networks.public(server) and len(own) == 1):
+            raise errors.UsageError(
+                f"the lost server's address {error.message}",
+                hint="give this machine that address, or choose a new address with --address",
+            ) from None
+        address = own[0]
+        bootstrap.check_address(address)
+    return address

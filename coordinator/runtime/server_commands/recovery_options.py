@@ -1,0 +1,72 @@
+"""The options and the confirmation that `tiercast store recover` and `tiercast server restore` share."""
+
+import sys
+from collections.abc import Callable
+from typing import TYPE_CHECKING, TypeVar
+
+import click
+
+from coordinator import errors
+from coordinator.host import durations, revision_number
+
+if TYPE_CHECKING:
+    from coordinator.runtime.store import recovery
+
+_Command = TypeVar("_Command", bound=Callable[..., object])
+
+REVISION = click.option(
+    "--revision",
+    type=revision_number.Revision(),
+    default=None,
+    metavar="N",
+    help="Adopt this revision instead of the newest one that is found. Servers that run a newer revision go back to it.",
+)
+YES = click.option(
+    "--yes", is_flag=True, help="Adopt the newest configuration without asking for confirmation."
+)
+
+
+def listen(default: str | None) -> Callable[[_Command], _Command]:
+    return click.option(
+        "--listen",
+        "listen_s",
+        default=default,
+        show_default=default is not None,
+        metavar="DURATION",
+        callback=lambda _context, _option, text: None if text is None else durations.seconds(text),
+        help="First let the sites connect and report their revisions, for at most this long. A site that connects "
+        "later keeps a newer revision.",
+    )
+
+
+def say(line: str) -> None:
+    click.echo(line, err=True)
+
+
+def confirmed(result: "recovery.Found", revision: int | None, *, yes: bool) -> "recovery.Found":
+    """Print what the recovery will do, and return the result with the revision that the operator has confirmed.
+    Raises `UsageError` if there is no terminal to ask on.
+    """
+    from coordinator.runtime.store import recovery_summary  # noqa: PLC0415 heavy, and only these commands need it
+
+    result = result if revision is None else result.choosing(revision)
+    while True:
+        for line in recovery_summary.summary(result):
+            click.echo(line)
+        if yes:
+            return result
+        if not sys.stdin.isatty():
+            raise errors.UsageError(
+                "the recovery needs confirmation, but there is no terminal; nothing was changed",
+                hint="confirm with --yes",
+            )
+        question = "adopt this configuration? [y/N, or the number of another revision]"
+        answer = click.prompt(question, default="", show_default=False, err=True).strip().lower()
+        if answer in {"y", "yes"}:
+            return result
+        if not answer.removeprefix("r").isdecimal():
+            raise click.Abort
+        try:
+            result = result.choosing(int(answer.removeprefix("r")))
+        except errors.NotFoundError as error:
+            say(f"{error.message}; {error.hint}")

@@ -1,0 +1,235 @@
+"""Creates the recovered store from the configuration that `recovery` has found.
+
+The chosen configuration is reissued as (generation + 1, revision). Every server accepts the reissued configuration,
+because its generation is higher. The exception is a server that `Target.recovered` protects. The recovered store
+contains the newest trust bundle that was found, the revocations from all sources, and the newest membership record of
+each server.
+
+Invariant: the old store is moved aside, and is never overwritten.
+"""
+
+import contextlib
+from collections.abc import Mapping
+
+import msgspec
+
+from coordinator import effects, errors, names
+from coordinator.config import expansion, model, topology
+from coordinator.hop import ledger
+from coordinator.host import disk, lock
+from coordinator.mic.state import bootstrap, chunks, keys, records
+from coordinator.mic.state import membership as servers
+from coordinator.propagation import mirror, signed_revision
+from coordinator.propagation.protocol import objects
+from coordinator.runtime import server_state
+from coordinator.runtime.store import engine, etcd, files, handover, member_setup, recovery
+from coordinator.store import commands, membership, mvcc, revision_jump
+from coordinator.store.backends.etcd import access
+from coordinator.store.backends.raft.disk import journal, snapshot
+from coordinator.trust import authority, certificates, sealing, signing
+
+ROLLOUT_BYTES = 3
+
+
+def adopt(ground: handover.StoreEnv, result: recovery.Found, into: access.Access | None = None) -> str:
+    """Create a new store from the configuration that the search found, and record that configuration as accepted by
+    this server. The store is created in etcd if `into` is given, and otherwise as a single Raft member.
+
+    The old store is moved aside, and the returned note says where it is. Raises `InUseError` if the server is
+    running, and `NotFoundError` if the server has no authority keys. Errors from the file system and from etcd are
+    propagated.
+    """
+    with lock.DirectoryLock(ground.layout.root):
+        home = server_state.load(ground.layout, ground.clock)
+        puts = _puts(ground, home, result)
+        state = revision_jump.jumped(with_puts(result.state, puts), ground.clock.wall())
+        if into is None:
+            text = _into_raft(ground, home, result, state)
+        else:
+            text = etcd.begin(into, home.identity.cluster, state)
+            text += _put_aside(ground)
+        engine.save(home.root, into)
+        _write_local_cache(ground, home, result, {put.key: put.value for put in puts})
+        return text
+
+
+def _into_raft(
+    ground: handover.StoreEnv, home: server_state.Home, result: recovery.Found, state: mvcc.State
+) -> str:
+    header = snapshot.Header(snapshot.FORMAT, home.identity.cluster, result.end, ())
+    member = ground.random.token(membership.TOKEN_BYTES)
+    handover.begin(ground, home.identity.cluster, member, (member,), b"".join(snapshot.encode(header, state)))
+    text = _put_aside(ground)
+    member_setup.rename(ground.next, ground.layout.store)
+    return text
+
+
+def _put_aside(ground: handover.StoreEnv) -> str:
+    """Move the files of the built-in Raft store aside, if there are any. Return a note that says where they are."""
+    if not ground.layout.store.exists():
+        return ""
+    aside = ground.layout.root / f"store.before-{ground.random.token(membership.TOKEN_BYTES)}"
+    with files.held(ground.layout.store) as store_files:
+        has_journal = journal.exists(store_files)
+        member_setup.rename(ground.layout.store, aside)
+    return f"the old store's files are in {aside}" if has_journal else ""
+
+
+def _write_local_cache(
+    ground: handover.StoreEnv, home: server_state.Home, result: recovery.Found, values: Mapping[bytes, bytes]
+) -> None:
+    """Write the recovered configuration to the server's local configuration cache. Without this step, a server that
+    has lost its cache would never start the coordinator.
+    """
+    me = home.identity.server_id
+    raws = {
+        mirror.TRUST_KEY: values[keys.TRUST],
+        mirror.TARGET_KEY: values[keys.TARGET],
+        mirror.RECORD_KEY: values[keys.record(result.version.revision)],
+    }
+    if keys.admission(me) in values:
+        raws[mirror.ADMISSION_PREFIX + me] = values[keys.admission(me)]
+    body = (model.digest(result.body), result.body)
+    ledger.Ledger(disk.DirectoryDisk(ground.layout.ledger)).store(raws, body, ())
+
+
+def with_puts(state: mvcc.State, operations: tuple[commands.Put, ...]) -> mvcc.State:
+    """Return the state after applying `operations` as one transaction, without the usual size limit."""
+    unsealed = msgspec.structs.replace(state, sealed=())
+    after, result = mvcc.apply(unsealed, commands.Txn((), operations))
+    assert isinstance(result, mvcc.Applied), result
+    return after
+
+
+def _puts(
+    ground: handover.StoreEnv, home: server_state.Home, result: recovery.Found
+) -> tuple[commands.Put, ...]:
+    signer, wall = _signer(home.root, home.identity, result), ground.clock.wall()
+    rollout = names.RolloutId(f"r{result.version.revision}-{ground.random.token(ROLLOUT_BYTES)}")
+    record, target = _reissue(result, signer, rollout, wall)
+    digest, expanded = record.content.digest, expansion.expand(model.decode(result.body))
+    rollout_record = records.Rollout(
+        rollout,
+        result.version,
+        digest,
+        wall,
+        roles=sum(role.running for role in expanded.roles.values()),
+        sites=len(expanded.document.sites),
+        asked=len(topology.places(expanded.document)),
+        author="store recover",
+    )
+    content = mirror.Content(result.trust, target, record, result.admissions)
+    admissions = {server: admission.raw for server, admission in result.admissions.items()}
+    for admission in _corrected_admissions(content, expanded, result.revoked, home.identity):
+        admissions[admission.server_id] = signer.sign(objects.Kind.ADMISSION, objects.encode(admission))
+    has_body = any(result.state.keys.pairs(keys.body(digest), commands.prefix_end(keys.body(digest))))
+    first = home.root.read(bootstrap.FILE)
+    token = None if first is None or result.state.revision else bootstrap.decode(first).token
+    return (
+        commands.put(keys.TRUST, _trust(result, signer, result.version)),
+        commands.put(keys.TARGET, target.raw),
+        commands.put(keys.record(result.version.revision), record.raw),
+        commands.put(keys.rollout(rollout), records.encode(rollout_record)),
+        *(commands.put(keys.admission(server), raw) for server, raw in admissions.items()),
+        *(() if has_body else chunks.split(keys.body(digest), result.body)),
+        *(() if token is None else (commands.put(token.key, records.encode(token)),)),
+    )
+
+
+def _reissue(
+    result: recovery.Found, signer: signing.Signer, rollout: names.RolloutId, wall: float
+) -> tuple[mirror.SignedRecord, mirror.SignedTarget]:
+    """Sign the chosen revision in the new generation.
+
+    The maintenance window is kept, so that a server which is waiting for its window does not restart now. Holds are
+    dropped, because the rollout that would end them is lost.
+    """
+    best, version = result.best, result.version
+    assert best.content.record is not None
+    assert best.content.target is not None
+    old_record, old_target = best.content.record.content, best.content.target.content
+    message = _message(best.version, old_record.message)
+    record = msgspec.structs.replace(
+        old_record,
+        generation=version.generation,
+        revision=version.revision,
+        digest=model.digest(result.body),
+        size_bytes=len(result.body),
+        message=f"{message}; {result.server} moved to {result.address}" if result.is_moved else message,
+        issued=wall,
+    )
+    target = objects.Target(
+        generation=version.generation,
+        seq=1,
+        active=objects.Pointer(version.revision, record.digest),
+        prepared=None,
+        rollout=rollout,
+        term=0,
+        compatible=old_target.published_mode in {None, "0.1"},
+        compatible_0_2=old_target.published_mode != "",
+        second_schema=(version.revision,) if old_target.active.revision in old_target.second_schema else (),
+        window=old_target.window and msgspec.structs.replace(old_target.window, hold=objects.Hold()),
+        recovered=result.recovered,
+    )
+    signed = mirror.SignedRecord(signer.sign(objects.Kind.RECORD, objects.encode(record)), record)
+    return signed, signed_revision.sign_target(signer, target, signed)
+
+
+def _corrected_admissions(
+    content: mirror.Content,
+    expanded: expansion.Expanded,
+    revoked: tuple[names.ServerId, ...],
+    identity: authority.Identity,
+) -> tuple[objects.Admission, ...]:
+    """Return the membership records that must be issued again, because they contradict a revocation, the document
+    or this server's key. The key may be older than the record if the server renewed it after the backup.
+    """
+    own_key = certificates.key_digest(certificates.private_key(identity.key_pem).public_key())
+    changed = {admission.server_id: admission for admission in servers.seated(content, expanded)}
+    for server, signed in content.admissions.items():
+        admission = changed.get(server, signed.content)
+        if server in revoked and admission.state is not objects.AdmissionState.EXPELLED:
+            changed[server] = servers.expelled(admission)
+        elif server == identity.server_id and not admission.names_key(own_key):
+            changed[server] = msgspec.structs.replace(admission, key_digest=own_key, former="")
+    return servers.numbered(content, tuple(changed.values()))
+
+
+def _signer(root: effects.Disk, identity: authority.Identity, result: recovery.Found) -> signing.Signer:
+    """Return a signer for the newest signing key. The key comes either from the server's directory, or from the
+    encrypted copy that the store keeps for this server.
+
+    Raises `IdentityError` if the servers no longer trust that key.
+    """
+    authority_keys, trust = authority.Authority.load(root), result.trust.content
+    sealed = result.state.keys.get(keys.sealed(identity.server_id))
+    if sealed is not None:
+        with contextlib.suppress(errors.DamagedError):  # sealed to a former key of this server
+            opened = sealing.opened(identity.key_pem, sealed.value, identity.server_id)
+            authority_keys = max(
+                authority_keys, authority.Authority.decode(opened), key=lambda one: one.number
+            )
+    signer = authority_keys.signer()
+    if signer.key_id not in {key.id for key in trust.keys}.difference(trust.retired):
+        raise errors.IdentityError(
+            "the cluster no longer trusts this server's signing key, because the key was rotated; "
+            "nothing was changed",
+            hint="import a backup that `tiercast server export-keys` made after the rotation, or pass a "
+            "--snapshot that was taken after the rotation",
+        )
+    return signer
+
+
+def _message(version: names.Version, former: str) -> str:
+    return f"recovered from {version}: {former}" if former else f"recovered from {version}"
+
+
+def _trust(result: recovery.Found, signer: signing.Signer, version: names.Version) -> bytes:
+    """Return the newest trust bundle that the recovery found. If other sources list further revoked servers, those
+    servers are added and the bundle is signed again.
+    """
+    body = result.trust.content
+    if result.trust.raw and set(body.revoked) == set(result.revoked):
+        return result.trust.raw
+    merged = msgspec.structs.replace(body, generation=version.generation, seq=1, revoked=result.revoked)
+    return signer.sign(signing.TRUST, msgspec.msgpack.encode(merged))

@@ -1,0 +1,125 @@
+"""Describes what a recovery has found and what adopting it will do. The module does no I/O.
+
+Invariant: the summary says that nothing restarts only if every server has reported what it runs.
+"""
+
+import collections
+from collections.abc import Iterator
+
+from coordinator import names
+from coordinator.config import expansion, model, topology
+from coordinator.propagation.protocol import objects
+from coordinator.runtime.store import recovery
+from coordinator.support import wording
+
+
+def summary(result: recovery.Found) -> Iterator[str]:
+    """Yield the summary that the operator reads before confirming the recovery."""
+    expanded = expansion.expand(model.decode(result.body))
+    if result.reason:
+        yield f"store     cannot be read: {result.reason}"
+    yield from _found(result)
+    if result.address:
+        yield f"sites     {_sites(result, expanded.document)}"
+    else:
+        yield f"offline   {', '.join(result.silent) or 'none: every queried server responded'}"
+        if result.private:
+            yield f"private   {wording.listing(result.private)}: not queried, because a private site cannot be reached from here"
+    if result.refusals:
+        yield f"denied    {wording.listing(result.refusals, separator='; ')}"
+    yield f"adopt     {result.best.version} of {result.best.name}, as {result.version}"
+    if result.is_moved:
+        yield f"address   {result.server} moves to {result.address}; change the address in your document too"
+    if result.server and all(one.server != result.server for one in topology.coordinator_parents(expanded)):
+        yield f"warning   this revision does not run the coordinator on {result.server}"
+    yield from _restarts(result, expanded)
+    yield from _losses(result)
+
+
+def _found(result: recovery.Found) -> Iterator[str]:
+    places = collections.defaultdict[tuple[names.Version, str], dict[str, None]](dict)
+    for source in result.sources:
+        if source.content.target is not None:
+            name = source.name if source.body else f"{source.name} (without the document)"
+            places[source.content.version, source.content.digest][name] = None
+    for (version, digest), holders in sorted(places.items(), reverse=True):
+        yield f"found     {version} {digest[:12]}  {wording.listing(holders)}"
+
+
+def _sites(result: recovery.Found, document: model.Document) -> str:
+    """Return a sentence such as `98 sites run revision 13, the backup has 11, and 2 sites have not connected`."""
+    sites, newest = topology.places(document), dict[names.SiteName, names.Version]()
+    for source in result.sources:
+        if site := sites.get(source.server):
+            newest[site] = max(source.content.version, newest.get(site, names.NO_VERSION))
+    parts = [
+        f"{wording.count(number, 'site runs', 'sites run')} revision {version.revision}"
+        for version, number in sorted(collections.Counter(newest.values()).items(), reverse=True)
+    ]
+    parts += [
+        f"the backup has {one.version.revision}" for one in result.sources if one.name == recovery.STORE
+    ]
+    missing = recovery.unreported_sites(document, result.sources, result.server)
+    last = (
+        f"{wording.count(len(missing), 'site has', 'sites have')} not connected: {wording.listing(missing)}"
+        if missing
+        else "no site is missing"
+    )
+    return f"{', '.join(parts)}, and {last}" if parts else last
+
+
+def _restarts(result: recovery.Found, expanded: expansion.Expanded) -> Iterator[str]:
+    """Yield the lines that say on which servers the recovered revision restarts roles, or may restart them."""
+    digests, recovered = {running.digest for running in result.running.values()}, result.recovered
+    bodies = {
+        one.content.digest: one.body for one in result.sources if one.content.digest in digests and one.body
+    }
+    documents = {digest: expansion.expand(model.decode(body)) for digest, body in bodies.items()}
+    changed = [
+        server
+        for server, running in sorted(result.running.items())
+        if not objects.is_unrecovered(running.target, recovered)
+        and (
+            running.digest not in documents
+            or topology.nodes(documents[running.digest], server) != topology.nodes(expanded, server)
+        )
+    ]
+    unknown = sorted(topology.places(expanded.document).keys() - {result.server, *result.running})
+    revision, target = result.best.version.revision, result.best.content.target
+    if changed:
+        window = "" if target is None or target.content.window is None else target.content.window.period
+        when = f" in their maintenance window ({window})" if window else ""
+        yield f"restart   roles may restart on {wording.listing(changed)}{when}, to switch to revision {revision}"
+    if unknown and result.address:
+        yield (
+            f"unknown   {wording.listing(unknown)}: a server with an older revision is updated when it connects. A "
+            "server with a newer revision than all that were found keeps it until you decide"
+        )
+    elif unknown:
+        yield (
+            f"restart   programs may restart on {wording.listing(unknown)}: a server that runs a newer revision goes "
+            f"back to the releases and secrets of revision {revision}. To avoid that, recover with --listen"
+        )
+    if not changed and not unknown:
+        yield "restart   nothing restarts: every other server has reported what it runs"
+    if target is not None and target.content.unconfirmed is not None:
+        yield f"warning   revision {revision} was never confirmed, and the recovery makes it permanent"
+
+
+def _losses(result: recovery.Found) -> Iterator[str]:
+    if result.state.revision == 0:
+        yield (
+            "lost      history, drafts, the audit log and all tokens except the first: no store or "
+            "snapshot was readable"
+        )
+    else:
+        first = max(recovery.history_revision(result.state), default=0) + 1
+        last = result.best.version.revision - (0 if result.is_moved else 1)
+        if first <= last:
+            revision_range = f"revision {first}" if first == last else f"revisions {first} to {last}"
+            yield f"lost      records of {revision_range}, if there were any"
+    if result.missing:
+        yield (
+            f"lost      the membership records for {', '.join(result.missing)}: running servers "
+            "restore their own records; enroll the other servers again"
+        )
