@@ -11,7 +11,13 @@ from coordinator.host import settings, staging
 from coordinator.runtime.store import control_socket
 from nodeagent.servershell import shell, view_socket
 
-WRITTEN = {"identity/server.pem": b"a", "ledger/head": b"b", "store.json": b"c"}
+WRITTEN = {
+    "store/journal": b"log",
+    "artifacts/name": b"shop",
+    "identity/server.pem": b"a",
+    "ledger/head": b"b",
+    "store.json": b"c",
+}
 
 
 class KilledError(BaseException):
