@@ -1,0 +1,9 @@
+"""A whole chain of branches on simulated machines, with an operator, faults and a checker of the product's promises.
+
+- `scenario` generates a chain and a list of steps from a seed, and reads and writes them as text.
+- `registry` lists the steps that exist. They are defined in `actions`, with one file per family.
+- `world` has the servers and the operator's command line, and `document` builds the operator's document.
+- `programs` and `database` are what the roles run. They write down what they experience in `records`.
+- `promises` judges those records, and imports nothing from the product.
+- `play` runs one scenario in a child process, and `shrink` makes a failing scenario short.
+"""

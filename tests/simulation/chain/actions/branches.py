@@ -1,0 +1,97 @@
+"""The operator opens and closes branches, and replaces, stops and readdresses their servers."""
+
+from tests.simulation.chain import document, registry, shapes
+
+NEW_BRANCH = "b9"
+
+
+@registry.action(weight=1, servers=(1, 2), private=(0, 1), databases=(0, 2), options=registry.options)
+def open_branch(world, servers, private, databases, options):
+    if NEW_BRANCH not in world.branches:
+        branch = shapes.Branch(NEW_BRANCH, servers, private, shops=servers, databases=min(databases, servers))
+        world.apply(lambda wanted: document.add_branch(wanted, branch), options)
+        if NEW_BRANCH in world.document["sites"]:
+            world.open(branch)
+
+
+@registry.action(
+    weight=1, needs=lambda draw: len(draw.branches) > 1, site=registry.site, options=registry.options
+)
+def close_branch(world, site, options):
+    if len(world.document["sites"]) > 2:
+        removals = len(world.document["structure"][site])
+        world.apply(
+            lambda wanted: document.remove_branch(wanted, site), f"--allow-removals {removals} {options}"
+        )
+
+
+@registry.action(weight=3, server=registry.server, way=("enroll", "join"))
+def replace_machine(world, server, way):
+    """A machine is lost, and a new one gets its name and its addresses."""
+    old = world.servers[server]
+    old.scrap()
+    world.disturb("wipe", old)
+    has_returned = world.disturb("power", old, 1000)
+    new = world.add_machine(server, old.site, old.machine.addresses[0])
+    new.machine.addresses = old.machine.addresses
+
+    def install():
+        if world.servers[server] is not new:
+            return
+        if world.tiercast("server", "expel", server, "--yes", "-m", "disk failure").status == 8:
+            world.at_end(install)
+            return
+        if way == "enroll":
+            world.enroll(new)
+        elif not _join(world, new):
+            world.at_end(lambda: _join(world, new, must=True))
+        if new.is_enabled:
+            has_returned()
+
+    install()
+
+
+def _join(world, server, **how):
+    if world.servers[server.name] is not server:
+        return True
+    if not hasattr(server, "join_words"):
+        printed = world.tiercast("token", "create", "--server", server.name, "--ttl", "700h", **how)
+        if printed.status:
+            return False
+        server.join_words = printed.output.split()
+    line, *places = server.join_words[3:]
+    if server.tiercast("server", "join", "-", *places, "--timeout", "5s", given=line, **how).status:
+        return False
+    server.enable()
+    return True
+
+
+@registry.action(server=registry.server, seconds=(2, 20, 1000))
+def stop_server(world, server, seconds):
+    stopped = world.servers[server]
+    if stopped.is_enabled and stopped.machine.is_on:
+        world.disturb("handover", stopped)
+        has_stopped = world.disturb("stop", stopped, 1000)
+        stopped.stop()
+        has_stopped()
+        world.disturb("stop", stopped, seconds, stopped.enable)
+
+
+@registry.action(weight=1, server=registry.server, program=("shop", "db"), where=("desk", "server"))
+def restart(world, server, program, where):
+    role = f"{program}-{server}"
+    if role in world.document["roles"]:
+        has_ended = world.disturb("handover", world.servers[server], 1000)
+        if where == "desk":
+            world.tiercast("restart", role, "--timeout", "15s")
+        else:
+            world.servers[server].tiercast("server", "restart", role, "--timeout", "15s")
+        has_ended()
+
+
+@registry.action(weight=2, server=registry.server, options=registry.options)
+def change_address(world, server, options):
+    addresses = world.servers[server].machine.addresses
+    network, _, host = addresses[-1].rpartition(".")
+    addresses.append(f"{network}.{int(host) + 10}")
+    world.apply(lambda wanted: wanted["servers"][server]["interfaces"].update(lan=addresses[-1]), options)

@@ -1,0 +1,17 @@
+"""The operator runs jobs, and removes releases that a job may still be using."""
+
+from tests.simulation.chain import registry
+
+
+@registry.action(weight=4, needs=lambda draw: any(branch.jobs for branch in draw.branches))
+def run_jobs(world):
+    world.tiercast("run", "--like", "report", "--timeout", "1s")
+
+
+@registry.action(weight=1, needs=lambda draw: draw.chain.artifacts)
+def remove_releases(world):
+    """Try to remove every release but the one in the operator's file. Tiercast must refuse those that are needed."""
+    current = int(world.document["variables"]["version"])
+    for version in [one for one in world.releases if one != current]:
+        if world.tiercast("artifact", "rm", f"shop/{version}", "--yes").status == 0:
+            world.releases.remove(version)

@@ -1,0 +1,37 @@
+"""The operator publishes keys."""
+
+from tests.simulation.chain import registry
+from tests.simulation.chain.records import BrokenPromiseError
+from tests.simulation.linux.kernel import KERNEL
+
+KEY = "flags/sale"
+
+
+@registry.action(weight=4, needs=lambda draw: draw.chain.keys)
+def publish_key(world):
+    """P4: a server that `kv put --wait` does not name has the value. P7: in the end, every server has it."""
+    value = f"{KERNEL.now:.0f}"
+    result = world.tiercast("kv", "put", KEY, value, "--wait", "--timeout", "10s", "-o", "json")
+    world.notes[KEY] = value if result.status == 0 else None
+    if result.status == 0 and "b9" not in world.branches:
+        lacking = [name for name in _without(world, value) if f'"{name}"' not in result.output]
+        if lacking:
+            raise BrokenPromiseError("P4", f"`kv put --wait` does not name {lacking}, which lack the value")
+        world.final_checks.append(
+            lambda: world.notes[KEY] == value and [f"{name} lacks {KEY}" for name in _without(world, value)]
+        )
+
+
+def _without(world, value):
+    """Return the undisturbed servers that do not have the value."""
+    since = KERNEL.now - 15
+    names = [
+        one
+        for one in world.document["servers"]
+        if not world.records.disturbed(since, server=one, ignoring={"cut"})
+    ]
+    return [
+        one
+        for one in names
+        if world.servers[one].tiercast("kv", "get", "--local", KEY).output.strip() != value
+    ]

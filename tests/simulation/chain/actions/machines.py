@@ -1,0 +1,64 @@
+"""Faults of machines, processes and disks."""
+
+from tests.simulation.chain import programs, registry
+from tests.simulation.linux.kernel import KERNEL
+
+SECONDS = (2, 12, 45, 1000)
+
+
+def _cut_power(world, server, seconds):
+    if server.machine.is_on:
+        server.power_off()
+        world.disturb("power", server, seconds, server.power_on)
+
+
+@registry.fault(weight=5, server=registry.any_server, seconds=SECONDS)
+def cut_power(world, server, seconds):
+    _cut_power(world, world.servers[server], seconds)
+
+
+@registry.fault(site=registry.site, seconds=SECONDS)
+def cut_power_of_site(world, site, seconds):
+    for server in world.servers_of(site):
+        _cut_power(world, server, seconds)
+
+
+@registry.fault(server=registry.any_server, seconds=(3, 12, 45), which=("all", "agent"))
+def pause(world, server, seconds, which):
+    """Stop the processes of Tiercast, as SIGSTOP does. The programs keep running."""
+    paused = [one for one in world.servers[server].processes() if which in {"all", one.name}]
+    for process in paused:
+        KERNEL.pause(process)
+    world.disturb("pause", world.servers[server], seconds, lambda: [KERNEL.resume(one) for one in paused])
+
+
+@registry.fault(server=registry.any_server)
+def kill_agent(world, server):
+    if (agent := world.servers[server].agent) is not None:
+        world.disturb("agent", world.servers[server], 3)
+        KERNEL.end(agent)
+
+
+@registry.fault(server=registry.any_server, index=(0, 1, 2))
+def kill_worker(world, server, index):
+    workers = [one for one in world.servers[server].processes() if one.name != "agent"]
+    if workers:
+        world.disturb("crash", world.servers[server], 3)
+        KERNEL.end(workers[index % len(workers)])
+
+
+@registry.fault(server=registry.server, program=("shop", "db"))
+def kill_program(world, server, program):
+    for process in programs.of(world.servers[server], program):
+        world.disturb("crash", world.servers[server], 3)
+        KERNEL.end(process)
+
+
+@registry.fault(server=registry.server, folder=("state", "ledger"))
+def wipe(world, server, folder):
+    """A server comes back without the data of its roles, or without its copy of the configuration."""
+    wiped = world.servers[server]
+    _cut_power(world, wiped, 5)
+    world.disturb("wipe", wiped, 5)
+    wiped.delete(folder)
+    wiped.disk = KERNEL.number()

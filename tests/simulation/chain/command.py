@@ -1,0 +1,91 @@
+"""The command line of the simulation."""
+
+import argparse
+import contextlib
+import gc
+import importlib
+import pathlib
+import pkgutil
+import sys
+
+import msgspec
+
+import coordinator
+import nodeagent
+from coordinator.host import role_types
+from tests.simulation.chain import play, registry, scenario, shrink
+from tests.simulation.linux import host, shortcuts
+
+NOT_PRELOADED = ("__main__", "coordinator.api.etcd", "coordinator.store.backends.etcd", "nodeagent.testing")
+
+
+def main():
+    parser = argparse.ArgumentParser(prog="python -m tests.simulation.chain")
+    parser.add_argument("what", nargs="+", help="a seed, a range such as 0-299, a file with steps, or steps")
+    parser.add_argument(
+        "-v", dest="detail", action="count", default=0, help="print the story; -vv adds all logs"
+    )
+    parser.add_argument(
+        "--with", dest="always", action="append", default=[], help="use this step in every seed"
+    )
+    parser.add_argument("--shrink", action="store_true", help="shorten each failing scenario")
+    parser.add_argument("--first", action="store_true", help="stop at the first failure")
+    parser.add_argument("--json", action="store_true", help="print one object for each run")
+    options = parser.parse_args()
+    prepare()
+    outcomes = []
+    with contextlib.closing(play.Player(options.detail)) as player:
+        for name, one in _scenarios(options):
+            outcomes.append(_run(player, name, one, options))
+            if outcomes[-1].promise and options.first:
+                break
+    failed = sum(bool(outcome.promise) for outcome in outcomes)
+    cpu_s, simulated_s = (sum(getattr(one, field) for one in outcomes) for field in ("cpu_s", "simulated_s"))
+    print(
+        f"{failed} of {len(outcomes)} failed; {simulated_s:.0f} s simulated in {cpu_s:.1f} s of CPU",
+        file=sys.stderr,
+    )
+    return 1 if failed else 0
+
+
+def prepare():
+    """Do once what every run would otherwise repeat."""
+    host.install()
+    shortcuts.install()
+    registry.load()
+    for package in (coordinator, nodeagent):
+        for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
+            if not any(part in module.name for part in NOT_PRELOADED):
+                importlib.import_module(module.name)
+    role_types.load()
+    gc.collect()
+    gc.freeze()
+
+
+def _scenarios(options):
+    for word in options.what:
+        first, _, last = word.partition("-")
+        if first.isdecimal():
+            for seed in range(int(first), int(last or first) + 1):
+                yield f"seed {seed}", scenario.generate(seed, options.always)
+        elif "branch name=" in word:
+            yield "steps", scenario.parse(word)
+        else:
+            yield word, scenario.parse(pathlib.Path(word).read_text())
+
+
+def _run(player, name, one, options):
+    outcome = player.play(one)
+    if outcome.promise and options.shrink:
+        one, outcome = shrink.shrink(one, outcome, player.play)
+    if options.json:
+        print(
+            msgspec.json.encode(
+                {"name": name, "scenario": str(one), **msgspec.structs.asdict(outcome)}
+            ).decode()
+        )
+    elif outcome.promise:
+        failing = msgspec.structs.replace(one, steps=one.steps[: outcome.steps])
+        print(f"{name}: {outcome.problem}\n    " + str(failing).replace("\n", "\n    "))
+    sys.stdout.flush()
+    return outcome

@@ -1,0 +1,169 @@
+"""The operator's document, as plain data.
+
+Every setting that the operator changes gets the number of that change as its value, such as `VERSION=7`. A program's
+environment therefore shows which changes have reached it, and the checker needs no help from the product.
+"""
+
+import copy
+import json
+import re
+
+from tests.simulation.chain import shapes
+
+BIN = "/proc/self/cwd/bin"  # the same text in every run, so that the digests are the same
+HEAD_ADDRESS = "10.0.0.11"
+SHOP_PORT, DATABASE_PORT = 8000, 6379
+SETTINGS = {"shop": ("version", "tax"), "db": ("tuning",), "report": ("version",)}
+"""The variables that each program gets in its environment."""
+
+
+def first(chain, branches):
+    document = {
+        "schema": "tiercast/2",
+        "general": {"master_domain": "acme"},
+        "domains": {"acme": {"fqdn": "acme.example"}},
+        "variables": {"version": "0", "tax": "0", "tuning": "0"},
+        "templates": _templates(chain),
+        "sites": {"hq": {"type": "master_communication", "domains": ["acme"]}},
+        "servers": {"hq1": {"interfaces": {"lan": HEAD_ADDRESS}}},
+        "roles": {f"{kind}1": {"type": kind, "order": 1} for kind in ("mic", "dc", "ws", "ic")},
+        "structure": {"hq": {"hq1": ["mic1", "dc1", "ws1", "ic1"]}},
+    }
+    if chain.keys:
+        document["keys"] = {"publish": ["flags/"]}
+    if chain.window:
+        document["rollout"] = {"window": chain.window}
+    for branch in branches:
+        add_branch(document, branch)
+    return document
+
+
+def _templates(chain):
+    rarely = {"interval": "1h"}  # a simulated program that is running is healthy
+    params = {
+        "shop": {"ready": {"tcp": SHOP_PORT, **rarely}},
+        "report": {"schedule": "0 2 * * *"},
+        "db": {"stateful": True, "ready": {"tcp": DATABASE_PORT, **rarely}, "stop": {"timeout": "10s"}},
+    }
+    for name, one in params.items():
+        one["command"] = [f"{BIN}/{name}"]
+        one["environment"] = {setting.upper(): f"{{var:{setting}}}" for setting in SETTINGS[name]}
+        if chain.artifacts and name != "db":
+            one["artifacts"] = {"app": "shop/{var:version}"}
+            one["environment"]["RELEASE"] = "{artifact:app}"
+        if chain.secrets and name != "report":
+            one["secrets"] = {"password": {"from": name + "/{site}", "environment": "PASSWORD"}}
+    return {
+        name: {"type": "job" if name == "report" else "process", "params": one}
+        for name, one in params.items()
+    }
+
+
+def address(branch, server):
+    """All private branches use the same addresses."""
+    host = 11 + shapes.LETTERS.index(server[-1])
+    return f"192.168.1.{host}" if branch.private else f"10.1.{branch.name[1:]}.{host}"
+
+
+def add_branch(document, branch):
+    servers = branch.server_names
+    document["sites"][branch.name] = {"type": "communication", "timezone": branch.zone, "variables": {}}
+    if branch.private:
+        document["sites"][branch.name]["network"] = "private"
+    document["structure"][branch.name] = {server: [] for server in servers}
+    for server in servers:
+        document["servers"][server] = {"interfaces": {"lan": address(branch, server)}}
+    for order, server in enumerate(servers[: branch.relays], 1):
+        place(document, f"ic-{server}", server, {"type": "ic", "order": order})
+    for server in servers[: branch.shops]:
+        place(document, f"shop-{server}", server, {"like": "shop"})
+    for server in servers[: branch.jobs]:
+        place(document, f"report-{server}", server, {"like": "report"})
+    for order, server in enumerate(servers[::-1][: branch.databases], 1):
+        add_database(document, server, order)
+
+
+def remove_branch(document, site):
+    for server, roles in document["structure"].pop(site).items():
+        del document["servers"][server]
+        for role in roles:
+            del document["roles"][role]
+    del document["sites"][site]
+
+
+def add_database(document, server, order):
+    """Add an instance to the database of a site. With its second instance, the database becomes a standby group."""
+    site = site_of(document, server)
+    place(document, f"db-{server}", server, {"like": "db", "order": order})
+    instances = roles_like(document, "db", site)
+    for role in instances if len(instances) > 1 else ():
+        document["roles"][role]["group"] = f"db-{site}"
+        document["roles"][role].setdefault("params", {}).update(
+            standby=[f"{BIN}/db", "{active}"],
+            **{one: [f"{BIN}/{one}"] for one in ("synced", "promote", "position")},
+        )
+
+
+def place(document, role, server, definition):
+    document["roles"][role] = definition
+    document["structure"][site_of(document, server)][server].append(role)
+
+
+def remove_role(document, role):
+    del document["roles"][role]
+    site, server = places(document)[role]
+    document["structure"][site][server].remove(role)
+
+
+def site_of(document, server):
+    return next((site for site, servers in document["structure"].items() if server in servers), None)
+
+
+def places(document):
+    """Return the site and the server of each role."""
+    return {
+        role: (site, server)
+        for site, servers in document["structure"].items()
+        for server, roles in servers.items()
+        for role in roles
+    }
+
+
+def roles_like(document, template, site):
+    placed = places(document)
+    return [
+        name
+        for name, role in document["roles"].items()
+        if role.get("like") == template and placed[name][0] == site
+    ]
+
+
+def programs(document, secrets):
+    """Return, for each role that runs a program, its settings as numbers, and the rest of its definition as text."""
+    found = {}
+    for name, (site, server) in places(document).items():
+        role = document["roles"][name]
+        if role.get("like") not in SETTINGS:
+            continue
+        template = document["templates"][role["like"]]
+        variables = document["variables"] | document["sites"][site].get("variables", {})
+        settings = {setting: int(variables[setting]) for setting in SETTINGS[role["like"]]}
+        if "secrets" in template["params"]:
+            settings["password"] = secrets.get(f"{role['like']}/{site}", 0)
+        rest = json.dumps([role, template, server, document["servers"][server]], sort_keys=True)
+        found[name] = (settings, rest)
+    return found
+
+
+def secret_names(document):
+    names = set()
+    for name, (site, _) in places(document).items():
+        params = document["templates"].get(document["roles"][name].get("like"), {}).get("params", {})
+        names.update(re.sub("{site}", site, one["from"]) for one in params.get("secrets", {}).values())
+    return sorted(names)
+
+
+def edited(document, edit):
+    result = copy.deepcopy(document)
+    edit(result)
+    return result

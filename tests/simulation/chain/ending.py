@@ -1,0 +1,60 @@
+"""The last phase of every scenario, which checks P7: after the faults, everything converges or says what it waits for."""
+
+from tests.simulation.chain.actions import changes, looking, standbys
+from tests.simulation.chain.promises import service
+from tests.simulation.chain.records import BrokenPromiseError
+from tests.simulation.linux.kernel import KERNEL
+
+SETTLE_S = 100.0
+FAILOVER_S = 65.0
+PAUSE_S = 4.0
+EXPLAINED = frozenset({"converged", "held", "failed", "reverted", "maintenance", "parked", "expelled"})
+
+
+def finish(world):
+    world.end_faults()
+    if not world.wait_for(FAILOVER_S, lambda: not service.without_active(world.records, KERNEL.now)):
+        standbys.force_where_data_was_destroyed(world)
+    _await(world, "nothing says what these servers wait for", lambda: _unexplained(world))
+    changes.abort(world)
+    for name in world.secrets:  # an abort may have brought an earlier value back
+        if (shown := world.tiercast("secret", "get", name)).status == 0:
+            world.secrets[name] = int(shown.output.split()[-1])
+    world.tell("the operator applies the document for the last time")
+    everything = ("--allow-removals", len(world.servers))
+    until = KERNEL.now + SETTLE_S
+    while (result := world.apply(lambda _document: None, "--replace --now {} {}".format(*everything))).status:
+        if KERNEL.now > until:
+            raise BrokenPromiseError("P7", f"the operator's document cannot be applied: {result.errors}")
+        world.wait(PAUSE_S)
+    last = world.records.requests[-1]
+    world.wait_for(SETTLE_S, lambda: not service.missing(world.records, last, KERNEL.now))
+    if missing := service.missing(world.records, last, KERNEL.now):
+        raise BrokenPromiseError(
+            "P7", f"{', '.join(missing)} did not converge:\n{world.tiercast('status').output}"
+        )
+    _await(
+        world,
+        "these servers do not converge",
+        lambda: _unexplained(world, {"converged", "parked", "expelled"}),
+    )
+    for check in world.final_checks:
+        _await(world, "after the faults", check)
+
+
+def _unexplained(world, states=EXPLAINED):
+    rows = looking.servers(world)
+    if rows is None:
+        return ["the coordinator does not respond"]
+    return [
+        f"{row['server']} is {row['sync']} ({row['reason']})" for row in rows if row["sync"] not in states
+    ]
+
+
+def _await(world, complaint, problems):
+    until, pause_s = KERNEL.now + SETTLE_S, 1.0
+    while found := problems():
+        if KERNEL.now > until:
+            raise BrokenPromiseError("P7", f"{complaint}: {'; '.join(found)}")
+        world.wait(pause_s)
+        pause_s = min(2 * pause_s, 2 * PAUSE_S)

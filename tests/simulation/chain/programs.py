@@ -1,0 +1,111 @@
+"""The simulated programs: a shop with replicas and a nightly report. The database is in `database`."""
+
+import functools
+import pathlib
+import signal
+import socket
+
+from tests.simulation.chain import document, records
+from tests.simulation.linux import launcher
+from tests.simulation.linux.kernel import KERNEL
+
+RELEASE_BYTES = 60_000
+SHOP_START_S = (1.0, 4.0)
+REPORT_S = 70.0
+
+
+def install(world):
+    starts = {"shop": _shop, "report": _report, **world.databases.commands()}
+    pathlib.Path("bin").mkdir()
+    for name, start in starts.items():
+        pathlib.Path("bin", name).touch(0o755)
+        pathlib.Path("bin", name).write_text("#!/bin/sh\n")
+        launcher.PROGRAMS[name] = functools.partial(start, world)
+
+
+def begin(world, process, stop_s=0.2):
+    """Record the start of a program, and later its stop and its exit."""
+    environment, server = process.environment, world.servers[process.machine.name]
+    names = (*document.SETTINGS[process.name], "password")
+    role = environment["TIERCAST_ROLE"]
+    earlier = (run for run in reversed(world.records.runs) if (run.role, run.disk) == (role, server.disk))
+    run = process.run = records.Run(
+        role=role,
+        program=process.name,
+        site=server.site,
+        server=server.name,
+        disk=server.disk,
+        settings={
+            name: int(environment[name.upper()].split()[-1]) for name in names if name.upper() in environment
+        },
+        started_at=KERNEL.now,
+        previous=next(earlier, None),
+    )
+
+    def stop():
+        if run.stopped_at > KERNEL.now and process.parent.is_alive:
+            run.stopped_at, run.stopped_wall = KERNEL.now, KERNEL.wall
+            world.tell(f"{server.name}: {run} is told to stop")
+            judge(world.checker.stopped, run)
+        KERNEL.after(stop_s, KERNEL.end, process, 0, process=process)
+
+    def ended():
+        run.ended_at = KERNEL.now
+        world.tell(f"{server.name}: {run} exits with {process.status}")
+
+    process.handlers[signal.SIGTERM], process.at_exit["run"] = stop, ended
+    world.records.runs.append(run)
+    world.tell(f"{server.name}: {run} starts")
+    judge(world.checker.started, run)
+    judge(_check_release, process)
+    return run
+
+
+def judge(check, *arguments):
+    """Call the checker from inside a simulated process, whose code must not see the exception."""
+    try:
+        check(*arguments)
+    except Exception as problem:  # noqa: BLE001 the simulation's main loop raises it
+        KERNEL.fail(problem)
+
+
+def listen(process, port):
+    """Become ready."""
+    listener = socket.socket()
+    listener.bind((process.environment["TIERCAST_ADDRESS"], port))
+    listener.listen()
+    process.run.ready_at = KERNEL.now
+
+
+def _shop(world, process, _command):
+    run = begin(world, process)
+    if run.settings["version"] in world.records.broken_versions:
+        KERNEL.after(0.5, KERNEL.end, process, 1, process=process)
+    else:
+        KERNEL.after(
+            KERNEL.random.uniform(*SHOP_START_S), listen, process, document.SHOP_PORT, process=process
+        )
+
+
+def _report(world, process, _command):
+    begin(world, process)
+    KERNEL.after(REPORT_S, KERNEL.end, process, 0, process=process)
+
+
+def of(server, program=None):
+    """Return the processes of a server's programs."""
+    running = server.machine.processes.values()
+    return [one for one in running if hasattr(one, "run") and program in {None, one.name}]
+
+
+def check_releases(world):
+    for server in world.servers.values():
+        for process in of(server):
+            _check_release(process)
+
+
+def _check_release(process):
+    if "RELEASE" in process.environment:
+        path = pathlib.Path(process.environment["RELEASE"], "version")
+        if not path.exists() or path.read_text() != process.environment["VERSION"]:
+            raise records.BrokenPromiseError("P5", f"{process.run} runs, but its release is not on the disk")

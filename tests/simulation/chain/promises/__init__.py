@@ -1,0 +1,28 @@
+"""Checks the promises of docs/reference/promises.md against the records.
+
+The checker imports nothing from the product. It may excuse a case only if that page names the case as a limit.
+"""
+
+from tests.simulation.chain.promises import data, deadlines, restarts, service, windows
+
+
+class Checker:
+    def __init__(self, records):
+        self._records = records
+
+    def started(self, run):
+        restarts.check_start(self._records, run)
+        windows.check_start(self._records, run)
+
+    def stopped(self, run):
+        restarts.check_stop(self._records, run)
+
+    def activated(self, run, writes, now):
+        data.check_activation(self._records, run, writes, now)
+
+    def look(self, now):
+        deadlines.check(self._records, now)
+        service.check(self._records, now)
+
+    def everything_serves(self, now):
+        return not service.missing(self._records, self._records.accepted()[-1], now)

@@ -1,0 +1,51 @@
+"""Works out which of the operator's requests can have caused a change of a program's settings."""
+
+UNDO_OPTIONS = ("confirm", "auto-revert", "replace", "withdraw")
+
+
+def changed(run):
+    """Return the settings in which a run differs from the one before, each with its old and its new value."""
+    before = run.previous.settings
+    return [
+        (name, before[name], value)
+        for name, value in run.settings.items()
+        if before.get(name, value) != value
+    ]
+
+
+def value_in(request, role, setting):
+    return request.programs[role][0].get(setting) if role in request.programs else None
+
+
+def since(records, role, setting, old):
+    """Return the requests from the one that has first asked for the old value."""
+    requests = records.accepted()
+    first = next((at for at, request in enumerate(requests) if value_in(request, role, setting) == old), 0)
+    return requests[first:]
+
+
+def asking(records, role, setting, old, new):
+    """Return the requests that have asked for the new value after the old one."""
+    later = since(records, role, setting, old)
+    return [one for one in later if one.kind in {"apply", "rotate"} and value_in(one, role, setting) == new]
+
+
+def undoing(records, role, setting, old, new):
+    """Return the requests that can have brought an earlier value back."""
+    if not any(value_in(request, role, setting) == new for request in records.accepted()):
+        return []
+    return [
+        one
+        for one in since(records, role, setting, old)
+        if one.kind == "rollback" or (new < old and can_undo(one))
+    ]
+
+
+def can_undo(request):
+    return request.kind in {"rollback", "abort"} or any(request.option(name) for name in UNDO_OPTIONS)
+
+
+def has_failed(records, run):
+    return (
+        run.settings.get("version") in records.broken_versions or run.ready_at > run.ended_at < run.stopped_at
+    )

@@ -1,0 +1,63 @@
+"""P1: a group loses no acknowledged write beyond the documented bound, and never has two active instances."""
+
+from tests.simulation.chain.records import BrokenPromiseError
+
+SYNCED_S = 15.0  # a standby notices within 3 s that replication has stopped, and counts as synced for about 10 s more
+FAILURES = {"power", "crash", "cut", "pause", "agent", "wipe", "line", "replication"}
+
+
+def check_activation(records, run, writes, now):
+    if records.disturbed(run.started_at - 600, site=run.site, only={"force"}):
+        return  # the operator has accepted the loss, and has promised that the old instance is off
+    for other in records.running():
+        if other is not run and other.site == run.site and other.is_active and other.serves(now):
+            raise BrokenPromiseError("P1", f"{run.role} became active while {other.role} is active")
+    writer, acknowledged = records.acknowledged.get(run.site, (None, ()))
+    lost = sorted(set(acknowledged) - set(writes))
+    if not lost or _is_documented(records, run, writer, lost):
+        return
+    raise BrokenPromiseError(
+        "P1",
+        f"{run.role} became active without {len(lost)} of the {len(acknowledged)} writes that {writer.role} "
+        f"has acknowledged",
+    )
+
+
+def _is_documented(records, run, writer, lost):
+    requests = records.accepted()
+    if not all(writer.role in request.programs for request in requests if request.at > writer.started_at):
+        return True  # the operator has removed the instance
+    if records.disturbed(lost[0], site=run.site, only={"image"}):
+        return True  # an old image of a disk cannot always be detected
+    was_alone = any("group" not in request.document["roles"].get(run.role, {}) for request in requests)
+    if (
+        was_alone
+        and writer.server == run.server
+        and records.disturbed(lost[0], server=run.server, only={"wipe"})
+    ):
+        return True  # a database without a standby has only one copy
+    failures = records.disturbed(lost[0] - SYNCED_S, site=run.site, only=FAILURES)
+    if (
+        not failures
+        or (writer.role == run.role and writer.disk == run.disk)
+        or _was_planned(records, writer, failures)
+    ):
+        return False
+    is_isolated = any(one.kind in {"cut", "pause", "agent"} for one in failures)
+    return lost[-1] - lost[0] <= SYNCED_S + (_longest_lease_s(requests) if is_isolated else 0)
+
+
+def _was_planned(records, writer, failures):
+    """Return whether the operator has stopped the instance, and its lease cannot have run out at the same time."""
+    handovers = records.disturbed(writer.stopped_at - 1, site=writer.site, only={"handover"})
+    if not any(one.began_at <= writer.stopped_at < writer.ended_at for one in handovers):
+        return False
+    return all(
+        one.kind == "replication" or (one.kind == "cut" and one.began_at > writer.stopped_at - 10)
+        for one in failures
+    )
+
+
+def _longest_lease_s(requests):
+    timeouts = (request.document["templates"]["db"]["params"]["stop"]["timeout"] for request in requests)
+    return max(30, *(int(timeout.removesuffix("s")) + 20 for timeout in timeouts))

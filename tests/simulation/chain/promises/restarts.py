@@ -1,0 +1,52 @@
+"""P3: a program restarts only if a change or a failure says so."""
+
+from tests.simulation.chain.promises import changes
+from tests.simulation.chain.records import BrokenPromiseError
+
+CAUSE_S = 100.0  # the longest lease, and the time to stop
+
+
+def check_start(records, run):
+    """A program starts only with settings that the operator has asked for."""
+    if run.previous is None or records.disturbed(run.previous.started_at, server=run.server, only={"image"}):
+        return
+    for setting, old, new in changes.changed(run):
+        question = (records, run.role, setting, old, new)
+        falls_back = changes.has_failed(records, run.previous)
+        if not (falls_back or changes.asking(*question) or changes.undoing(*question)):
+            raise BrokenPromiseError(
+                "P3", f"{run.role} went from {setting} {old} to {new}, which nobody asked for"
+            )
+
+
+def check_stop(records, run):
+    """Tiercast stops a program only if the operator has changed it, or if something has failed."""
+    if run.program == "db" and not run.is_active:
+        return  # a standby restarts whenever it has to follow another instance
+    if changes.has_failed(records, run) or _may_have_changed(records, run):
+        return
+    since = run.stopped_at - CAUSE_S
+    if run.program == "db" and _is_in_group(records, run):
+        causes = records.disturbed(since, site=run.site, ignoring={"line"})
+    else:
+        causes = records.disturbed(since, server=run.server, only={"restart", "handover", "crash", "leave"})
+    if not causes:
+        raise BrokenPromiseError("P3", f"{run} was stopped, although no change and no failure concerns it")
+
+
+def _may_have_changed(records, run):
+    """Return whether a request since the one that the program runs, or an undo, wants something else of its role."""
+    requests = records.accepted()
+    own = (at for at, one in enumerate(requests) if one.programs.get(run.role, (None,))[0] == run.settings)
+    first = next(own, None)
+    if first is None:
+        return True  # an undo has combined the settings of several requests
+    later = requests[first:]
+    if any(one.programs.get(run.role) != later[0].programs[run.role] for one in later):
+        return True
+    differs = any(one.programs.get(run.role) != later[0].programs[run.role] for one in requests)
+    return differs and any(map(changes.can_undo, later))
+
+
+def _is_in_group(records, run):
+    return any("group" in one.document["roles"].get(run.role, {}) for one in records.accepted())

@@ -1,0 +1,30 @@
+"""P4: the status is never better than the truth."""
+
+from tests.simulation.chain.records import BrokenPromiseError
+
+STALE_S = 15.0  # each hop notices silence within about five seconds
+
+
+def check_server(records, row, programs, now):
+    """`row` is a server as `tiercast servers` shows it, and `programs` are those of the revision that it names."""
+    if row["sync"] != "converged" or records.disturbed(now - STALE_S, only={"pause"}):
+        return
+    server = row["server"]
+    for fault in records.disturbed(now, server=server, only={"power"}):
+        if fault.began_at < now - STALE_S:
+            raise BrokenPromiseError(
+                "P4", f"{server} counts as converged, and has been off for {now - fault.began_at:.0f} s"
+            )
+    for role, (settings, _) in programs.items():
+        if not role.endswith(server) or role.startswith("report"):
+            continue
+        runs = [run for run in records.runs if run.role == role and run.started_at <= now]
+        recent = [
+            run for run in runs if run.ready_at <= now and min(run.stopped_at, run.ended_at) >= now - STALE_S
+        ]
+        wanted = {name: value for name, value in settings.items() if name != "password"}
+        if not any(wanted.items() <= run.settings.items() for run in recent):
+            truth = f"{recent[-1]} serves" if recent else f"{role} does not serve"
+            raise BrokenPromiseError(
+                "P4", f"{server} counts as converged on {row['revision']} with {wanted}, but {truth}"
+            )

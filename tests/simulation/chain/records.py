@@ -1,0 +1,119 @@
+"""Everything that the checker knows: what the operator asked for, what happened to the machines, and what the programs
+experienced. Times are the kernel's seconds, and `wall` is the time of day.
+"""
+
+import copy
+import math
+
+import msgspec
+
+
+class BrokenPromiseError(Exception):
+    """The product has not kept a promise of docs/reference/promises.md."""
+
+    def __init__(self, promise, problem):
+        super().__init__(f"{promise}: {problem}")
+        self.promise = promise
+
+
+class Request(msgspec.Struct, eq=False, kw_only=True):
+    """A command that changes which revision the servers should run."""
+
+    number: int
+    kind: str
+    """`apply`, `rotate`, `rollback`, `abort`, `prepare`, or `release` for a command that only ends the wait for a window."""
+    words: list
+    at: float
+    document: dict
+    programs: dict
+    """See `document.programs`. For a rollback or an abort, these are the programs of the operator's own document."""
+    is_refused: bool = False
+    is_certain: bool = False
+    """Whether the command has reported that the change was made."""
+    confirmed_at: float = math.inf
+
+    def option(self, name):
+        """Return the value of an option, or else its default from the document's `rollout` section."""
+        if f"--{name}" in self.words:
+            rest = self.words[self.words.index(f"--{name}") + 1 :]
+            return rest[0] if rest and not rest[0].startswith("--") else True
+        if "--now" in self.words or self.kind not in {"apply", "rotate"}:
+            return None
+        return self.document.get("rollout", {}).get(name.replace("-", "_"))
+
+
+class Run(msgspec.Struct, eq=False, kw_only=True):
+    """One run of a program, from its start to its exit."""
+
+    role: str
+    program: str
+    site: str
+    server: str
+    disk: int
+    """Changes when the server's machine is replaced or its files are lost."""
+    settings: dict
+    started_at: float
+    previous: "Run | None"
+    """The run of this role before, on the same disk."""
+    ready_at: float = math.inf
+    stopped_at: float = math.inf
+    """When Tiercast told the program to stop."""
+    stopped_wall: float = 0.0
+    ended_at: float = math.inf
+    is_active: bool = False
+    """For a database, whether this instance accepts writes."""
+
+    def serves(self, now):
+        return self.ready_at <= now < min(self.stopped_at, self.ended_at)
+
+    def __str__(self):
+        settings = ", ".join(f"{name} {value}" for name, value in self.settings.items())
+        return f"{self.role} ({settings})"
+
+
+class Disturbance(msgspec.Struct, eq=False):
+    """A fault, or an operator's command that stops programs."""
+
+    kind: str
+    """`line` concerns the connection of a whole site. Every other kind concerns one server."""
+    site: str
+    server: str
+    began_at: float
+    ended_at: float = math.inf
+
+
+class Records:
+    def __init__(self):
+        self.requests = []
+        self.runs = []
+        self.disturbances = []
+        self.broken_versions = set()
+        self.acknowledged = {}
+        """For each site, the run of the database that has last acknowledged a write, and all of its writes."""
+        self.walls = []
+        """The kernel's time and the time of day before each move of the calendar."""
+
+    def accepted(self):
+        """Return the requests that may have taken effect."""
+        return [request for request in self.requests if not request.is_refused]
+
+    def before(self, moment):
+        """Return the records without the requests that were made after a moment."""
+        earlier = copy.copy(self)
+        earlier.requests = [request for request in self.requests if request.at <= moment]
+        return earlier
+
+    def running(self):
+        return [run for run in self.runs if run.ended_at == math.inf]
+
+    def disturbed(self, since, *, site=None, server=None, only=None, ignoring=()):
+        """Return the disturbances of a site or a server that had not ended by the time `since`."""
+        return [
+            one
+            for one in self.disturbances
+            if one.ended_at >= since
+            and one.kind not in ignoring
+            and (only is None or one.kind in only)
+            and site in {None, one.site}
+            and server in {None, one.server}
+        ]

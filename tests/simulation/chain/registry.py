@@ -1,0 +1,101 @@
+"""The steps from which scenarios are made. Importing a file of `actions` adds its steps."""
+
+import importlib
+import pkgutil
+
+import msgspec
+
+STEPS = {}
+OPTIONS = [
+    "--stages 1,rest --stage-time 3s",
+    "--stages 1,rest --stage-time 3s --auto-revert",
+    "--by site --keep 1 --stage-time 3s",
+    "--auto-revert --stage-time 10s",
+    "--window 22:00-05:00",
+    "--window 22:00-05:00 --auto-revert --stage-time 3s",
+    "--confirm 30s",
+    "--now",
+    "--replace --now",
+]
+"""The rollout options. A file of actions may add more."""
+
+
+class Kind(msgspec.Struct, frozen=True):
+    function: object
+    is_fault: bool
+    weight: int
+    needs: object
+    arguments: dict
+
+
+class Draw(msgspec.Struct):
+    """What the arguments of a seed's steps are drawn from."""
+
+    rng: object
+    chain: object
+    branches: list
+    options: list
+
+
+def action(weight=2, needs=lambda _draw: True, **arguments):
+    """Register a function as something that the operator does. It gets the world and one value for each argument.
+
+    An argument is a tuple of values with the simplest first, or a function of the `Draw`, such as `site`. `needs` says
+    whether the step makes sense for a generated chain. Shrinking removes other steps and branches, so the function
+    must do nothing if what it needs is missing. A step whose `site` or `server` does not exist is skipped for it.
+    """
+    return _register(False, weight, needs, arguments)
+
+
+def fault(weight=2, needs=lambda _draw: True, **arguments):
+    """Like `action`, for something that goes wrong. The function calls `world.disturb` and does not wait."""
+    return _register(True, weight, needs, arguments)
+
+
+def _register(is_fault, weight, needs, arguments):
+    def register(function):
+        assert function.__name__ not in STEPS
+        STEPS[function.__name__] = Kind(function, is_fault, weight, needs, arguments)
+        return function
+
+    return register
+
+
+def load():
+    package = importlib.import_module("tests.simulation.chain.actions")
+    for module in pkgutil.iter_modules(package.__path__):
+        importlib.import_module(f"{package.__name__}.{module.name}")
+
+
+# --- arguments ------------------------------------------------------------------------------------------------------
+
+
+def site(draw):
+    return draw.rng.choice(draw.branches).name
+
+
+def server(draw):
+    """A server of a branch."""
+    return draw.rng.choice([name for branch in draw.branches for name in branch.server_names])
+
+
+def any_server(draw):
+    return "hq1" if draw.rng.random() < 0.2 else server(draw)
+
+
+def database_server(draw):
+    return draw.rng.choice(
+        [name for one in draw.branches for name in one.server_names[::-1][: one.databases]]
+    )
+
+
+def database_site(draw):
+    return draw.rng.choice([branch.name for branch in draw.branches if branch.databases])
+
+
+def options(draw):
+    return draw.rng.choice(draw.options)
+
+
+def has_databases(draw):
+    return any(branch.databases for branch in draw.branches)

@@ -1,0 +1,240 @@
+"""The chain as the actions see it: its servers, the operator's document and command line, and the passing of time."""
+
+import json
+import math
+import pathlib
+import shlex
+
+import msgspec
+
+from coordinator.cli import main, session
+from tests.simulation.chain import database, document, programs, promises, records, servers
+from tests.simulation.linux import kernel, standard_library
+from tests.simulation.linux.kernel import KERNEL
+from tests.simulation.linux.network import NETWORK
+
+COMMAND_S = 400.0
+START_S = 60.0
+LOOK_S = 5.0
+REFUSED = frozenset({3, 4, 9, 64})
+"""The exit codes with which a command says that it has changed nothing."""
+
+
+class Result(msgspec.Struct):
+    status: int
+    output: str
+    errors: str
+
+    def json(self):
+        return json.loads(self.output)
+
+
+class World:
+    def __init__(self, chain, branches, tell):
+        self.chain, self.tell = chain, tell
+        self.branches = {branch.name: branch for branch in branches}
+        self.document = document.first(chain, branches)
+        """The operator's file, which has every change that was accepted."""
+        self.secrets = {}
+        """The number of the change that has last set each secret."""
+        self.releases = []
+        self.servers = {}
+        self.records = records.Records()
+        self.checker = promises.Checker(self.records)
+        self.databases = database.Databases(self)
+        self.notes = {}
+        """What a family of actions remembers between its steps, under a key of its choice."""
+        self.desk = kernel.Machine("desk", "10.0.0.99")
+        self.desk.site = "hq"
+        self._repairs = {}
+        self.final_checks = []
+        """Functions that return what is still wrong. After the faults, each must soon return nothing."""
+        self._chores = []
+        NETWORK.machines.append(self.desk)
+        programs.install(self)
+
+    # --- commands -------------------------------------------------------------------------------------------------
+
+    def start(self, words, machine, name="command", given=b""):
+        process = kernel.Process(machine, name)
+        process.streams = standard_library.Streams(given)
+        KERNEL.start(process, lambda: main.run([str(word) for word in words], session.here()))
+        return process
+
+    def tiercast(self, *words, on=None, given="", must=False, quiet=False):
+        """Run a command, by default at the operator's desk, and let time pass until it exits."""
+        machine = on or self.desk
+        if not machine.is_on:
+            return Result(8, "", "the machine is off")
+        line = shlex.join(map(str, words))
+        self.tell(f"{machine.name}$ tiercast {line}")
+        process = self.start(words, machine, given=given.encode())
+        if not KERNEL.run(COMMAND_S, lambda: not process.is_alive):
+            raise records.BrokenPromiseError("P7", f"`tiercast {line}` does not end")
+        result = Result(process.status, process.streams.output, process.streams.errors)
+        self.tell(
+            f"exit {result.status}\n{result.errors}{'' if quiet or 'json' in words else result.output}".strip()
+        )
+        assert not result.errors.startswith(("error: unknown option", "error: unknown command")), (
+            result.errors
+        )
+        if "an unexpected error occurred" in result.errors or "\n  request: " in result.errors:
+            raise records.BrokenPromiseError("crash", f"`tiercast {line}`: {result.errors}")
+        if must and result.status:
+            raise records.BrokenPromiseError(
+                "P7", f"`tiercast {line}` failed: {result.errors}{result.output}"
+            )
+        return result
+
+    @property
+    def number(self):
+        """The number of the next change."""
+        return len(self.records.requests)
+
+    def request(self, kind, words, wanted=None, secrets=None, **how):
+        """Run a command that changes what the servers should run, and tell the checker what it asks for."""
+        wanted, secrets = wanted or self.document, self.secrets | (secrets or {})
+        request = records.Request(
+            number=self.number,
+            kind=kind,
+            words=[str(word) for word in words],
+            at=KERNEL.now,
+            document=wanted,
+            programs=document.programs(wanted, secrets),
+        )
+        self.records.requests.append(request)
+        result = how.pop("run", self.tiercast)(*words, **how)
+        request.is_refused, request.is_certain = result.status in REFUSED, result.status == 0
+        if not request.is_refused:
+            self.document, self.secrets = wanted, secrets
+        return result
+
+    def apply(self, edit, options="", kind="apply", **how):
+        """Apply the operator's document after the function `edit` has changed it. Do not wait for the rollout."""
+        wanted = document.edited(self.document, edit)
+        for name in document.secret_names(wanted):
+            if (
+                name not in self.secrets
+                and not self.tiercast("secret", "put", name, given="password 0").status
+            ):
+                self.secrets[name] = 0
+        pathlib.Path("chain.json").write_text(json.dumps(wanted))
+        words = ("apply", "chain.json", "--yes", "--wait", "none", *shlex.split(options))
+        return self.request(kind, words, wanted, **how)
+
+    def upload(self, version):
+        """Upload a release of the shop, if the chain uses artifacts."""
+        if self.chain.artifacts:
+            folder = pathlib.Path(f"release-{version}")
+            folder.mkdir(exist_ok=True)
+            (folder / "version").write_text(str(version))
+            (folder / "code").write_bytes(KERNEL.random.randbytes(programs.RELEASE_BYTES))
+            if self.tiercast("artifact", "put", folder, "--name", f"shop/{version}").status == 0:
+                self.releases.append(version)
+
+    # --- servers --------------------------------------------------------------------------------------------------
+
+    def add_machine(self, name, site, address):
+        is_private = site in self.branches and self.branches[site].private
+        self.servers[name] = servers.Server(self, name, site, address, site if is_private else "")
+        return self.servers[name]
+
+    def enroll(self, server):
+        """Give a new machine an identity and start its server agent. If the head office is down, do so at the end."""
+        identity = f"{server.directory}.identity"
+        if self.tiercast("server", "enroll", server.name, "-o", identity).status == 0:
+            server.enable("--identity", identity)
+        else:
+            self.at_end(lambda: self.enroll(server))
+
+    def open(self, branch):
+        self.branches[branch.name] = branch
+        for name in branch.server_names:
+            self.enroll(self.add_machine(name, branch.name, document.address(branch, name)))
+
+    def servers_of(self, site):
+        return [server for server in self.servers.values() if server.site == site]
+
+    def found(self):
+        """Set up the chain as the manual describes, and wait until it runs."""
+        head = self.add_machine("hq1", "hq", document.HEAD_ADDRESS)
+        names = ("--name", "hq1", "--site", "hq", "--master-domain", "acme")
+        head.tiercast("server", "init", *names, "--address", document.HEAD_ADDRESS, must=True)
+        head.enable()
+        self.wait(1.0)
+        self.tiercast(
+            "login", "ada", "--ttl", "30d", "--password-stdin", given="a few secret words\n", must=True
+        )
+        for branch in list(self.branches.values()):
+            self.open(branch)
+        self.upload(0)
+        self.apply(lambda _document: None, "--now", must=True)
+        if not self.wait_for(START_S, lambda: self.checker.everything_serves(KERNEL.now)):
+            raise records.BrokenPromiseError(
+                "P7", f"the chain does not start: {self.tiercast('status').output}"
+            )
+        self.wait(2.0)
+        self._look()
+
+    # --- time and faults ------------------------------------------------------------------------------------------
+
+    def wait(self, duration_s):
+        KERNEL.run(duration_s)
+
+    def wait_for(self, longest_s, is_done):
+        until = KERNEL.now + longest_s
+        while not (done := is_done()) and KERNEL.now < until:
+            self.wait(1.0)
+        return done
+
+    def skip(self, duration_s):
+        """Move the calendar of all machines forward, as if nothing had happened in that time."""
+        self.records.walls.append((KERNEL.now, KERNEL.wall))
+        KERNEL.skipped_s += duration_s
+
+    def disturb(self, kind, place, duration_s=0.0, repair=lambda: None):
+        """Tell the checker about a fault of a server or a site. `repair` is called after the time, or at the end."""
+        site, server = (place, "") if isinstance(place, str) else (place.site, place.name)
+        disturbance = records.Disturbance(kind, site, server, KERNEL.now)
+        self.records.disturbances.append(disturbance)
+
+        def end():
+            if disturbance.ended_at == math.inf:
+                self.tell(f"over: {kind} at {server or site}")
+                disturbance.ended_at = KERNEL.now
+                repair()
+
+        self._repairs[disturbance] = end
+        KERNEL.after(duration_s, end)
+        return end
+
+    def repair(self, site):
+        """End the faults of a site's line."""
+        for disturbance, end in list(self._repairs.items()):
+            if (disturbance.kind, disturbance.site) == ("line", site):
+                end()
+
+    def at_end(self, chore):
+        """Let the operator call a function after the faults have ended."""
+        self._chores.append(chore)
+
+    def end_faults(self):
+        self.tell("the faults end")
+        for end in list(self._repairs.values()):
+            end()
+        self.await_coordinator()
+        chores, self._chores = self._chores, []
+        for chore in chores:
+            chore()
+
+    def await_coordinator(self):
+        until = KERNEL.now + START_S
+        while (result := self.tiercast("whoami")).status:
+            if KERNEL.now > until:
+                raise records.BrokenPromiseError("P7", f"the coordinator does not return: {result.errors}")
+            self.wait(3.0)
+
+    def _look(self):
+        self.checker.look(KERNEL.now)
+        programs.check_releases(self)
+        KERNEL.after(LOOK_S, self._look)

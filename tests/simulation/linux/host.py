@@ -1,0 +1,133 @@
+"""Replaces the few parts of Tiercast that talk to the real kernel about processes, or that start threads.
+
+Nothing that makes a decision may be replaced here.
+"""
+
+import asyncio
+import logging
+import os
+import pathlib
+import signal
+import time
+
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519
+
+from coordinator.artifacts import worker
+from coordinator.hop import link
+from coordinator.host import event_loop, lock, logs, process_tree, procfs
+from coordinator.store.backends.raft.disk import disk_thread
+from nodeagent.supervision import (
+    child_setup,
+    control_group,
+    fork_client,
+    lease_timer,
+    memory_directory,
+)
+from nodeagent.supervision import launcher as real_launcher
+from tests.simulation.linux import launcher, loop
+from tests.simulation.linux.kernel import KERNEL
+
+
+def install():
+    _install_processes()
+    _install_keys()
+    event_loop.factory, event_loop.tune = (lambda: loop.Loop), (lambda: None)
+    disk_thread.Worker = _DiskWorker
+    worker.run = _run_artifact_task
+    link.Link.__hash__ = lambda self: hash(self.id)
+    logs.configure = lambda *_given, **_named: None
+    logging.disable()
+    memory_directory._file_system = lambda _directory: "tmpfs"
+    _stamp_artifacts()
+
+
+def _install_processes():
+    real_launcher.LinuxLauncher, fork_client.ForkClient = launcher.Launcher, launcher.Forks
+    lease_timer.LeaseTimer = launcher.LeaseTimer
+    procfs.boot_id = lambda: KERNEL.current.machine.boot_id
+    procfs.stat, procfs.environment = _stat, _environment
+    procfs.processes = lambda: map(_stat, list(KERNEL.current.machine.processes))
+    procfs.memory_bytes = lambda _pid, _page_bytes: None
+    procfs.PROC = pathlib.Path(os.devnull, "proc")
+    process_tree.send = launcher.send
+    process_tree.end_now = lambda found, _within_s: [launcher.send(one, signal.SIGKILL) for one in found]
+    process_tree.adopt_orphans = lambda **_named: False
+    process_tree.exited_children = frozenset
+    control_group.root = lambda: None
+    child_setup.heed_signals, child_setup.permits = (lambda: None), (lambda _bounds: True)
+    lock.holder = _lock_holder
+
+
+def _stat(pid):
+    own = KERNEL.current
+    process = own if pid == "self" else own.machine.processes.get(int(pid))
+    if process is None:
+        return None
+    parent = process.parent.pid if process.parent is not None and process.parent.is_alive else 1
+    return procfs.Stat(process.pid, "S", parent, process.pid, process.pid)
+
+
+def _environment(pid):
+    process = KERNEL.current.machine.processes.get(pid)
+    return () if process is None else tuple(f"{k}={v}".encode() for k, v in process.environment.items())
+
+
+def _lock_holder(directory):
+    try:
+        pid = int((pathlib.Path(directory) / lock.FILE).read_text())
+    except (OSError, ValueError):
+        return None
+    return pid if pid in KERNEL.current.machine.processes else None
+
+
+def _install_keys():
+    """Derive all keys from the seed."""
+    ec.generate_private_key = lambda curve: ec.derive_private_key(KERNEL.random.getrandbits(250) + 1, curve)
+    ed25519.Ed25519PrivateKey.generate = lambda: ed25519.Ed25519PrivateKey.from_private_bytes(os.urandom(32))
+
+
+def _stamp_artifacts():
+    """Give the files of artifacts the simulated time when their age is first read. Retention goes by that age."""
+    stat = pathlib.Path.stat
+
+    def stamped(path, **options):
+        result = stat(path, **options)
+        if result.st_mtime > time.time() + 1e7 and "/artifacts/" in str(path) and not options:
+            os.utime(path)
+            return stat(path)
+        return result
+
+    pathlib.Path.stat = stamped
+
+
+class _DiskWorker:
+    def __init__(self, _name):
+        self._loop = asyncio.get_running_loop()
+
+    def begin(self, act):
+        done = self._loop.create_future()
+
+        def work():
+            try:
+                result = act()
+            except Exception as problem:  # noqa: BLE001 the waiting task gets it
+                disk_thread._fail(done, problem)
+            else:
+                disk_thread._finish(done, result)
+
+        self._loop.call_soon(work)
+        return done
+
+    async def run(self, act):
+        return await self.begin(act)
+
+    async def close(self):
+        await self.run(lambda: None)
+
+
+async def _run_artifact_task(artifacts, task):
+    await asyncio.sleep(0.05)
+    try:
+        return worker.perform(artifacts, task)
+    except OSError as problem:
+        raise worker.translated(problem) from problem
