@@ -182,8 +182,16 @@ AUDIT_LOOKED_AT = 2_000  # entries examined for one response, about 20 ms
 KV_ETCD_ANSWER_BYTES = 16 * 1024 * 1024  # a page is cut to this size; a read without a limit is rejected
 KV_ETCD_WATCHES = 1000  # over one stream
 KV_ETCD_STREAMS = 24_000  # concurrent requests and streams: a watch and a lease on each connection
+KV_ETCD_CONNECTION_STREAMS = KV_ETCD_STREAMS // 4  # on one connection, which may come from a proxy
+KV_ETCD_REQUEST_BYTES = 64 * 1024 * 1024  # of the requests on one connection: about 40 of the largest values
+KV_ETCD_RESPONSE_BYTES = 2 * KV_ETCD_ANSWER_BYTES  # of the unsent responses on one connection
+KV_ETCD_PORT_BYTES = 256 * 1024 * 1024  # of all requests to a port, and again of all its unsent responses
+KV_ETCD_STALL_S = 30.0  # without progress; a line of 32 kbit/s makes progress about twice in that time
+KV_ETCD_WATCH_STALL_S = (
+    300.0  # a program may be busy with earlier events; the store keeps twice as much history
+)
+KV_ETCD_CONTENDED_S = 10.0  # replaces both limits while other clients wait for the port's budget
 KV_ETCD_CONNECTIONS = 12_000  # 10,000 watchers and the writers; one descriptor each, or two at a standby
-KV_ETCD_PING_S = 4.0  # the shortest allowed keepalive interval; etcd allows 5 s
 KV_ETCD_IDLE_S = 600.0  # a connection without a request or a stream is closed; etcd clients reconnect
 
 LOCAL_WATCHERS = 2048  # programs that watch their server's own view; a descriptor and about 12 KiB each

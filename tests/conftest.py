@@ -53,6 +53,7 @@ PROGRAMS_OF_MARKER = {
     "etcd": ("etcd",),
     "programs": ("nginx", "redis-server"),
     "patroni": ("patroni", "psql"),
+    "haproxy": ("haproxy",),
     "prometheus": ("prometheus", "promtool"),
 }
 IN_CI = bool(os.environ.get("CI"))

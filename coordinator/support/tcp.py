@@ -68,6 +68,13 @@ async def peeked(connected: socket.socket, size: int) -> bytes:
         connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
 
 
+def limit_unsent(connected: socket.socket, size_bytes: int) -> None:
+    """Keep about `size_bytes` of unsent data in the kernel at most, so that urgent data does not queue behind it. Data
+    in transit does not count, so the throughput stays the same. Raises `OSError` on failure.
+    """
+    connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, size_bytes)
+
+
 def waited_s(connected: socket.socket) -> float:
     """Return the seconds since the kernel last received data on a connection, including any time before the
     connection was accepted. Raises `OSError` on failure.

@@ -85,14 +85,14 @@ async def test_a_cancelled_watch_frees_its_place_for_another_call(tmp_path, monk
 
 async def test_a_request_reads_its_token_once(tmp_path, monkeypatch):
     """A get relies on that read for being linearizable, so the token must not be cached either."""
-    read, reads = accounts._token, []
+    read, reads = accounts.find_token, []
 
     async def counted(*arguments):
         reads.append(arguments)
         return await read(*arguments)
 
     async with connected(tmp_path) as (channel, token):
-        monkeypatch.setattr(accounts, "_token", counted)
+        monkeypatch.setattr(accounts, "find_token", counted)
         for _ in range(3):
             await rpc_pb2_grpc.KVStub(channel).Range(rpc_pb2.RangeRequest(key=b"a"), metadata=token)
     assert len(reads) == 3

@@ -23,6 +23,7 @@ SUITES: Final = {
     "standbys-postgresql": "tests.soak.standbys:POSTGRESQL",
     "standbys-upgrade": "tests.soak.standbys:UPGRADE",
     "etcd": "tests.soak.etcd:SUITE",
+    "http2": "tests.soak.http2:SUITE",
     "kubernetes": "tests.soak.kubernetes:SUITE",
     "published": "tests.soak.published:SUITE",
     "pysyncobj": "tests.soak.stock_library:SUITE",

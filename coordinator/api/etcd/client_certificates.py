@@ -7,6 +7,7 @@ cluster, or that the certificate's token still exists.
 """
 
 import functools
+import ssl
 from typing import Any, Final
 
 from cryptography import x509
@@ -92,6 +93,12 @@ class ClientCertificates:
 
     def _check_issuer(self, issuer: str, owner: str) -> None:
         check_issuer(issuer, self._at.state.content.trust.content.roots, owner)
+
+
+def auth_context(session: ssl.SSLObject | None) -> dict[str, list[bytes]]:
+    """Return the auth context of a TLS connection, which holds the client certificate if there is one."""
+    certificate = None if session is None else session.getpeercert(binary_form=True)
+    return {AUTH_PROPERTY: [ssl.DER_cert_to_PEM_cert(certificate).encode()]} if certificate else {}
 
 
 def check_issuer(issuer: str, roots: tuple[bytes, ...], owner: str) -> None:

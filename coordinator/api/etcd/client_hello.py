@@ -1,7 +1,7 @@
 """Parses a TLS ClientHello to find out which HTTP versions the client supports.
 
-gRPC clients offer only `h2` in ALPN (RFC 7301). A client of the JSON API either offers `http/1.1`, possibly
-together with `h2`, or offers no protocol at all.
+A client that supports HTTP/2 offers `h2` in ALPN (RFC 7301). Any other client offers `http/1.1`, or no protocol at
+all.
 """
 
 from typing import Final
@@ -17,12 +17,6 @@ def record_bytes(head: bytes) -> int:
     if len(head) < RECORD_HEAD_BYTES or head[0] != _HANDSHAKE:
         return 0
     return RECORD_HEAD_BYTES + int.from_bytes(head[3:5], "big")
-
-
-def speaks_h2_alone(record: bytes) -> bool:
-    """Return whether the client offers HTTP/2 but not HTTP/1. A malformed record gives False."""
-    offered = protocols(record)
-    return b"h2" in offered and not any(item.startswith(b"http/1") for item in offered)
 
 
 def protocols(record: bytes) -> tuple[bytes, ...]:

@@ -1,46 +1,61 @@
 """Implements the server side of an HTTP/2 connection (RFC 9113): frames, streams and flow control. This module does
 no I/O.
 
-The module implements only what a gRPC server needs, so it never uses server push and it ignores priorities. The
-`hpack` library decodes the clients' headers.
+The module implements only what the etcd port needs, so it never uses server push and it ignores priorities.
 
 Invariants:
 
 - The server never sends more data than the client's flow-control windows allow.
 - A stream buffers at most `WINDOW_BYTES` of request data, unless `expect` has raised the limit.
-- Any violation of the protocol raises `ViolationError` and ends the connection.
+- Large responses take turns frame by frame, and a response that fits into one frame goes ahead of them.
+- A violation of the protocol resets its stream if the RFC calls it a stream error. Any other violation raises
+  `ViolationError` and ends the connection.
 """
 
+import collections
 import enum
 import struct
 from collections.abc import Callable, Mapping
 from typing import Final, Protocol
 
-import hpack
+from coordinator.api.etcd import http2_headers
 
 PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 FRAME_BYTES: Final = 16 * 1024  # the default, which every client accepts
 WINDOW_BYTES: Final = 65_535  # the default for a stream
 CONNECTION_WINDOW_BYTES: Final = 16 * 1024 * 1024  # the windows of the streams limit the memory
-HEADER_BYTES: Final = 16 * 1024  # all headers of one request
-CACHED_HEADERS: Final = 16
+BURST_BYTES: Final = 32 * 1024  # of data in one write; a line of 1 Mbit/s needs a quarter of a second for it
+CLOSED_STREAMS: Final = 32  # whose late frames are recognised
 END_STREAM = ACK = 0x01
 END_HEADERS, PADDED, PRIORITY = 0x04, 0x08, 0x20
-DATA, HEADERS, RST_STREAM, SETTINGS, PUSH_PROMISE, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = (
-    0,
-    1,
-    *range(3, 10),
-)
-HEADER_TABLE_SIZE, MAX_CONCURRENT_STREAMS, INITIAL_WINDOW_SIZE, MAX_HEADER_LIST_SIZE = 1, 3, 4, 6
+(
+    DATA,
+    HEADERS,
+    PRIORITY_FRAME,
+    RST_STREAM,
+    SETTINGS,
+    PUSH_PROMISE,
+    PING,
+    GOAWAY,
+    WINDOW_UPDATE,
+    CONTINUATION,
+) = range(10)
+(
+    HEADER_TABLE_SIZE,
+    ENABLE_PUSH,
+    MAX_CONCURRENT_STREAMS,
+    INITIAL_WINDOW_SIZE,
+    MAX_FRAME_SIZE,
+    MAX_HEADER_LIST_SIZE,
+) = range(1, 7)
 
 _HEAD: Final = struct.Struct(">IBI")  # the length and the type, the flags, and the stream
 _SETTING: Final = struct.Struct(">HI")
 _NUMBER: Final = struct.Struct(">I")
 _MAX_NUMBER: Final = 2**31 - 1
-_PRIORITY_BYTES, _PING_BYTES = 5, 8
+_PRIORITY_BYTES, _PING_BYTES, _GOAWAY_BYTES = 5, 8, 8
 _EMPTY_TABLE: Final = b"\x20"  # tells the client that this server's headers use no dynamic table
-
-Headers = Mapping[bytes, bytes]
+_NOTHING: Final = memoryview(b"")
 
 
 class Code(enum.IntEnum):
@@ -48,8 +63,12 @@ class Code(enum.IntEnum):
 
     NO_ERROR = 0
     PROTOCOL_ERROR = 1
+    INTERNAL_ERROR = 2
     FLOW_CONTROL_ERROR = 3
+    STREAM_CLOSED = 5
     FRAME_SIZE_ERROR = 6
+    REFUSED_STREAM = 7
+    CANCEL = 8
     COMPRESSION_ERROR = 9
     ENHANCE_YOUR_CALM = 11
 
@@ -65,17 +84,29 @@ class ViolationError(Exception):
 class Stream:
     """An HTTP/2 stream, which carries one request and its response."""
 
-    __slots__ = ("ended", "headers", "number", "receive_window", "received", "send_window", "unsent")
+    __slots__ = (
+        "ended",
+        "headers",
+        "missing_bytes",
+        "number",
+        "receive_window",
+        "received",
+        "send_window",
+        "unsent",
+    )
 
-    def __init__(self, number: int, headers: Headers, send_window: int) -> None:
+    def __init__(self, number: int, headers: http2_headers.Headers, send_window: int) -> None:
         self.number = number
         self.headers = headers
         self.received = bytearray()
         """The request data that has been received but not processed yet."""
         self.ended = False
         """Whether the client has sent the whole request."""
-        self.unsent = bytearray()
-        """The response data that cannot be sent until the client enlarges its flow-control window."""
+        length = headers.get(b"content-length")
+        self.missing_bytes = None if length is None else int(length)
+        """The part of the request's `content-length` that has not arrived yet."""
+        self.unsent = _NOTHING
+        """The response data that waits for its turn, or for the client to enlarge a flow-control window."""
         self.send_window = send_window
         self.receive_window = WINDOW_BYTES
 
@@ -94,42 +125,46 @@ class Events(Protocol):
         """
 
     def reset(self, stream: Stream) -> None:
-        """Handle a request that the client has cancelled."""
+        """Handle a stream that either side has reset. Nothing more may be sent on the stream."""
 
 
-def frame(kind: int, flags: int, stream: int, payload: bytes | bytearray = b"") -> bytes:
+def frame(kind: int, flags: int, stream: int, payload: bytes | bytearray | memoryview = b"") -> bytes:
     """Encode an HTTP/2 frame."""
     return _HEAD.pack(len(payload) << 8 | kind, flags, stream) + payload
 
 
-def encode_headers(*headers: tuple[str, str]) -> bytes:
-    """Encode headers as an HPACK block. The block does not use the dynamic table, so it can be reused on any
-    connection.
-    """
-    return hpack.Encoder().encode([hpack.NeverIndexedHeaderTuple(*pair) for pair in headers], huffman=False)
-
-
 class Connection:
-    """The HTTP/2 state of one client's connection. The methods append the bytes to send to `output`, and the caller
-    must write those bytes to the client after every method call.
+    """The HTTP/2 state of one client's connection. Whenever the socket has room and `has_output` is true, the caller
+    must write the result of `take_output` to the client.
     """
 
     def __init__(self, events: Events, max_streams: int) -> None:
         settings = _SETTING.pack(MAX_CONCURRENT_STREAMS, max_streams)
-        settings += _SETTING.pack(MAX_HEADER_LIST_SIZE, HEADER_BYTES)
+        settings += _SETTING.pack(MAX_HEADER_LIST_SIZE, http2_headers.HEADER_BYTES)
         self.output = bytearray(frame(SETTINGS, 0, 0, settings))
+        """The frames that are sent next, ahead of the data that waits in the streams."""
         self.is_established = False
-        """Whether the client has sent the connection preface."""
+        """Whether the client has sent the connection preface, including its settings."""
+        self.sent_bytes = self.received_bytes = 0
+        """The sizes of all response data and of all request data so far."""
         self._events = events
+        self._max_streams = max_streams
         self._streams: dict[int, Stream] = {}
-        self._blocked: dict[int, Stream] = {}
+        self._ready = collections.OrderedDict[int, Stream]()
+        """The streams that have unsent data, in the order of their turns. A stream leaves this queue while its own
+        window is closed.
+        """
+        self._completed = collections.deque[int](maxlen=CLOSED_STREAMS)
+        self._abandoned = collections.deque[int](maxlen=CLOSED_STREAMS)
+        """The last streams that the server has reset. The client may still have frames in transit on them."""
         self._last_stream = 0
         self._input = b""
+        self._has_preface = False
         self._unfinished: tuple[int, int, bytes] | None = None
         """The header block that continues in the next frame, if there is one: its stream, its flags and the bytes
         received so far.
         """
-        self._decoder = _HeaderDecoder()
+        self._decoder = http2_headers.Decoder()
         self._header_prefix = b""
         self._send_window = self._initial_window = WINDOW_BYTES
         self._unacknowledged_bytes = 0
@@ -137,31 +172,63 @@ class Connection:
 
     # Sending.
 
+    @property
+    def has_output(self) -> bool:
+        return bool(self.output or (self._ready and self._send_window > 0))
+
+    def take_output(self) -> bytearray:
+        """Return the bytes to write next: all of `output`, and about `BURST_BYTES` of the streams' waiting data."""
+        end = len(self.output) + BURST_BYTES
+        while self._ready and self._send_window > 0 and len(self.output) < end:
+            _, stream = self._ready.popitem(last=False)
+            if (size := min(len(stream.unsent), FRAME_BYTES, self._send_window, stream.send_window)) > 0:
+                self._send_frame(stream, stream.unsent[:size])
+                stream.unsent = stream.unsent[size:] or _NOTHING
+            if stream.unsent:
+                self._schedule(stream)
+            else:
+                self._events.progressed(stream)
+        output, self.output = self.output, bytearray()
+        return output
+
     def send_headers(self, stream: Stream, block: bytes) -> None:
         """Send the headers of a response."""
         self._send_block(stream, block, END_HEADERS)
 
     def send_data(self, stream: Stream, data: bytes) -> None:
-        """Send response data. Data that exceeds the client's flow-control windows waits in `stream.unsent`."""
-        size = len(data)
-        if not stream.unsent and size <= min(FRAME_BYTES, self._send_window, stream.send_window):
-            self._send_window -= size
-            stream.send_window -= size
-            self.output += frame(DATA, 0, stream.number, data)
-            return
-        stream.unsent += data
-        self._blocked[stream.number] = stream
-        self._send_waiting(stream)
+        """Send response data. Data that cannot be sent immediately waits in `stream.unsent`."""
+        if stream.unsent:
+            stream.unsent = memoryview(bytes(stream.unsent) + data)
+        elif len(self.output) < BURST_BYTES and len(data) <= min(
+            FRAME_BYTES, self._send_window, stream.send_window
+        ):
+            self._send_frame(stream, data)
+        elif data:
+            stream.unsent = memoryview(data)
+            self._schedule(stream)
+            if len(data) <= FRAME_BYTES and stream.number in self._ready:
+                self._ready.move_to_end(stream.number, last=False)
 
-    def finish(self, stream: Stream, block: bytes) -> None:
-        """Send the trailers of a response, and close the stream. All data of the response must already have been
-        sent.
+    def finish(self, stream: Stream, block: bytes = b"") -> None:
+        """End a response, with trailers if `block` is not empty, and close the stream. All data of the response
+        must already have been sent.
         """
         assert not stream.unsent
-        self._send_block(stream, block, END_HEADERS | END_STREAM)
-        if not stream.ended:
-            self.output += frame(RST_STREAM, 0, stream.number, _NUMBER.pack(Code.NO_ERROR))
-        self._streams.pop(stream.number, None)
+        if block:
+            self._send_block(stream, block, END_HEADERS | END_STREAM)
+        else:
+            self.output += frame(DATA, END_STREAM, stream.number)
+        del self._streams[stream.number]
+        if stream.ended:
+            self._completed.append(stream.number)
+        else:
+            self.reset(stream.number, Code.NO_ERROR)
+
+    def reset(self, number: int, code: Code) -> None:
+        """Reset a stream, and discard its unsent data."""
+        self.output += frame(RST_STREAM, 0, number, _NUMBER.pack(code))
+        self._abandoned.append(number)
+        self._discard(number)
 
     def expect(self, stream: Stream, size_bytes: int) -> None:
         """Enlarge a stream's flow-control window if necessary, so that the receive buffer `stream.received` can
@@ -182,23 +249,22 @@ class Connection:
         self.output += frame(HEADERS, flags, stream.number, self._header_prefix + block)
         self._header_prefix = b""
 
-    def _send_waiting(self, stream: Stream) -> None:
-        while (size := min(len(stream.unsent), FRAME_BYTES, self._send_window, stream.send_window)) > 0:
-            self._send_window -= size
-            stream.send_window -= size
-            self.output += frame(DATA, 0, stream.number, stream.unsent[:size])
-            del stream.unsent[:size]
-        if not stream.unsent:
-            del self._blocked[stream.number]
-            self._events.progressed(stream)
+    def _send_frame(self, stream: Stream, data: bytes | memoryview) -> None:
+        size = len(data)
+        self._send_window -= size
+        stream.send_window -= size
+        self.sent_bytes += size
+        self.output += frame(DATA, 0, stream.number, data)
 
-    def _send_all_waiting(self) -> None:
-        while self._blocked and self._send_window > 0:
-            stream = next((one for one in self._blocked.values() if one.send_window > 0), None)
-            if stream is None:
-                return
-            self._blocked[stream.number] = self._blocked.pop(stream.number)  # the streams take turns
-            self._send_waiting(stream)
+    def _schedule(self, stream: Stream) -> None:
+        if stream.unsent and stream.send_window > 0:
+            self._ready[stream.number] = stream
+
+    def _discard(self, number: int) -> None:
+        if (stream := self._streams.pop(number, None)) is not None:
+            self._ready.pop(number, None)
+            stream.unsent = _NOTHING
+            self._events.reset(stream)
 
     def _grant(self, number: int, size_bytes: int) -> None:
         self.output += frame(WINDOW_UPDATE, 0, number, _NUMBER.pack(size_bytes))
@@ -208,12 +274,12 @@ class Connection:
     def receive(self, data: bytes) -> None:
         """Process bytes from the client. Raises `ViolationError` if the client violates the protocol."""
         data, position = self._input + data, 0
-        if not self.is_established:
+        if not self._has_preface:
             _require(PREFACE.startswith(data[: len(PREFACE)]))
             if len(data) < len(PREFACE):
                 self._input = data
                 return
-            self.is_established, position = True, len(PREFACE)
+            self._has_preface, position = True, len(PREFACE)
         while (start := position + _HEAD.size) <= len(data):
             head, flags, number = _HEAD.unpack_from(data, position)
             size, kind = head >> 8, head & 0xFF
@@ -222,6 +288,9 @@ class Connection:
             if start + size > len(data):
                 break
             position = start + size
+            if not self.is_established:
+                _require(kind == SETTINGS and not flags & ACK)
+                self.is_established = True
             if (self._unfinished is not None) != (kind == CONTINUATION):
                 raise ViolationError(Code.PROTOCOL_ERROR)
             if (handle := _HANDLERS.get(kind)) is not None:
@@ -234,7 +303,7 @@ class Connection:
         """
         stream = self._streams.get(number)
         if stream is None:
-            _require(0 < number <= self._last_stream)
+            _require(number % 2 == 1 and number <= self._last_stream)
         return stream
 
     def _on_data(self, flags: int, number: int, payload: bytes) -> None:
@@ -242,67 +311,106 @@ class Connection:
         if self._unacknowledged_bytes > CONNECTION_WINDOW_BYTES // 4:
             self._grant(0, self._unacknowledged_bytes)
             self._unacknowledged_bytes = 0
+        data = _without_padding(payload) if flags & PADDED else payload
         stream = self._stream(number)
-        if stream is None or stream.ended:
-            return
-        stream.receive_window -= len(payload)
-        if stream.receive_window < 0:
-            raise ViolationError(Code.FLOW_CONTROL_ERROR)
-        stream.received += _without_padding(payload) if flags & PADDED else payload
-        stream.ended = bool(flags & END_STREAM)
+        if stream is None:
+            _require(number not in self._completed, Code.STREAM_CLOSED)
+        elif stream.ended:
+            self.reset(number, Code.STREAM_CLOSED)
+        else:
+            stream.receive_window -= len(payload)
+            if stream.receive_window < 0:
+                raise ViolationError(Code.FLOW_CONTROL_ERROR)
+            self._deliver(stream, data, is_last=bool(flags & END_STREAM))
+
+    def _deliver(self, stream: Stream, data: bytes, *, is_last: bool) -> None:
+        if stream.missing_bytes is not None:
+            stream.missing_bytes -= len(data)
+            if stream.missing_bytes < 0 or (is_last and stream.missing_bytes):
+                self.reset(stream.number, Code.PROTOCOL_ERROR)
+                return
+        self.received_bytes += len(data)
+        stream.received += data
+        stream.ended = is_last
         self._events.progressed(stream)
 
     def _on_headers(self, flags: int, number: int, payload: bytes) -> None:
+        _require(number % 2 == 1)
         if flags & PADDED:
             payload = _without_padding(payload)
         if flags & PRIORITY:
             _require(len(payload) >= _PRIORITY_BYTES, Code.FRAME_SIZE_ERROR)
+            _require(_first_number(payload) != number)
             payload = payload[_PRIORITY_BYTES:]
         if not flags & END_HEADERS:
             self._unfinished = number, flags, payload
             return
-        headers = self._decoder.decode(payload)  # even for a closed stream, because it updates the table
+        block = self._decoder.decode(payload)  # even for a closed stream, because it updates the table
+        if block is None:
+            raise ViolationError(Code.COMPRESSION_ERROR)
+        is_last = bool(flags & END_STREAM)
         if number > self._last_stream:
-            _require(number % 2 == 1)
-            self._last_stream = number
-            new_stream = self._streams[number] = Stream(number, headers, self._initial_window)
-            new_stream.ended = bool(flags & END_STREAM)
-            self._events.opened(new_stream)
-        elif (stream := self._stream(number)) is not None:
-            _require(bool(flags & END_STREAM))
-            stream.ended = True
-            self._events.progressed(stream)
+            self._open(number, block, is_last=is_last)
+        elif (stream := self._streams.get(number)) is None:
+            _require(number not in self._completed, Code.STREAM_CLOSED)
+            _require(number in self._abandoned)
+        elif stream.ended:
+            self.reset(number, Code.STREAM_CLOSED)
+        elif is_last and block.is_trailer:
+            self._deliver(stream, b"", is_last=True)
+        else:
+            self.reset(number, Code.PROTOCOL_ERROR)
+
+    def _open(self, number: int, block: http2_headers.Block, *, is_last: bool) -> None:
+        self._last_stream = number
+        stream = Stream(number, block.headers, self._initial_window) if block.is_request else None
+        if stream is None or (is_last and stream.missing_bytes):
+            self.reset(number, Code.PROTOCOL_ERROR)
+        elif len(self._streams) >= self._max_streams:
+            self.reset(number, Code.REFUSED_STREAM)
+        else:
+            self._streams[number], stream.ended = stream, is_last
+            self._events.opened(stream)
 
     def _on_continuation(self, flags: int, number: int, payload: bytes) -> None:
         assert self._unfinished is not None
         (expected, first_flags, start), self._unfinished = self._unfinished, None
         _require(number == expected)
-        _require(len(start) + len(payload) <= HEADER_BYTES, Code.ENHANCE_YOUR_CALM)
+        _require(len(start) + len(payload) <= http2_headers.HEADER_BYTES, Code.ENHANCE_YOUR_CALM)
         _require(bool(payload or flags & END_HEADERS), Code.ENHANCE_YOUR_CALM)
         self._on_headers(first_flags & END_STREAM | flags & END_HEADERS, number, start + payload)
 
+    def _on_priority(self, _flags: int, number: int, payload: bytes) -> None:
+        """Check a priority, and ignore it. An error ends the connection, because its stream may not exist yet."""
+        _require(number != 0)
+        _require(len(payload) == _PRIORITY_BYTES, Code.FRAME_SIZE_ERROR)
+        _require(_first_number(payload) != number)
+
     def _on_reset(self, _flags: int, number: int, payload: bytes) -> None:
         _require(len(payload) == _NUMBER.size, Code.FRAME_SIZE_ERROR)
-        if (stream := self._stream(number)) is not None:
-            del self._streams[number]
-            self._blocked.pop(number, None)
-            self._events.reset(stream)
+        if self._stream(number) is not None:
+            self._discard(number)
 
     def _on_settings(self, flags: int, number: int, payload: bytes) -> None:
         _require(number == 0)
-        _require(len(payload) % _SETTING.size == 0, Code.FRAME_SIZE_ERROR)
+        _require(not payload if flags & ACK else len(payload) % _SETTING.size == 0, Code.FRAME_SIZE_ERROR)
         if flags & ACK:
             return
-        settings = dict(_SETTING.iter_unpack(payload))
-        if HEADER_TABLE_SIZE in settings:
-            self._header_prefix = _EMPTY_TABLE
-        window = settings.get(INITIAL_WINDOW_SIZE, self._initial_window)
-        _require(window <= _MAX_NUMBER, Code.FLOW_CONTROL_ERROR)
+        window = self._initial_window
+        for name, value in _SETTING.iter_unpack(payload):
+            _require(name != ENABLE_PUSH or value <= 1)
+            _require(name != MAX_FRAME_SIZE or FRAME_BYTES <= value < 2**24)
+            if name == INITIAL_WINDOW_SIZE:
+                _require(value <= _MAX_NUMBER, Code.FLOW_CONTROL_ERROR)
+                window = value
+            elif name == HEADER_TABLE_SIZE:
+                self._header_prefix = _EMPTY_TABLE
         for stream in self._streams.values() if window != self._initial_window else ():
             stream.send_window += window - self._initial_window
+            _require(stream.send_window <= _MAX_NUMBER, Code.FLOW_CONTROL_ERROR)
+            self._schedule(stream)
         self._initial_window = window
         self.output += frame(SETTINGS, ACK, 0)
-        self._send_all_waiting()
 
     def _on_ping(self, flags: int, number: int, payload: bytes) -> None:
         _require(number == 0)
@@ -310,19 +418,25 @@ class Connection:
         if not flags & ACK:
             self.output += frame(PING, ACK, 0, payload)
 
+    def _on_go_away(self, _flags: int, number: int, payload: bytes) -> None:
+        _require(number == 0)
+        _require(len(payload) >= _GOAWAY_BYTES, Code.FRAME_SIZE_ERROR)
+
     def _on_window_update(self, _flags: int, number: int, payload: bytes) -> None:
         _require(len(payload) == _NUMBER.size, Code.FRAME_SIZE_ERROR)
-        increment = _NUMBER.unpack(payload)[0] & _MAX_NUMBER
-        _require(increment > 0)
+        increment = _first_number(payload)
         if number == 0:
+            _require(increment > 0)
             self._send_window += increment
             _require(self._send_window <= _MAX_NUMBER, Code.FLOW_CONTROL_ERROR)
-            self._send_all_waiting()
         elif (stream := self._stream(number)) is not None:
             stream.send_window += increment
-            _require(stream.send_window <= _MAX_NUMBER, Code.FLOW_CONTROL_ERROR)
-            if stream.unsent:
-                self._send_waiting(stream)
+            if increment == 0:
+                self.reset(number, Code.PROTOCOL_ERROR)
+            elif stream.send_window > _MAX_NUMBER:
+                self.reset(number, Code.FLOW_CONTROL_ERROR)
+            else:
+                self._schedule(stream)
 
     def _on_push_promise(self, _flags: int, _number: int, _payload: bytes) -> None:
         raise ViolationError(Code.PROTOCOL_ERROR)
@@ -332,48 +446,24 @@ _HANDLERS: Final[Mapping[int, Callable[[Connection, int, int, bytes], None]]] = 
     DATA: Connection._on_data,  # noqa: SLF001 the class's own table
     HEADERS: Connection._on_headers,  # noqa: SLF001
     CONTINUATION: Connection._on_continuation,  # noqa: SLF001
+    PRIORITY_FRAME: Connection._on_priority,  # noqa: SLF001
     RST_STREAM: Connection._on_reset,  # noqa: SLF001
     SETTINGS: Connection._on_settings,  # noqa: SLF001
     PING: Connection._on_ping,  # noqa: SLF001
+    GOAWAY: Connection._on_go_away,  # noqa: SLF001
     WINDOW_UPDATE: Connection._on_window_update,  # noqa: SLF001
     PUSH_PROMISE: Connection._on_push_promise,  # noqa: SLF001
 }
 
 
-class _HeaderDecoder:
-    """Decodes the HPACK header blocks of one connection.
-
-    A client repeats the same few blocks, so the decoded headers are cached. Blocks refer to entries in HPACK's
-    dynamic table, so the cache is cleared whenever that table changes.
-    """
-
-    def __init__(self) -> None:
-        self._decoder = hpack.Decoder(max_header_list_size=HEADER_BYTES)
-        self._cache: dict[bytes, Headers] = {}
-
-    def decode(self, block: bytes) -> Headers:
-        """Decode a header block and return its headers. If a name is repeated, its first value is used.
-
-        Raises `ViolationError` if the block is malformed or too large.
-        """
-        if (cached := self._cache.get(block)) is not None:
-            return cached
-        table = self._decoder.header_table
-        before = table.maxsize, tuple(table.dynamic_entries)
-        try:
-            headers: Headers = dict(reversed(list(self._decoder.decode(block, raw=True))))
-        except hpack.HPACKError as error:
-            raise ViolationError(Code.COMPRESSION_ERROR) from error
-        is_unchanged = before == (table.maxsize, tuple(table.dynamic_entries))
-        if not is_unchanged or len(self._cache) >= CACHED_HEADERS:
-            self._cache.clear()
-        if is_unchanged and len(block) <= HEADER_BYTES // CACHED_HEADERS:
-            self._cache[block] = headers
-        return headers
+def _first_number(payload: bytes) -> int:
+    """Return the 31-bit number at the start of a frame's payload."""
+    return int(_NUMBER.unpack_from(payload)[0]) & _MAX_NUMBER
 
 
 def _without_padding(payload: bytes) -> bytes:
-    _require(bool(payload) and payload[0] < len(payload))
+    _require(bool(payload), Code.FRAME_SIZE_ERROR)
+    _require(payload[0] < len(payload))
     return payload[1 : len(payload) - payload[0]]
 
 

@@ -1,39 +1,31 @@
-"""Serves etcd's API as JSON over HTTP/1.1 on the gRPC port: `/v3/*`, `/version`, `/health` and `/metrics`.
+"""Serves etcd's API as JSON on the gRPC port: `/v3/*`, `/version`, `/health` and `/metrics`.
 
-Each request is translated and passed to a gRPC handler, so JSON and gRPC requests undergo the same checks. The
-token is taken from the request's headers. An etcd path that has no handler is reported as unimplemented. A
-request body larger than `SMALL_BYTES` is read only after the caller has been authorized.
+Each request is translated and passed to a gRPC handler, so JSON and gRPC requests undergo the same checks. An etcd
+path that has no handler is reported as unimplemented.
 """
 
-import functools
 import http
-import ssl
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from typing import Any, Final
 
 import anyio.to_thread
 import grpc
 import msgspec
-from aiohttp import hdrs, web
 
-from coordinator import errors, limits
+from coordinator import errors
 from coordinator.api.etcd import (
-    client_certificates,
+    grpc_server,
+    http_calls,
     json_messages,
-    logins,
     monitoring,
     not_served,
     refusals,
     service,
 )
-from coordinator.api.http import connections
-from coordinator.api.requests import bodies
-from coordinator.apitypes import routes
-from coordinator.host import descriptors
 
 PREFIXES: Final = ("/v3", "/v3beta", "/v3alpha")
 """The path prefixes of the JSON API. Clients written for etcd 3.3 and older use the second and the third prefix."""
-JSON: Final = "application/json"
+JSON: Final = http_calls.JSON
 INLINE_BYTES: Final = 64 * 1024  # 10 ms
 
 PATHS: Final = {
@@ -82,6 +74,13 @@ PATHS: Final = {
     "/auth/role/revoke": "Auth/RoleRevokePermission",
 }
 
+_METHODS: Final = {prefix + path: method for prefix in PREFIXES for path, method in PATHS.items()}
+_PAGES: Final[dict[str, monitoring.Answer]] = {
+    "/version": monitoring.version,
+    "/health": monitoring.health,
+    "/metrics": monitoring.metrics,
+}
+
 _CODE = grpc.StatusCode
 _HTTP: Final = {
     _CODE.CANCELLED: 408,
@@ -106,145 +105,95 @@ class _RefusedError(Exception):
     equivalent HTTP status.
     """
 
-    def __init__(self, status: grpc.StatusCode, message: str) -> None:
+    def __init__(self, status: grpc.StatusCode, message: str, http_status: int = 0) -> None:
         super().__init__(message)
         self.code: int = status.value[0]
         self.message = message
-        self.http = http.HTTPStatus(_HTTP.get(status, 500))
+        self.http = http.HTTPStatus(http_status or _HTTP.get(status, 500))
 
 
-class _Call:
-    """Wraps an HTTP request so that a gRPC handler can use it as its context object. The wrapper provides the
-    peer's address, the client certificate, the token, `abort` and `write`.
-    """
+class _Context:
+    """Wraps an HTTP request so that a gRPC handler can use it as its context object."""
 
-    def __init__(self, request: web.Request) -> None:
-        self._request = request
-        self.begun: web.StreamResponse | None = None
-        """The HTTP response of a stream, or None until the stream's first message has been sent."""
-
-    def peer(self) -> str:
-        return self._request.remote or ""
-
-    def auth_context(self) -> dict[str, list[bytes]]:
-        ssl_object: ssl.SSLObject | None = self._request.get_extra_info("ssl_object")
-        certificate = ssl_object.getpeercert(binary_form=True) if ssl_object is not None else None
-        return (
-            {client_certificates.AUTH_PROPERTY: [ssl.DER_cert_to_PEM_cert(certificate).encode()]}
-            if certificate
-            else {}
+    def __init__(self, call: http_calls.Call) -> None:
+        self._call = call
+        self.peer, self.auth_context, self.token, self.room = (
+            call.peer,
+            call.auth_context,
+            call.token,
+            call.room,
         )
-
-    @property
-    def token(self) -> str:
-        return logins.token(self._request.headers.get)
 
     async def abort(self, status: grpc.StatusCode, message: str) -> None:
         raise _RefusedError(status, message)
 
     async def write(self, answer: Any) -> None:
-        await self._write_line(b'{"result":' + await _encode(answer) + b"}\n")
-
-    async def end_with_error(self, refused: _RefusedError) -> web.StreamResponse:
-        """Send an error as the last message of a streaming JSON response."""
-        error_body = {
-            "grpc_code": refused.code,
-            "http_code": refused.http.value,
-            "message": refused.message,
-            "http_status": refused.http.phrase,
-        }
-        line = msgspec.json.encode({"error": error_body}) + b"\n"
-        if self.begun is None:
-            return web.Response(body=line, status=refused.http, content_type=JSON)
-        await self._write_line(line)
-        return self.begun
-
-    async def _write_line(self, line: bytes) -> None:
-        if self.begun is None:
-            self.begun = web.StreamResponse(headers={hdrs.CONTENT_TYPE: JSON})
-            await self.begun.prepare(self._request)
-        await self.begun.write(line)
+        await self._call.respond(http.HTTPStatus.OK, JSON, b'{"result":' + await _encode(answer) + b"}\n")
 
 
-def application(served: service.Service, rows: tuple[service.Row, ...]) -> web.Application:
-    """Create the HTTP application that serves etcd's JSON API. `rows` is the table of supported etcd methods."""
-    gateway = _Gateway(served, {f"{row.service.partition('.')[2]}/{row.method}": row for row in rows})
-    app = web.Application(middlewares=[gateway.guard], client_max_size=routes.Body.VALUES.size_bytes)
-    app[connections.GUESTS] = gateway.guests
-    for prefix in PREFIXES:
-        for path, method in PATHS.items():
-            respond = functools.partial(gateway.respond, method)
-            app.router.add_post(prefix + path, respond, expect_handler=_defer_continue)
-    for path, handler in (
-        ("/version", monitoring.version),
-        ("/health", monitoring.health),
-        ("/metrics", monitoring.metrics),
-    ):
-        app.router.add_get(path, functools.partial(gateway.answer_get, handler))
-    app.on_response_prepare.append(_set_server_header)
-    return app
-
-
-class _Gateway:
+class Gateway:
     """Serves etcd's JSON API by passing each HTTP request to the corresponding gRPC handler."""
 
-    def __init__(self, served: service.Service, rows: dict[str, service.Row]) -> None:
+    def __init__(self, served: service.Service, rows: tuple[service.Row, ...]) -> None:
+        """Create the gateway. `rows` is the table of supported etcd methods."""
         self._served = served
-        self._rows = rows
-        self._budget = bodies.Budget()
-        self.guests = connections.Guests(descriptors.available(limits.KV_ETCD_CONNECTIONS))
+        self._rows = {f"{row.service.partition('.')[2]}/{row.method}": row for row in rows}
 
-    @web.middleware
-    async def guard(
-        self, request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
-    ) -> web.StreamResponse:
-        """Call an HTTP handler, and convert any error that it raises to etcd's JSON error format."""
-        self.guests.begun(request.protocol)
+    async def serve(self, call: http_calls.Call) -> None:
+        """Handle an HTTP request, and convert any error to etcd's JSON error format."""
         try:
-            return await handler(request)
-        except web.HTTPException as refused:
-            message = f"tiercast: {refused.reason.lower()}: {request.method[:20]} {request.path[:100]}"
-            code = _CODE.UNIMPLEMENTED if refused.status in {404, 405} else _CODE.INVALID_ARGUMENT
-            return _refusal(refused.status, code.value[0], message)
+            await self._route(call)
         except _RefusedError as refused:
-            return _refusal(refused.http, refused.code, refused.message)
+            await _refuse(call, refused)
         except errors.TiercastError as error:
-            refusal = _RefusedError(*refusals.status_and_message(error))
-            return _refusal(refusal.http, refusal.code, refusal.message)
+            await _refuse(call, _RefusedError(*refusals.status_and_message(error)))
         except Exception:  # noqa: BLE001 the handler has written it into the log; never a stack trace to a client
-            return _refusal(500, _CODE.UNKNOWN.value[0], "tiercast: an unexpected error occurred")
+            await _refuse(call, _RefusedError(_CODE.UNKNOWN, "tiercast: an unexpected error occurred"))
 
-    async def respond(self, method: str, request: web.Request) -> web.StreamResponse:
+    async def _route(self, call: http_calls.Call) -> None:
+        verb, path = call.target
+        if path in _METHODS and verb == "POST":
+            await self._respond(_METHODS[path], call)
+        elif path in _PAGES and verb in {"GET", "HEAD"}:
+            await call.respond(http.HTTPStatus.OK, *await _PAGES[path](self._served, _Context(call)))
+        else:
+            is_known = path in _METHODS or path in _PAGES
+            raise _no_route(
+                call, http.HTTPStatus.METHOD_NOT_ALLOWED if is_known else http.HTTPStatus.NOT_FOUND
+            )
+
+    async def _respond(self, method: str, call: http_calls.Call) -> None:
         """Handle a JSON request by calling the handler of the gRPC method `method`, such as `KV/Range`."""
-        row, call = self._rows.get(method), _Call(request)
+        row, context = self._rows.get(method), _Context(call)
         if row is None:
             name, _, verb = method.partition("/")
             raise refusals.unsupported(verb, not_served.COMMANDS[f"etcdserverpb.{name}"][verb])
+        handle, authorize = self._served.behaviour(row), self._served.authorizer(row)
         if row.stream is not None:
-            return await self._respond_with_stream(row, call, request)
-        size_bytes = bodies.announced(request, routes.Body.VALUES)
-        if size_bytes > bodies.SMALL_BYTES:
-            await self._served.check(row, call)
-        with self._budget.held(size_bytes):
-            data = json_messages.read(await bodies.read(request, routes.Body.VALUES), row.takes)
-            with self.guests.at_work(request.protocol):
-                answer = await self._served.behaviour(row)(data, call)
-        return web.Response(body=await _encode(answer), content_type=JSON)
+            call.is_stream = True
+            await handle(_requests(row, call), context)
+            return
+        body = await call.read_body(None if authorize is None else lambda _call: authorize(context))
+        request = json_messages.read(body, row.takes)
 
-    async def answer_get(self, answer: monitoring.Answer, request: web.Request) -> web.Response:
-        """Handle a GET request for `/version`, `/health` or `/metrics` by calling the handler `answer`."""
-        kind, body = await answer(self._served, _Call(request))
-        return web.Response(body=body, headers={hdrs.CONTENT_TYPE: kind})
+        async def make() -> bytes:
+            return await _encode(await handle(request, context))
 
-    async def _respond_with_stream(
-        self, row: service.Row, call: _Call, request: web.Request
-    ) -> web.StreamResponse:
-        with self.guests.at_work(request.protocol):
-            try:
-                await self._served.behaviour(row)(_requests(row, request), call)
-            except _RefusedError as refused:
-                return await call.end_with_error(refused)
-        return call.begun or web.Response(content_type=JSON)
+        await call.respond(http.HTTPStatus.OK, JSON, await call.build(make, request, row.only_reads))
+
+
+async def grpc_only(call: http_calls.Call) -> None:
+    """Reject an HTTP request to a port that has no JSON API."""
+    await _refuse(call, _no_route(call, http.HTTPStatus.NOT_FOUND, "; this port serves only gRPC"))
+
+
+def _no_route(call: http_calls.Call, status: http.HTTPStatus, note: str = "") -> _RefusedError:
+    if grpc_server.is_grpc(call.header("content-type").encode(errors="replace")):
+        message = "tiercast: gRPC requires HTTP/2; configure the proxy to use HTTP/2 for this port"
+        return _RefusedError(_CODE.UNIMPLEMENTED, message, http.HTTPStatus.HTTP_VERSION_NOT_SUPPORTED)
+    verb, path = call.target
+    message = f"tiercast: {status.phrase.lower()}: {verb[:20]} {ascii(path[:100])[1:-1]}{note}"
+    return _RefusedError(_CODE.UNIMPLEMENTED, message, status)
 
 
 async def _encode(answer: Any) -> bytes:
@@ -256,26 +205,28 @@ async def _encode(answer: Any) -> bytes:
     return await anyio.to_thread.run_sync(json_messages.written, answer)
 
 
-async def _requests(row: service.Row, request: web.Request) -> AsyncIterator[Any]:
+async def _requests(row: service.Row, call: http_calls.Call) -> AsyncIterator[Any]:
     """Yield each request of a stream as soon as it has arrived."""
     splitter = json_messages.Requests(row.takes)
-    async for chunk in request.content.iter_any():
+    async for chunk in call.chunks():
         for item in splitter.feed(chunk):
             yield item
     for item in splitter.feed(b"", end=True):
         yield item
 
 
-def _refusal(status: int, code: int, message: str) -> web.Response:
-    body = msgspec.json.encode({"error": message, "message": message, "code": code})
-    return web.Response(body=body, status=status, content_type=JSON)
-
-
-async def _set_server_header(_request: web.Request, response: web.StreamResponse) -> None:
-    response.headers[hdrs.SERVER] = "tiercast"
-
-
-async def _defer_continue(_request: web.Request) -> None:
-    """Suppress aiohttp's automatic response to `Expect: 100-continue`. `bodies.read` sends that response later,
-    when it is about to read the body.
-    """
+async def _refuse(call: http_calls.Call, refused: _RefusedError) -> None:
+    """Send an error as the response, or as the last message of a stream."""
+    if call.is_stream:
+        error = {
+            "grpc_code": refused.code,
+            "http_code": refused.http.value,
+            "message": refused.message,
+            "http_status": refused.http.phrase,
+        }
+        body = msgspec.json.encode({"error": error}) + b"\n"
+    else:
+        body = msgspec.json.encode(
+            {"error": refused.message, "message": refused.message, "code": refused.code}
+        )
+    await call.respond(refused.http, JSON, body)

@@ -32,7 +32,11 @@ async def revoke(call: service.Call) -> Any:
 
 
 async def keep_alive(
-    ctx: context.RequestContext, caller: context.Caller, requests: AsyncIterator[Any], write: service.Write
+    ctx: context.RequestContext,
+    caller: context.Caller,
+    requests: AsyncIterator[Any],
+    write: service.Write,
+    _room: service.Room,
 ) -> None:
     """Renew a lease for each request on a `LeaseKeepAlive` stream. As in etcd, the response for an expired lease
     has a TTL of 0.

@@ -5,10 +5,9 @@ The client certificate identifies the calling machine, and the token in the meta
 
 import socket
 import ssl
-from collections.abc import Callable
-from typing import Any, Final
+from collections.abc import Callable, Mapping
+from typing import Final
 
-import grpc
 import msgspec
 from aetcd.rpc import rpc_pb2
 from aiohttp import web
@@ -18,6 +17,9 @@ from coordinator.api.etcd import (
     about,
     client_hello,
     grpc_server,
+    http2,
+    http2_server,
+    http_calls,
     json_gateway,
     kv,
     leases,
@@ -28,6 +30,7 @@ from coordinator.api.etcd import (
 from coordinator.api.http import connections
 from coordinator.api.http import server as http_server
 from coordinator.apitypes import base
+from coordinator.host import descriptors
 from coordinator.mic import service as mic_service
 from coordinator.support import redaction, tcp
 from coordinator.trust import tls
@@ -61,17 +64,6 @@ ROWS: Final[tuple[service.Row, ...]] = (
     _Row(_CLUSTER, "MemberList", rpc_pb2.MemberListRequest, rpc_pb2.MemberListResponse, None, about.member_list),
     _Row(_AUTH, "Authenticate", rpc_pb2.AuthenticateRequest, rpc_pb2.AuthenticateResponse, None, about.authenticate),
 )  # fmt: skip
-OPTIONS: Final = (
-    ("grpc.max_receive_message_length", 2 * limits.KV_TXN_BYTES),
-    ("grpc.max_send_message_length", 2 * limits.KV_ETCD_ANSWER_BYTES),
-    ("grpc.max_concurrent_streams", limits.KV_ETCD_STREAMS),
-    ("grpc.so_reuseport", 0),
-    ("grpc.server_handshake_timeout_ms", int(limits.HELLO_S * 1000)),
-    ("grpc.max_allowed_incoming_connections", limits.KV_ETCD_CONNECTIONS),
-    ("grpc.max_connection_idle_ms", int(limits.KV_ETCD_IDLE_S * 1000)),
-    ("grpc.http2.min_ping_interval_without_data_ms", int(limits.KV_ETCD_PING_S * 1000)),
-)
-"""The options of the `grpc` library's server, which serves the etcd port of a site relay."""
 
 
 class Tls(msgspec.Struct, frozen=True):
@@ -83,88 +75,69 @@ class Tls(msgspec.Struct, frozen=True):
 
 
 class _Switch:
-    """Chooses between gRPC and JSON for each connection to the etcd port.
-
-    A client that offers only HTTP/2 gets gRPC. Every other client gets JSON, including curl, which offers both
-    HTTP/1.1 and HTTP/2. The TLS context is rebuilt only when the certificate, the key or the trusted CAs change.
+    """Chooses between HTTP/2 and HTTP/1.1 for each connection to the etcd port. Every client that offers HTTP/2 gets
+    it. The TLS contexts are rebuilt only when the certificate, the key or the trusted CAs change.
     """
 
-    def __init__(self, server: grpc_server.Server, given: Callable[[], Tls], *, certificates: bool) -> None:
+    def __init__(self, server: http2_server.Server, given: Callable[[], Tls], *, certificates: bool) -> None:
         self._server = server
         self._given = given
         self._certificates = certificates
-        self._last: tuple[Tls, ssl.SSLContext] | None = None
+        self._last: dict[str, tuple[Tls, ssl.SSLContext]] = {}
 
     async def serve_other(self, connected: socket.socket, guest: connections.Guest) -> bool:
         size = client_hello.record_bytes(await tcp.peeked(connected, client_hello.RECORD_HEAD_BYTES))
-        if not size or not client_hello.speaks_h2_alone(await tcp.peeked(connected, size)):
+        if not size or b"h2" not in client_hello.protocols(await tcp.peeked(connected, size)):
             return False
-        await self._server.serve(connected, self.context(), guest)
+        await self._server.serve(connected, self.context("h2"), guest)
         return True
 
-    def context(self) -> ssl.SSLContext:
+    def context(self, protocol: str = "http/1.1") -> ssl.SSLContext:
         settings = self._given()
-        if self._last is None or self._last[0] != settings:
+        if protocol not in self._last or self._last[protocol][0] != settings:
             context = tls.https_context(settings.cert, settings.key)
             context.verify_mode = ssl.CERT_REQUIRED if self._certificates else ssl.CERT_NONE
             context.load_verify_locations(cadata=settings.roots.decode("ascii"))
-            context.set_alpn_protocols(["http/1.1", "h2"])  # in order of preference
+            context.set_alpn_protocols([protocol])
             context.num_tickets = 0  # a resumed session would show the certificate of another day
-            self._last = settings, context
-        return self._last[1]
+            self._last[protocol] = settings, context
+        return self._last[protocol][1]
 
 
-class _CertificateProvider:
-    """Supplies the current TLS certificate to the `grpc` library, and remembers which settings it supplied last.
-    The library asks for the settings from its own thread for every new connection.
-    """
+class Port:
+    """Serves gRPC and HTTP requests on one port. As in etcd, the content type of each request selects the protocol."""
 
-    def __init__(self, given: Callable[[], Tls]) -> None:
-        self._given = given
-        self._last = given()
-
-    def now(self) -> Any:
-        last = self._last
-        return grpc.ssl_server_certificate_configuration(
-            [(last.key, last.cert)], root_certificates=last.roots
-        )
-
-    def changed(self) -> Any:
-        """Return the new TLS settings, or None if they are unchanged."""
-        settings = self._given()
-        if settings == self._last:
-            return None
-        self._last = settings
-        return self.now()
-
-
-def credentials(given: Callable[[], Tls], *, certificates: bool = True) -> Any:
-    """Return gRPC server credentials that use the current TLS settings for each connection."""
-    provider = _CertificateProvider(given)
-    return grpc.dynamic_ssl_server_credentials(
-        provider.now(), provider.changed, require_client_authentication=certificates
-    )
-
-
-class Listener:
-    """Serves the etcd API on one port. The listener must be created inside the running event loop. If
-    `certificates` is false, a client needs only a token and no client certificate.
-    """
-
-    def __init__(self, served: mic_service.Mic, *, certificates: bool = True) -> None:
+    def __init__(
+        self,
+        methods: Mapping[str, grpc_server.Method],
+        serve_http: http_calls.Serve,
+        *,
+        certificates: bool = True,
+    ) -> None:
+        """Create the port inside the running event loop. `methods` is indexed by paths such as
+        `/etcdserverpb.KV/Put`. If `certificates` is false, a client needs no client certificate.
+        """
+        self._methods = {path.encode(): method for path, method in methods.items()}
+        self._serve_http = serve_http
         self._certificates = certificates
-        methods = service.Service(served, certificates=certificates)
-        self._app = json_gateway.application(methods, ROWS)
-        self._grpc = grpc_server.Server(methods.grpc_methods(ROWS), self._app[connections.GUESTS])
+        self.http2 = http2_server.Server(
+            self._begin, connections.Guests(descriptors.available(limits.KV_ETCD_CONNECTIONS))
+        )
         self._http: web.AppRunner | None = None
+
+    def _begin(self, connection: http2_server.Connection, stream: http2.Stream) -> http2_server.Exchange:
+        if grpc_server.is_grpc(stream.headers.get(b"content-type", b"")):
+            return grpc_server.Call(connection, stream, self._methods)
+        return http_calls.Http2Call(connection, stream, self._serve_http)
 
     async def listen(self, address: str, port: int, given: Callable[[], Tls]) -> int:
         """Start listening, and return the port number. The callback `given` supplies the current TLS settings for
         each new connection. Raises `InUseError` if the port cannot be opened.
         """
-        switch = _Switch(self._grpc, given, certificates=self._certificates)
+        switch = _Switch(self.http2, given, certificates=self._certificates)
+        app = http_calls.application(self._serve_http, self.http2.guests)
         try:
-            self._http = await http_server.serve(self._app, address, port, None, switch)
+            self._http = await http_server.serve(app, address, port, None, switch)
         except OSError as problem:
             reason = redaction.reason(problem)
             raise errors.InUseError(
@@ -174,6 +147,15 @@ class Listener:
 
     async def close(self) -> None:
         """Stop the listener; requests in progress have one second to finish."""
-        await self._grpc.close(1.0)
+        await self.http2.close(1.0)
         if self._http is not None:
             await self._http.cleanup()
+
+
+class Listener(Port):
+    """The etcd port of the active coordinator. If `certificates` is false, a client needs only a token."""
+
+    def __init__(self, served: mic_service.Mic, *, certificates: bool = True) -> None:
+        methods = service.Service(served, certificates=certificates)
+        gateway = json_gateway.Gateway(methods, ROWS)
+        super().__init__(methods.grpc_methods(ROWS), gateway.serve, certificates=certificates)

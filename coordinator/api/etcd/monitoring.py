@@ -8,7 +8,6 @@ import msgspec
 import prometheus_client
 from aetcd.rpc import rpc_pb2
 
-from coordinator import errors
 from coordinator.api.etcd import about, service
 from coordinator.apitypes import base
 
@@ -27,10 +26,7 @@ async def version(_served: service.Service, _call: Any) -> tuple[str, bytes]:
 
 async def health(served: service.Service, call: Any) -> tuple[str, bytes]:
     """Report whether the store is available. No token is required."""
-    await served.certificates.token_id(call)
-    try:
-        await served.ctx.store.status()
-    except errors.TiercastError:
+    if not await served.is_serving(call):
         await call.abort(grpc.StatusCode.UNAVAILABLE, "etcdserver: no leader")
     return JSON, b'{"health":"true"}'
 

@@ -5,7 +5,6 @@ A site relay does not support leases. The relay's copy may lag behind the coordi
 relied on the copy could have two holders at the same time.
 """
 
-import contextlib
 import functools
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
@@ -16,12 +15,14 @@ import grpc.aio
 import msgspec
 from aetcd.rpc import rpc_pb2
 
-from coordinator import errors, limits
+from coordinator import limits
 from coordinator.api.etcd import (
     about,
     client_certificates,
+    grpc_server,
+    health,
+    json_gateway,
     listener,
-    logins,
     refusals,
     replica_reads,
     service,
@@ -35,6 +36,7 @@ _UNAVAILABLE = grpc.StatusCode.UNAVAILABLE
 _OFFLINE = "tiercast: this site cannot reach the coordinator, so its keys are read-only; nothing was written"
 _NO_PORT = "tiercast: this site relay cannot forward writes, because the coordinator has no `etcd_port`"
 _NO_RESPONSE = "tiercast: the coordinator did not respond; the write may or may not have been made"
+_NEW_RIGHTS = "tiercast: the rights of the token have changed; create the watches again"
 _LEASES = ("LeaseGrant", "LeaseRevoke", "LeaseKeepAlive", "LeaseTimeToLive", "LeaseLeases")
 _NO_LEASES = (
     "tiercast: a site relay does not support leases, locks or elections; use the coordinator's etcd port"
@@ -64,9 +66,6 @@ class Port:
     ) -> None:
         self._reads, self._relay, self._own = reads, surroundings, own
         self._channels: dict[endpoints.Endpoint, tuple[listener.Tls, Any]] = {}
-        self._server = grpc.aio.server(
-            options=listener.OPTIONS, maximum_concurrent_rpcs=limits.KV_ETCD_STREAMS
-        )
         local: dict[str, Callable[[Any, Any], Awaitable[Any]]] = {
             "Range": self._range,
             "Watch": self._watch,
@@ -76,64 +75,60 @@ class Port:
             "Authenticate": self._authenticate,
             **dict.fromkeys(_LEASES, _no_leases),
         }
+        methods = health.methods(self._is_serving)
         for row in listener.ROWS:
             is_write = row.method in {"Put", "DeleteRange", "Txn"}
             act = functools.partial(self._forward, row) if is_write else local.get(row.method)
             if act is not None:
-                handlers = {row.method: service.handler(row, self._guarded(act))}
-                self._server.add_generic_rpc_handlers(
-                    [grpc.method_handlers_generic_handler(row.service, handlers)]
+                methods[f"/{row.service}/{row.method}"] = grpc_server.Method(
+                    row.takes.FromString,
+                    functools.partial(self._guarded, act),
+                    self._check,
+                    is_stream=row.stream is not None,
+                    only_reads=row.only_reads,
                 )
+        self._server = listener.Port(methods, json_gateway.grpc_only)
 
     async def listen(self) -> None:
         """Start listening. Raises `InUseError` if the port cannot be opened."""
-        try:
-            self._server.add_secure_port(str(self._own), listener.credentials(self._relay.server_tls))
-        except RuntimeError as error:
-            raise errors.InUseError(
-                f"the site relay cannot listen on {self._own} for the etcd API; the port may be in use"
-            ) from error
-        await self._server.start()
+        await self._server.listen(self._own.host, self._own.port, self._relay.server_tls)
 
     async def close(self) -> None:
-        await self._server.stop(0)
+        await self._server.close()
         for _, channel in self._channels.values():
             await channel.close()
 
     def _authorize(self, context: Any) -> grants.Prefixes:
         certificate = next(iter(context.auth_context().get(client_certificates.AUTH_PROPERTY, ())), b"")
-        return self._relay.authorize(certificate, logins.token(dict(context.invocation_metadata()).get))
+        return self._relay.authorize(certificate, context.token)
 
-    def _guarded(self, act: Callable[[Any, Any], Awaitable[Any]]) -> Callable[[Any, Any], Awaitable[Any]]:
-        async def answer(request: Any, context: Any) -> Any:
-            try:
-                self._authorize(context)
-                return await act(request, context)
-            except errors.TiercastError as error:
-                await context.abort(*refusals.status_and_message(error))
+    async def _check(self, context: Any) -> None:
+        self._authorize(context)
 
-        return answer
+    async def _is_serving(self, context: Any) -> bool:
+        self._authorize(context)
+        return self._reads.copy.current is not None
+
+    async def _guarded(self, act: Callable[[Any, Any], Awaitable[Any]], request: Any, context: Any) -> Any:
+        self._authorize(context)
+        return await act(request, context)
 
     async def _range(self, request: Any, context: Any) -> Any:
         return self._reads.limited_to(self._authorize(context)).range_(request)
 
     async def _watch(self, requests: Any, context: Any) -> None:
-        async with anyio.create_task_group() as tasks:
-            tasks.start_soon(self._serve_watches, requests, context, tasks.cancel_scope)
-            with contextlib.suppress(errors.TiercastError):
-                while True:
-                    await anyio.sleep(service.AGAIN_S)
-                    self._authorize(context)
-            tasks.cancel_scope.cancel()
-        self._authorize(context)
-
-    async def _serve_watches(self, requests: Any, context: Any, call: anyio.CancelScope) -> None:
+        """Serve a stream of watches until the client disconnects or its rights change."""
+        readable = self._authorize(context)
+        stream = replica_reads.WatchStream(self._reads.limited_to(readable), context.write, context.room)
         try:
-            await replica_reads.WatchStream(
-                self._reads.limited_to(self._authorize(context)), context.write
-            ).serve(aiter(requests))
-        except* (grpc.aio.InternalError, ConnectionError):  # the client is gone
-            call.cancel()
+            async with anyio.create_task_group() as tasks:
+                tasks.start_soon(stream.serve, aiter(requests))
+                while self._authorize(context) == readable:  # noqa: ASYNC110 a token also expires without an event
+                    await anyio.sleep(service.AGAIN_S)
+                tasks.cancel_scope.cancel()
+        except BaseExceptionGroup as several:
+            raise service.first_error(several) from several
+        raise refusals.refused(_UNAVAILABLE, _NEW_RIGHTS)
 
     async def _status(self, _request: Any, _context: Any) -> Any:
         header, current = self._reads.header(), self._reads.copy.current
@@ -165,8 +160,7 @@ class Port:
             request_serializer=row.takes.SerializeToString,
             response_deserializer=row.gives.FromString,
         )
-        token = logins.token(dict(context.invocation_metadata()).get)
-        metadata = [(service.TOKEN, token)] if token else []
+        metadata = [(service.TOKEN, context.token)] if context.token else []
         try:
             return await call(request, metadata=metadata, timeout=FORWARD_S)
         except grpc.aio.AioRpcError as error:
@@ -199,7 +193,7 @@ class Port:
             options = (
                 ("grpc.max_reconnect_backoff_ms", 1000),
                 ("grpc.enable_http_proxy", 0),
-                *listener.OPTIONS[:2],
+                ("grpc.max_receive_message_length", 2 * limits.KV_ETCD_ANSWER_BYTES),
             )
             credentials = grpc.ssl_channel_credentials(tls.roots, tls.key, tls.cert)
             self._channels[target] = tls, grpc.aio.secure_channel(str(target), credentials, options)

@@ -118,8 +118,8 @@ class WatchStream:
     revision describes the progress of the whole stream.
     """
 
-    def __init__(self, reads: Reads, write: service.Write) -> None:
-        self._reads, self._write = reads, write
+    def __init__(self, reads: Reads, write: service.Write, room: service.Room = service.unlimited) -> None:
+        self._reads, self._write, self._room = reads, write, room
         self._open: dict[int, _Watch] = {}
         self._numbers = itertools.count()
         self._turn = anyio.Lock()
@@ -203,6 +203,7 @@ class WatchStream:
             watch.seen = current
             for part in watches.parts(changes):
                 revision = current.revision if part[-1] is changes[-1] else part[-1].event.item.mod_revision
+                await self._room(sum(change.size_bytes for change in part))
                 await self._send(
                     revision, watch_id=number, events=[watches.encoded(change) for change in part]
                 )

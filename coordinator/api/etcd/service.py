@@ -15,7 +15,15 @@ import grpc
 import msgspec
 
 from coordinator import errors, limits
-from coordinator.api.etcd import client_certificates, grpc_server, not_served, refusals
+from coordinator.api.etcd import (
+    client_certificates,
+    forms,
+    grpc_server,
+    health,
+    http2_server,
+    not_served,
+    refusals,
+)
 from coordinator.apitypes import base
 from coordinator.host import logs
 from coordinator.mic import service as mic_service
@@ -44,9 +52,15 @@ class Call(msgspec.Struct, frozen=True):
 _Answer = TypeVar("_Answer")
 Unary = Callable[[Call], Awaitable[Any]]
 Write = Callable[[Any], Awaitable[None]]
+Room = Callable[[int], Awaitable[None]]
+"""A function that waits until a stream may build its next message, which has about the given size in bytes."""
 Stream = Callable[
-    [request_context.RequestContext, request_context.Caller, AsyncIterator[Any], Write], Awaitable[None]
+    [request_context.RequestContext, request_context.Caller, AsyncIterator[Any], Write, Room], Awaitable[None]
 ]
+
+
+async def unlimited(_size_bytes: int) -> None:
+    """Return immediately. This is the `Room` of a stream that has no budget."""
 
 
 class Row(msgspec.Struct, frozen=True):
@@ -61,6 +75,12 @@ class Row(msgspec.Struct, frozen=True):
     verb: base.Verb | None
     unary: Unary | None = None
     stream: Stream | None = None
+
+    def only_reads(self, request: Any) -> bool:
+        """Return whether the request reads keys or leases and changes nothing."""
+        if self.method == "Txn":
+            return not forms.writes(request)
+        return self.verb in {base.Verb.KV_GET, base.Verb.KV_LEASES}
 
 
 class Service:
@@ -83,15 +103,29 @@ class Service:
             f"/{row.service}/{row.method}": grpc_server.Method(
                 row.takes.FromString,
                 self.behaviour(row),
-                functools.partial(self.check, row),
+                self.authorizer(row),
                 is_stream=row.stream is not None,
+                only_reads=row.only_reads,
             )
             for row in rows
         }
         for name, commands in not_served.COMMANDS.items():
             for method, command in commands.items():
                 methods[f"/{name}/{method}"] = self._unsupported_method(method, command)
-        return methods
+        return methods | health.methods(self.is_serving)
+
+    async def is_serving(self, context: Any) -> bool:
+        """Return whether the store is available. The caller needs a valid certificate, but no token."""
+        await self.certificates.token_id(context)
+        try:
+            await self.ctx.store.status()
+        except errors.TiercastError:
+            return False
+        return True
+
+    def authorizer(self, row: Row) -> http2_server.Authorize | None:
+        """Return the function that checks the permission for a method, or None if the method needs no token."""
+        return None if row.method == AUTHENTICATE else functools.partial(self.check, row)
 
     @property
     def ctx(self) -> request_context.RequestContext:
@@ -140,12 +174,12 @@ class Service:
                 ctx, caller = await self._run_authorized(row, context, _return_caller)
                 async with anyio.create_task_group() as tasks:
                     tasks.start_soon(self._keep_authorizing, row, context)
-                    await act(ctx, caller, aiter(requests_of), context.write)
+                    await act(ctx, caller, aiter(requests_of), context.write, context.room)
                     tasks.cancel_scope.cancel()
             except errors.TiercastError as error:
                 await context.abort(*refusals.status_and_message(error))
             except BaseExceptionGroup as several:
-                problem = _first(several)
+                problem = first_error(several)
                 if isinstance(problem, ConnectionError):
                     return  # the client is gone, so the last message could not be sent
                 if not isinstance(problem, errors.TiercastError):
@@ -209,17 +243,7 @@ SHARED_CHECK = (
 )
 
 
-def handler(row: Row, behaviour: Callable[[Any, Any], Awaitable[Any]]) -> Any:
-    """Wrap the function `behaviour`, which implements the method in `row`, as a handler for the `grpc` library's
-    server.
-    """
-    kind = (
-        grpc.unary_unary_rpc_method_handler if row.stream is None else grpc.stream_stream_rpc_method_handler
-    )
-    return kind(behaviour, row.takes.FromString, row.gives.SerializeToString)
-
-
-def _first(group: BaseExceptionGroup[BaseException]) -> BaseException:
+def first_error(group: BaseExceptionGroup[BaseException]) -> BaseException:
     """Return the first error in nested exception groups."""
     error: BaseException = group
     while isinstance(error, BaseExceptionGroup):

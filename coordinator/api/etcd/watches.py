@@ -85,13 +85,14 @@ class _Watches:
         caller: context.Caller,
         tasks: anyio.abc.TaskGroup,
         write: service.Write,
+        room: service.Room,
     ) -> None:
         self._ctx = ctx
         self._access = operations.Access(ctx, caller)
         self._tasks = tasks
         self._open: dict[int, _Watch] = {}
         self._next = 0
-        self._write = write
+        self._write, self._room = write, room
         self._turn = anyio.Lock()
         self._header = rpc_pb2.ResponseHeader()
         """The cached response header, built from the store's last reported status. Sending an event does not
@@ -245,9 +246,11 @@ class _Watches:
         for part in parts(changes):
             last = part[-1].event.item.mod_revision
             revision = batch.revision if part[-1] is changes[-1] else last
-            await self._send_locked(
-                revision, watch_id=followed.number, events=[encoded(event) for event in part]
-            )
+            async with self._turn:
+                await self._room(sum(change.size_bytes for change in part))
+                await self._send(
+                    revision, watch_id=followed.number, events=[encoded(event) for event in part]
+                )
             followed.sent, followed.noticed, self._newest = last, True, max(self._newest, last)
         followed.sent, followed.sending = max(followed.sent, batch.revision), False
         if self._asked:
@@ -309,11 +312,15 @@ class _Watches:
 
 
 async def watch(
-    ctx: context.RequestContext, caller: context.Caller, requests: AsyncIterator[Any], write: service.Write
+    ctx: context.RequestContext,
+    caller: context.Caller,
+    requests: AsyncIterator[Any],
+    write: service.Write,
+    room: service.Room = service.unlimited,
 ) -> None:
     """Serve the `Watch` stream until the client disconnects."""
     async with anyio.create_task_group() as tasks:
-        stream = _Watches(ctx, caller, tasks, write)
+        stream = _Watches(ctx, caller, tasks, write, room)
         tasks.start_soon(stream.notice)
         await stream.take(requests)
 

@@ -12,6 +12,7 @@ A client never waits indefinitely:
 """
 
 import contextlib
+import socket
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
@@ -23,7 +24,7 @@ from coordinator.config import core_params, expansion
 from coordinator.host import descriptors, logs
 from coordinator.mic.state import keys, leadership, state, takeover
 from coordinator.store import port
-from coordinator.support import endpoints, redaction
+from coordinator.support import endpoints, redaction, tcp
 
 CONNECT_S: Final = 5.0
 CLOSED_S: Final = 1.0
@@ -31,6 +32,7 @@ LEADER_CHECK_S: Final = 0.5
 TAKEOVER_S: Final = 3.0  # how long a new connection may wait for the next leader
 AGAIN_S: Final = 0.05
 GREETING_BYTES: Final = 16 * 1024  # one TLS record
+QUEUED_BYTES: Final = 64 * 1024  # in each socket; a lease renewal waits behind this data on a slow line
 _ENDED: Final = (anyio.EndOfStream, anyio.BrokenResourceError, anyio.ClosedResourceError)
 _LOG = logs.Log("etcd_api")
 
@@ -233,7 +235,10 @@ class _Client:
 
     async def receive_from(self, leader: anyio.abc.SocketStream, both: anyio.CancelScope) -> None:
         """Copy the leader's bytes to the client."""
-        with contextlib.suppress(*_ENDED):
+        with contextlib.suppress(OSError, *_ENDED):
+            raw = anyio.abc.SocketAttribute.raw_socket
+            leader.extra(raw).setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, QUEUED_BYTES)  # noqa: S610 not SQL
+            tcp.limit_unsent(self._stream.extra(raw), QUEUED_BYTES)  # noqa: S610 as above
             while True:
                 data = await leader.receive()
                 self.greeting = None

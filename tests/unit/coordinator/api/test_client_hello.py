@@ -18,29 +18,16 @@ def hello(*protocols: str) -> bytes:
     return sent.read()
 
 
-@pytest.mark.parametrize(
-    ("protocols", "alone"),
-    [
-        (("h2",), True),
-        (("grpc-exp", "h2"), True),
-        (("h2", "http/1.1"), False),
-        (("http/1.1",), False),
-        (("http/1.0",), False),
-        ((), False),
-    ],
-)
-def test_a_client_that_offers_http2_and_nothing_older_is_one_of_grpc(
-    protocols: tuple[str, ...], alone: bool
-) -> None:
+@pytest.mark.parametrize("protocols", [("h2",), ("grpc-exp", "h2"), ("h2", "http/1.1"), ("http/1.0",), ()])
+def test_the_protocols_that_a_client_offers_are_read(protocols: tuple[str, ...]) -> None:
     record = hello(*protocols)
     assert client_hello.protocols(record) == tuple(one.encode() for one in protocols)
-    assert client_hello.speaks_h2_alone(record) is alone
     assert client_hello.record_bytes(record[:5]) == len(record)
 
 
 def test_a_record_that_is_cut_anywhere_is_read_without_an_error() -> None:
     record = hello("h2")
-    assert {client_hello.speaks_h2_alone(record[:size]) for size in range(len(record))} == {False}
+    assert {client_hello.protocols(record[:size]) for size in range(len(record))} == {()}
 
 
 @pytest.mark.parametrize("head", [b"", b"GET /", b"PRI *", b"\x16\x03\x01"])

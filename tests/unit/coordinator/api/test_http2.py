@@ -6,10 +6,10 @@ import struct
 import hpack
 import pytest
 
-from coordinator.api.etcd import http2
+from coordinator.api.etcd import http2, http2_headers
 from coordinator.api.etcd.http2 import frame
 
-REQUEST = ((":path", "/a/b"), ("token", "one"))
+REQUEST = ((":method", "POST"), (":scheme", "https"), (":path", "/a/b"), ("token", "one"))
 
 
 class Peer:
@@ -40,7 +40,9 @@ class Peer:
 
     def frames(self):
         """Take the server's output as (type, stream, payload)."""
-        data, self.server.output, result = bytes(self.server.output), bytearray(), []
+        data, result = b"", []
+        while self.server.has_output:
+            data += self.server.take_output()
         while data:
             end = 9 + int.from_bytes(data[:3])
             result.append((data[3], int.from_bytes(data[5:9]), data[9:end]))
@@ -49,6 +51,14 @@ class Peer:
 
     def data(self):
         return b"".join(payload for kind, _number, payload in self.frames() if kind == http2.DATA)
+
+
+def settings(name, *values):
+    return frame(http2.SETTINGS, 0, 0, b"".join(struct.pack(">HI", name, value) for value in values))
+
+
+def headers(number, fields=REQUEST, flags=0):
+    return frame(http2.HEADERS, http2.END_HEADERS | flags, number, http2_headers.encode_headers(*fields))
 
 
 def conversation():
@@ -69,7 +79,7 @@ def test_a_request_may_be_padded_continued_and_split_anywhere():
     for byte in conversation():
         peer.server.receive(bytes([byte]))
     stream = peer.streams[1]
-    assert stream.headers == {b":path": b"/a/b", b"token": b"one"}
+    assert stream.headers == {name.encode(): value.encode() for name, value in REQUEST}
     assert (stream.received, stream.ended) == (b"abcdef", True)
     assert peer.frames() == [(http2.PING, 0, b"12345678")]
 
@@ -78,7 +88,8 @@ def test_the_same_header_block_means_another_token_after_the_table_has_changed()
     peer = Peer()
     tokens = ["one", "one", "one", "two", "two", "one", "two"]
     seen = [
-        peer.open(2 * index + 1, [("token", token)]).headers[b"token"] for index, token in enumerate(tokens)
+        peer.open(2 * index + 1, [*REQUEST[:3], ("token", token)]).headers[b"token"]
+        for index, token in enumerate(tokens)
     ]
     assert seen == [token.encode() for token in tokens]
 
@@ -131,6 +142,22 @@ def test_a_client_may_exceed_the_first_window_only_when_the_reader_expects_more(
         (frame(http2.HEADERS, 0, 3) + frame(http2.CONTINUATION, 0, 3), "ENHANCE_YOUR_CALM"),
         (frame(http2.WINDOW_UPDATE, 0, 0, b"\x7f\xff\xff\xff"), "FLOW_CONTROL_ERROR"),
         (frame(http2.PUSH_PROMISE, 0, 1), "PROTOCOL_ERROR"),
+        (frame(http2.SETTINGS, 0, 1), "PROTOCOL_ERROR"),
+        (frame(http2.SETTINGS, http2.ACK, 0, bytes(6)), "FRAME_SIZE_ERROR"),
+        (settings(http2.ENABLE_PUSH, 2, 0), "PROTOCOL_ERROR"),
+        (settings(http2.MAX_FRAME_SIZE, 16_383), "PROTOCOL_ERROR"),
+        (settings(http2.MAX_FRAME_SIZE, 2**24), "PROTOCOL_ERROR"),
+        (settings(http2.INITIAL_WINDOW_SIZE, 2**31, 1), "FLOW_CONTROL_ERROR"),
+        (frame(http2.WINDOW_UPDATE, 0, 1, b"\0\0\0\1") + settings(4, 2**31 - 1), "FLOW_CONTROL_ERROR"),
+        (frame(http2.WINDOW_UPDATE, 0, 0, bytes(4)), "PROTOCOL_ERROR"),
+        (frame(http2.GOAWAY, 0, 1, bytes(8)), "PROTOCOL_ERROR"),
+        (frame(http2.GOAWAY, 0, 0, bytes(7)), "FRAME_SIZE_ERROR"),
+        (frame(http2.PRIORITY_FRAME, 0, 0, bytes(5)), "PROTOCOL_ERROR"),
+        (frame(http2.PRIORITY_FRAME, 0, 1, bytes(4)), "FRAME_SIZE_ERROR"),
+        (frame(http2.DATA, 0, 0, b"a"), "PROTOCOL_ERROR"),
+        (frame(http2.RST_STREAM, 0, 3, bytes(4)), "PROTOCOL_ERROR"),
+        (headers(5) + frame(http2.DATA, 0, 2, b"a"), "PROTOCOL_ERROR"),
+        (headers(5) + headers(3), "PROTOCOL_ERROR"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
@@ -140,6 +167,39 @@ def test_a_violation_ends_the_connection(data, code):
     with pytest.raises(http2.ViolationError) as raised:
         peer.server.receive(data)
     assert raised.value.code.name == code
+
+
+@pytest.mark.parametrize(
+    ("data", "code"),
+    [
+        (headers(1, REQUEST[1:]), "PROTOCOL_ERROR"),
+        (headers(1, REQUEST[::-1]), "PROTOCOL_ERROR"),
+        (headers(1, (REQUEST[0], *REQUEST)), "PROTOCOL_ERROR"),
+        (headers(1, ((":status", "200"), *REQUEST)), "PROTOCOL_ERROR"),
+        (headers(1, (*REQUEST[:2], (":path", ""))), "PROTOCOL_ERROR"),
+        *((headers(1, (*REQUEST, field)), "PROTOCOL_ERROR") for field in (
+            ("Token", "a"), ("a", "b\n"), ("a", " b"), ("connection", "close"), ("te", "gzip"), ("content-length", "-1"),
+        )),
+        (headers(1, (*REQUEST, ("content-length", "2"))) + frame(http2.DATA, 1, 1, b"a"), "PROTOCOL_ERROR"),
+        (headers(1) + headers(1, [("a", "b")]), "PROTOCOL_ERROR"),
+        (headers(1) + headers(1, flags=http2.END_STREAM), "PROTOCOL_ERROR"),
+        (headers(1) + frame(http2.WINDOW_UPDATE, 0, 1, bytes(4)), "PROTOCOL_ERROR"),
+        (headers(1) + frame(http2.WINDOW_UPDATE, 0, 1, b"\x7f\xff\xff\xff"), "FLOW_CONTROL_ERROR"),
+        (headers(1, flags=http2.END_STREAM) + frame(http2.DATA, 0, 1, b"a"), "STREAM_CLOSED"),
+        (headers(1, flags=http2.END_STREAM) + headers(1), "STREAM_CLOSED"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)  # fmt: skip
+def test_a_stream_error_resets_only_its_stream(data, code):
+    peer = Peer()
+    peer.server.receive(data + frame(http2.DATA, 0, 1, b"late") + headers(3))
+    assert peer.frames() == [(http2.RST_STREAM, 1, struct.pack(">I", http2.Code[code]))]
+    assert 3 in peer.streams
+
+
+def test_the_first_frame_must_be_the_settings():
+    with pytest.raises(http2.ViolationError):
+        http2.Connection(Peer(), 1).receive(http2.PREFACE + headers(1))
 
 
 def test_damaged_input_raises_nothing_but_a_violation(seed):

@@ -1,0 +1,86 @@
+"""Encodes, decodes and validates the header blocks of HTTP/2 (RFC 9113, section 8). This module does no I/O, and the
+`hpack` library implements the compression.
+"""
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+import hpack
+
+HEADER_BYTES: Final = 16 * 1024  # all headers of one request
+CACHED_HEADERS: Final = 16
+_REQUIRED: Final = (b":method", b":scheme", b":path")
+_PSEUDO: Final = frozenset({*_REQUIRED, b":authority"})
+_OF_HTTP1: Final = frozenset(
+    {b"connection", b"proxy-connection", b"keep-alive", b"transfer-encoding", b"upgrade"}
+)
+_NAME: Final = re.compile(rb"[!-9;-@\[-~]+")  # visible characters, except for the colon and capital letters
+_INVALID_VALUE: Final = re.compile(rb"[\0\r\n]|\A[ \t]|[ \t]\Z")
+_LENGTH: Final = re.compile(rb"[0-9]{1,18}")
+
+Headers = Mapping[bytes, bytes]
+
+
+class Block(NamedTuple):
+    """A decoded header block."""
+
+    headers: Headers
+    """The value of each header. If a name is repeated, its first value is used."""
+    is_request: bool
+    """Whether the block is valid at the start of a request."""
+    is_trailer: bool
+    """Whether the block is valid at the end of a request."""
+
+
+def encode_headers(*headers: tuple[str, str]) -> bytes:
+    """Encode headers as an HPACK block. The block does not use the dynamic table, so it can be reused on any
+    connection.
+    """
+    return hpack.Encoder().encode([hpack.NeverIndexedHeaderTuple(*pair) for pair in headers], huffman=False)
+
+
+class Decoder:
+    """Decodes the HPACK header blocks of one connection.
+
+    A client repeats the same few blocks, so the decoded headers are cached. Blocks refer to entries in HPACK's
+    dynamic table, so the cache is cleared whenever that table changes.
+    """
+
+    def __init__(self) -> None:
+        self._decoder = hpack.Decoder(max_header_list_size=HEADER_BYTES)
+        self._cache: dict[bytes, Block] = {}
+
+    def decode(self, block: bytes) -> Block | None:
+        """Decode a header block. Return None if the block is too large or cannot be decompressed."""
+        if (cached := self._cache.get(block)) is not None:
+            return cached
+        table = self._decoder.header_table
+        before = table.maxsize, tuple(table.dynamic_entries)
+        try:
+            decoded = _validated(list(self._decoder.decode(block, raw=True)))
+        except hpack.HPACKError:
+            return None
+        is_unchanged = before == (table.maxsize, tuple(table.dynamic_entries))
+        if not is_unchanged or len(self._cache) >= CACHED_HEADERS:
+            self._cache.clear()
+        if is_unchanged and len(block) <= HEADER_BYTES // CACHED_HEADERS:
+            self._cache[block] = decoded
+        return decoded
+
+
+def _validated(fields: Sequence[tuple[bytes, bytes]]) -> Block:
+    headers = dict(reversed(fields))
+    pseudo = len(_PSEUDO & headers.keys())  # these headers must come first, and each only once
+    is_valid = all(_is_regular(name, value, headers) for name, value in fields[pseudo:]) and not any(
+        _INVALID_VALUE.search(value) for _, value in fields
+    )
+    return Block(headers, is_valid and all(map(headers.get, _REQUIRED)), is_valid and not pseudo)
+
+
+def _is_regular(name: bytes, value: bytes, headers: Headers) -> bool:
+    if name == b"te":
+        return value.lower() == b"trailers"
+    if name == b"content-length":
+        return value == headers[name] and _LENGTH.fullmatch(value) is not None
+    return name not in _OF_HTTP1 and _NAME.fullmatch(name) is not None

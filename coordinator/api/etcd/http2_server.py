@@ -1,0 +1,507 @@
+"""Serves the HTTP/2 connections of an etcd port on the process's own event loop.
+
+Each request runs in its own task, which is cancelled if the client cancels the request or disconnects. The responses
+that become ready in one iteration of the event loop are sent together.
+
+- The server keeps reading requests while a client's socket is full, and keeps little data in the socket. A lease
+  renewal therefore does not wait for a large response on the same connection.
+- Requests and responses count towards `budgets`. A request above the budget is rejected, because waiting would block
+  a proxy that forwards frames in order. A read waits for room without holding its response.
+- A request that makes no progress is ended.
+- Until a call on a connection has been authorized, the connection can keep only a few calls waiting, and it gives way
+  to new connections.
+"""
+
+import abc
+import asyncio
+import contextlib
+import socket
+import ssl
+import typing
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
+
+import grpc
+
+from coordinator import errors, limits
+from coordinator.api.etcd import budgets, client_certificates, http2, logins, refusals
+from coordinator.api.http import connections
+from coordinator.api.requests import bodies
+from coordinator.hop import tls_transport
+from coordinator.support import tcp
+
+CLOSE_S: Final = 0.2  # for the client to read the last responses
+CHECK_S: Final = 2.0  # between two checks for progress
+SMALL_BYTES: Final = (
+    4096  # a smaller message does not count towards the budgets, and less data is no progress
+)
+FEW_CALLS: Final = (
+    16  # for a connection without credentials, and for any connection when the port is nearly full
+)
+SCANS: Final = 8  # reads of key ranges whose responses one connection builds at the same time
+BURSTS: Final = 32  # writes to one connection before the other connections get their turn
+BACKLOG_BYTES: Final = (
+    128 * 1024
+)  # of headers and control frames; above this, the client's requests are not read
+_DROPPED: Final = (
+    "tiercast: the request was executed, but its response was dropped because too many responses are unread"
+)
+
+Authorize = Callable[[Any], Awaitable[None]]
+"""A function that takes a call, and raises an error unless the caller may make it."""
+
+
+class Server:
+    """The HTTP/2 server of one port, which keeps track of its open connections and running calls."""
+
+    def __init__(
+        self, begin: Callable[["Connection", http2.Stream], "Exchange"], guests: connections.Guests
+    ) -> None:
+        """Create the server. `begin` chooses the protocol of a new request, and returns the object that serves it."""
+        self.begin = begin
+        self.guests = guests
+        self.requests = budgets.Budget(limits.KV_ETCD_PORT_BYTES, limits.KV_ETCD_REQUEST_BYTES)
+        self.responses = budgets.Budget(limits.KV_ETCD_PORT_BYTES, limits.KV_ETCD_RESPONSE_BYTES)
+        self.connections: set[Connection] = set()
+        self.calls: dict[Exchange, asyncio.Task[None]] = {}
+        self.is_closing = False
+
+    async def serve(
+        self, connected: socket.socket, context: ssl.SSLContext, guest: connections.Guest
+    ) -> None:
+        """Serve a client until its connection closes. Raises `OSError` if the TLS handshake fails.
+
+        Thousands of clients may reconnect at the same time after a change of leader. TLS handshakes are therefore
+        computed in short time slices, so that the store on this coordinator can still send its heartbeats.
+
+        A handshake is never rejected for having waited too long. Waiting is better for gRPC clients: they accept a
+        delay of 20 s, but a rejection makes their requests fail.
+        """
+        connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        tcp.limit_unsent(connected, http2.BURST_BYTES)
+        connection = Connection(self, guest)
+        await tls_transport.start(connected, context, connection, server_side=True, may_reject=False)
+        try:
+            await connection.lost.wait()
+        finally:
+            connection.abort()
+
+    async def close(self, grace_s: float) -> None:
+        """Shut the server down. Streaming calls are cancelled, other calls get `grace_s` seconds to finish, and
+        then all connections are closed.
+        """
+        self.is_closing = True
+        for connection in self.connections:
+            connection.go_away()
+        for call in self.calls:
+            if call.is_stream:
+                call.cancel()
+        if self.calls:
+            await asyncio.wait(self.calls.values(), timeout=grace_s)
+        for connection in tuple(self.connections):
+            connection.close()
+        while self.connections:
+            await next(iter(self.connections)).lost.wait()
+        if self.calls:
+            await asyncio.wait(self.calls.values(), timeout=grace_s)
+
+
+class Connection(asyncio.Protocol):
+    """One client's connection after its TLS handshake. It implements `http2.Events`."""
+
+    def __init__(self, server: Server, guest: connections.Guest) -> None:
+        self.http2 = http2.Connection(self, limits.KV_ETCD_CONNECTION_STREAMS)
+        self.server = server
+        self.requests, self.responses = budgets.Share(server.requests), budgets.Share(server.responses)
+        self.scans = asyncio.Semaphore(SCANS)
+        self.is_trusted = False
+        """Whether a call on this connection has been authorized."""
+        self.anonymous: set[Exchange] = set()
+        """The calls that are waiting without having been authorized."""
+        self.lost = asyncio.Event()
+        self.peer = ""
+        self.auth_context: dict[str, list[bytes]] = {}
+        self.loop = asyncio.get_running_loop()
+        self._guest = guest
+        self._calls: dict[int, Exchange] = {}
+        self._transport: asyncio.Transport
+        self._will_flush = self._was_used = self._is_full = self._is_deaf = False
+        self._held = contextlib.ExitStack()
+        self._timer: asyncio.TimerHandle
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = typing.cast("asyncio.Transport", transport)
+        self._transport.set_write_buffer_limits(high=http2.FRAME_BYTES)
+        self.server.connections.add(self)
+        self._timer = self.loop.call_later(limits.KV_ETCD_IDLE_S, self._close_if_idle)
+        address, port = (transport.get_extra_info("peername") or ("", 0))[:2]
+        self.peer = f"ipv6:[{address}]:{port}" if ":" in address else f"ipv4:{address}:{port}"
+        self.auth_context = client_certificates.auth_context(transport.get_extra_info("ssl_object"))
+        if self.server.is_closing:
+            self.close()
+        self._flush()
+
+    def data_received(self, data: bytes) -> None:
+        try:
+            self.http2.receive(data)
+        except http2.ViolationError as violation:
+            self.http2.go_away(violation.code)
+            self.close()
+            return
+        self._guest.begun = self.http2.is_established
+        if self._is_full and len(self.http2.output) > BACKLOG_BYTES and not self._is_deaf:
+            self._is_deaf = True
+            self._transport.pause_reading()
+        self.flush_soon()
+
+    def pause_writing(self) -> None:
+        self._is_full = True
+
+    def resume_writing(self) -> None:
+        self._is_full = False
+        self.flush_soon()
+        if self._is_deaf:
+            self._is_deaf = False
+            self._transport.resume_reading()
+
+    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 the calls end either way
+        self._timer.cancel()
+        self.lost.set()
+        self._held.close()
+        self.server.connections.discard(self)
+        self._cancel_calls()
+
+    def trust(self) -> None:
+        """Record that a call has been authorized. From now on, the connection does not give way to new ones."""
+        if not self.is_trusted and not self.lost.is_set():
+            self.is_trusted = True
+            self._held.enter_context(self.server.guests.at_work(self._guest.inner))
+
+    def flush_soon(self) -> None:
+        """Schedule the output to be sent after the other ready tasks have run, so that several responses share one
+        write.
+        """
+        if not self._will_flush and not self._is_full and self.http2.has_output:
+            self._will_flush = True
+            self.loop.call_soon(self._flush)
+
+    def _flush(self) -> None:
+        self._will_flush = False
+        for _ in range(BURSTS):
+            if self._is_full or not self.http2.has_output or self._transport.is_closing():
+                return
+            self._write()
+        self.flush_soon()
+
+    def _write(self) -> None:
+        if output := self.http2.take_output():
+            self._transport.write(output)
+
+    def go_away(self) -> None:
+        """Send an HTTP/2 GOAWAY frame, which tells the client to use another connection for its next requests."""
+        self.http2.go_away()
+        self._flush()
+
+    def close(self) -> None:
+        """Send the buffered output, cancel the running calls, and close the connection."""
+        output, self.http2.output = self.http2.output, bytearray()
+        if output and not self._transport.is_closing():
+            self._transport.write(output)
+        self._cancel_calls()
+        self._transport.close()
+        self._timer.cancel()
+        self._timer = self.loop.call_later(CLOSE_S, self.abort)
+
+    def abort(self) -> None:
+        """Close the connection immediately."""
+        self._transport.abort()
+
+    def opened(self, stream: http2.Stream) -> None:
+        server, self._was_used = self.server, True
+        call, own, free = (
+            server.begin(self, stream),
+            len(self._calls),
+            limits.KV_ETCD_STREAMS - len(server.calls),
+        )
+        is_reserved = own >= FEW_CALLS and free <= limits.KV_ETCD_STREAMS // 4
+        if server.is_closing:
+            call.reject(errors.NoCoordinatorError("the etcd port is closing"))
+        elif free <= 0 or is_reserved or own >= 2 * limits.KV_ETCD_CONNECTION_STREAMS:  # with cancelled calls
+            call.reject(bodies.BusyError("too many concurrent calls"))
+        else:
+            self._calls[stream.number] = call
+            server.calls[call] = self.loop.create_task(self._run(call, stream.number))
+
+    def progressed(self, stream: http2.Stream) -> None:
+        if (call := self._calls.get(stream.number)) is not None:
+            call.wake()
+
+    def reset(self, stream: http2.Stream) -> None:
+        if (call := self._calls.get(stream.number)) is not None:
+            call.cancel()
+
+    async def _run(self, call: "Exchange", number: int) -> None:
+        try:
+            await call.run()
+        finally:
+            del self._calls[number], self.server.calls[call]
+            self.anonymous.discard(call)
+
+    def _cancel_calls(self) -> None:
+        for call in self._calls.values():
+            call.cancel()
+
+    def _close_if_idle(self) -> None:
+        if self._calls or self._was_used:
+            self._was_used = bool(self._calls)
+            self._timer = self.loop.call_later(limits.KV_ETCD_IDLE_S, self._close_if_idle)
+        else:
+            self.go_away()
+            self.close()
+
+
+class Exchange(abc.ABC):
+    """One request and its response. A subclass implements the protocol on top of HTTP/2, which is gRPC or JSON."""
+
+    def __init__(self, connection: Connection, stream: http2.Stream) -> None:
+        self.connection = connection
+        self.stream = stream
+        self.is_stream = False
+        """Whether the call can have many requests and responses."""
+        self.has_responded = self._is_over = self._is_authorized = False
+        self._request, self._response = (
+            budgets.Claim(connection.requests),
+            budgets.Claim(connection.responses),
+        )
+        self._task: asyncio.Task[Any] | None = None
+        self._waiters: list[asyncio.Future[None]] = []
+
+    @abc.abstractmethod
+    async def serve(self) -> None:
+        """Handle the request, and end the response with `finish`."""
+
+    @abc.abstractmethod
+    def reject(self, error: errors.TiercastError) -> None:
+        """End the response with an error, without handling the request."""
+
+    def peer(self) -> str:
+        """Return the client's address."""
+        return self.connection.peer
+
+    def auth_context(self) -> dict[str, list[bytes]]:
+        """Return the client's certificate, if it has presented one."""
+        return self.connection.auth_context
+
+    @property
+    def token(self) -> str:
+        """The token with which the client has logged in, or an empty string."""
+        return logins.token(self.header)
+
+    def header(self, name: str) -> str:
+        return self.stream.headers.get(name.encode(), b"").decode("latin-1")
+
+    async def run(self) -> None:
+        """Serve the request unless it has already been cancelled, and then release its budgets."""
+        if self._is_over:
+            return
+        self._task = asyncio.current_task()
+        try:
+            await self.serve()
+        finally:
+            self._task = None
+            self.reset(http2.Code.INTERNAL_ERROR)  # unless the response is complete
+            self._request.set(0)
+            self._response.set(0)
+
+    def wake(self) -> None:
+        """Wake the tasks that are waiting to read or to write."""
+        while self._waiters:
+            if not (waiter := self._waiters.pop()).done():
+                waiter.set_result(None)
+
+    def cancel(self) -> None:
+        """Cancel the call's handler. This method is used when nothing more can be sent to the client."""
+        if not self._is_over and self._task is not None:
+            self._task.cancel()
+        self._is_over = True
+
+    # The request.
+
+    async def receive(self, size_bytes: int, authorize: Authorize | None, *, may_idle: bool = False) -> bool:
+        """Wait until `stream.received` holds `size_bytes` bytes and return True, or return False if the request
+        ends earlier. `authorize` is None if the call needs no credentials. If `may_idle` is set, the client can take
+        any time. Raises `TiercastError` if the request is denied, exceeds the budget or makes no progress.
+        """
+        stream = self.stream
+        if size_bytes > SMALL_BYTES:
+            await self.hold(size_bytes, authorize)
+        if len(stream.received) < size_bytes and not stream.ended:
+            await self.admit(authorize)
+            patience = None if may_idle else lambda: limits.KV_ETCD_STALL_S
+            if not await self._wait(lambda: self._arrived(size_bytes), patience):
+                raise errors.TimedOutError("the rest of the request did not arrive")
+        return len(stream.received) >= size_bytes
+
+    async def hold(self, size_bytes: int, authorize: Authorize | None) -> None:
+        """Count a large request message towards the budget. Raises `TiercastError` if the request is denied or
+        exceeds the budget.
+        """
+        if authorize is None:
+            raise errors.TooLargeError(f"the request is too large (limit {SMALL_BYTES} bytes)")
+        if size_bytes > http2.WINDOW_BYTES or not self.connection.is_trusted:
+            await self._authorize(authorize)
+        if not self._request.resize(size_bytes):
+            raise bodies.BusyError("too many large requests are in progress")
+
+    def release_request(self) -> None:
+        """Stop counting the last request message of a stream towards the budget."""
+        self._request.set(0)
+
+    async def admit(self, authorize: Authorize | None) -> None:
+        """Allow the call to stay open for a long time. Raises `TiercastError` if a client without credentials
+        already has too many such calls.
+        """
+        connection = self.connection
+        if connection.is_trusted or self in connection.anonymous:
+            return
+        is_crowded = len(connection.server.calls) > limits.KV_ETCD_STREAMS // 2
+        if len(connection.anonymous) < (1 if is_crowded else FEW_CALLS):
+            connection.anonymous.add(self)
+        elif authorize is None:
+            raise bodies.BusyError("too many concurrent calls without credentials")
+        else:
+            await self._authorize(authorize)
+
+    async def _authorize(self, authorize: Authorize) -> None:
+        if not self._is_authorized:
+            await authorize(self)
+            self._is_authorized = True
+            self.connection.trust()
+
+    def _arrived(self, size_bytes: int) -> int | None:
+        """Measure the progress of a request. Other streams count, because the client chooses their order."""
+        if len(self.stream.received) >= size_bytes or self.stream.ended or self._is_over:
+            return None
+        self.connection.http2.expect(self.stream, size_bytes)
+        self.connection.flush_soon()
+        return self.connection.http2.received_bytes // SMALL_BYTES
+
+    # The response.
+
+    async def build(
+        self, make: Callable[[], Awaitable[bytes]], request: Any, only_reads: Callable[[Any], bool]
+    ) -> bytes:
+        """Return the encoded response that `make` builds for a request, and count it towards the budget.
+
+        If the response to a read does not fit, it is discarded and built again when there is room. Raises
+        `TiercastError` if no room becomes free, or if the response to a write exceeds the budget by far.
+        """
+        is_scan = getattr(request, "range_end", b"") and only_reads(request)
+        while True:
+            if is_scan:
+                async with self.connection.scans:
+                    data = await make()
+            else:
+                data = await make()
+            size_bytes = len(data)
+            if size_bytes <= SMALL_BYTES or self._response.resize(size_bytes):
+                return data
+            if not only_reads(request):
+                if self._response.resize(size_bytes, budgets.OVERDRAFT):
+                    return data
+                raise refusals.refused(grpc.StatusCode.UNAVAILABLE, _DROPPED)
+            del data
+            await self.room(size_bytes)
+
+    async def room(self, size_bytes: int) -> None:
+        """Wait until the budget has room for the next response message, and reserve that room. Raises
+        `TimedOutError` if the connection sends nothing for a long time.
+        """
+        if size_bytes <= SMALL_BYTES:
+            return
+        claim, connection = self._response, self.connection
+        claim.wait(size_bytes, self.wake)
+        if not await self._wait(
+            lambda: None if claim.size_bytes else connection.http2.sent_bytes // SMALL_BYTES,
+            lambda: 2 * self._stall_s,
+        ):
+            raise errors.TimedOutError("too many responses are unread")
+
+    async def send(self, headers: bytes, data: bytes) -> None:
+        """Send response data, preceded by `headers` if it is the first, and wait until the data is on its way. If
+        the waiting task is cancelled, the data is still sent. Raises `ConnectionError` if the call has ended.
+        """
+        if self._is_over:
+            raise ConnectionResetError
+        frames = self.connection.http2
+        if not self.has_responded:
+            self.has_responded = True
+            frames.send_headers(self.stream, headers)
+        frames.send_data(self.stream, data)
+        self.connection.flush_soon()
+        if self.stream.unsent:
+            if len(data) > SMALL_BYTES:
+                self._response.set(len(data))
+            await self.drain()
+        if self._response.size_bytes:
+            self._response.set(0)
+
+    async def drain(self) -> None:
+        """Wait until all response data is on its way. If the client stops reading, reset the stream and raise
+        `ConnectionError`.
+        """
+        if not await self._wait(self._departed, self._reader_patience_s):
+            self.reset(http2.Code.INTERNAL_ERROR)  # etcd's Go client resumes a watch after this code
+            raise ConnectionResetError
+
+    def finish(self, trailers: bytes = b"") -> None:
+        """End the response. All its data must be on its way."""
+        if not self._is_over:
+            self._is_over = True
+            self.connection.http2.finish(self.stream, trailers)
+            self.connection.flush_soon()
+
+    def reset(self, code: http2.Code) -> None:
+        """End a response that cannot be completed, and cancel the call's handler."""
+        if not self._is_over:
+            self.connection.http2.reset(self.stream.number, code)
+            self.connection.flush_soon()
+
+    def _departed(self) -> int | None:
+        """Measure the progress of a response. A stream that only waits for its turn advances with its connection."""
+        if not self.stream.unsent:
+            return None
+        position = (
+            self.connection.http2.sent_bytes if self.stream.send_window > 0 else -len(self.stream.unsent)
+        )
+        return position // SMALL_BYTES
+
+    @property
+    def _stall_s(self) -> float:
+        return limits.KV_ETCD_WATCH_STALL_S if self.is_stream else limits.KV_ETCD_STALL_S
+
+    def _reader_patience_s(self) -> float:
+        is_in_the_way = (
+            self._response.size_bytes > budgets.FREE_BYTES and self.connection.server.responses.is_contended
+        )
+        return min(limits.KV_ETCD_CONTENDED_S, self._stall_s) if is_in_the_way else self._stall_s
+
+    async def _wait(self, position: Callable[[], int | None], patience_s: Callable[[], float] | None) -> bool:
+        """Wait until `position` returns None, and return True. Return False if the position does not change for
+        `patience_s` seconds.
+        """
+        loop, last, since = self.connection.loop, None, 0.0
+        while (current := position()) is not None:
+            if current != last:
+                last, since = current, loop.time()
+            elif patience_s is not None and loop.time() - since > patience_s():
+                return False
+            waiter = loop.create_future()
+            self._waiters.append(waiter)
+            timer = None if patience_s is None else loop.call_later(CHECK_S, self.wake)
+            try:
+                await waiter
+            finally:
+                if timer is not None:
+                    timer.cancel()
+        return True

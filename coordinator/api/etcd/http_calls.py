@@ -1,0 +1,180 @@
+"""Presents a request of the JSON API in the same form, whether it arrives over HTTP/1.1 or over HTTP/2."""
+
+import contextlib
+import functools
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any, Final, Protocol
+
+from aiohttp import hdrs, web
+
+from coordinator import errors
+from coordinator.api.etcd import client_certificates, http2, http2_headers, http2_server, logins
+from coordinator.api.http import connections
+from coordinator.api.requests import bodies
+from coordinator.apitypes import routes
+
+JSON: Final = "application/json"
+_SERVER: Final = "tiercast"
+_BODY: Final = routes.Body.VALUES
+
+
+class Call(Protocol):
+    """An HTTP request and its response."""
+
+    is_stream: bool
+    has_responded: bool
+
+    @property
+    def target(self) -> tuple[str, str]:
+        """The request's method and path."""
+
+    @property
+    def token(self) -> str: ...
+
+    def header(self, name: str) -> str: ...
+
+    def peer(self) -> str: ...
+
+    def auth_context(self) -> dict[str, list[bytes]]: ...
+
+    async def read_body(self, authorize: http2_server.Authorize | None) -> bytes:
+        """Return the whole request body. A large body is read only after `authorize` has accepted the caller."""
+
+    def chunks(self) -> AsyncIterator[bytes]:
+        """Yield the request body of a stream as it arrives. The caller must already be authorized."""
+
+    async def build(
+        self, make: Callable[[], Awaitable[bytes]], request: Any, only_reads: Callable[[Any], bool], /
+    ) -> bytes:
+        """Return the response body that `make` builds. See `http2_server.Exchange.build`."""
+
+    async def room(self, size_bytes: int) -> None:
+        """Wait until the next message of a stream may be built."""
+
+    async def respond(self, status: int, content_type: str, data: bytes) -> None:
+        """Send the response body, or the next part of a stream. Only the first part sets the status and type."""
+
+
+Serve = Callable[[Call], Awaitable[None]]
+
+
+class _Http1Call:
+    def __init__(self, request: web.Request, budget: bodies.Budget, held: contextlib.ExitStack) -> None:
+        self._request, self._budget, self._held = request, budget, held
+        self.is_stream = self.has_responded = False
+        self.target = request.method, request.path
+        self.token = logins.token(request.headers.get)
+        self.response: web.StreamResponse = web.Response(content_type=JSON, headers={hdrs.SERVER: _SERVER})
+
+    def header(self, name: str) -> str:
+        return self._request.headers.get(name, "")
+
+    def peer(self) -> str:
+        return self._request.remote or ""
+
+    def auth_context(self) -> dict[str, list[bytes]]:
+        return client_certificates.auth_context(self._request.get_extra_info("ssl_object"))
+
+    async def read_body(self, authorize: http2_server.Authorize | None) -> bytes:
+        size_bytes = bodies.announced(self._request, _BODY)
+        if size_bytes > bodies.SMALL_BYTES and authorize is not None:
+            await authorize(self)
+        self._held.enter_context(self._budget.held(size_bytes))
+        body = await bodies.read(self._request, _BODY)
+        self._keep_connection()
+        return body
+
+    def chunks(self) -> AsyncIterator[bytes]:
+        self._keep_connection()
+        return self._request.content.iter_any()
+
+    def _keep_connection(self) -> None:
+        self._held.enter_context(self._request.app[connections.GUESTS].at_work(self._request.protocol))
+
+    async def build(self, make: Callable[[], Awaitable[bytes]], *_request: Any) -> bytes:
+        return await make()
+
+    async def room(self, size_bytes: int) -> None:
+        """Return immediately, because an HTTP/1.1 connection has one response at a time."""
+
+    async def respond(self, status: int, content_type: str, data: bytes) -> None:
+        headers = {hdrs.CONTENT_TYPE: content_type, hdrs.SERVER: _SERVER}
+        if not self.has_responded and (not self.is_stream or status != web.HTTPOk.status_code):
+            self.response = web.Response(body=data, status=status, headers=headers)
+            return
+        if not self.has_responded:
+            self.response, self.has_responded = web.StreamResponse(headers=headers), True
+            await self.response.prepare(self._request)
+        await self.response.write(data)
+
+
+def application(serve: Serve, guests: connections.Guests) -> web.Application:
+    """Create the application that passes every HTTP/1.1 request to `serve`."""
+    budget = bodies.Budget()
+
+    async def handle(request: web.Request) -> web.StreamResponse:
+        guests.begun(request.protocol)
+        with contextlib.ExitStack() as held:
+            call = _Http1Call(request, budget, held)
+            await serve(call)
+        return call.response
+
+    app = web.Application(client_max_size=_BODY.size_bytes)
+    app[connections.GUESTS] = guests
+    app.router.add_route("*", "/{path:.*}", handle, expect_handler=_defer_continue)
+    return app
+
+
+async def _defer_continue(_request: web.Request) -> None:
+    """Suppress aiohttp's automatic response to `Expect: 100-continue`. `bodies.read` sends that response later,
+    when it is about to read the body.
+    """
+
+
+class Http2Call(http2_server.Exchange):
+    """An HTTP/2 request that is not a gRPC call."""
+
+    def __init__(self, connection: http2_server.Connection, stream: http2.Stream, serve: Serve) -> None:
+        super().__init__(connection, stream)
+        self._serve = serve
+        self.target = self.header(":method"), self.header(":path").partition("?")[0]
+
+    async def serve(self) -> None:
+        with contextlib.suppress(ConnectionError):  # the client has stopped reading
+            await self._serve(self)
+            if not self.has_responded:
+                await self.respond(web.HTTPOk.status_code, JSON, b"")
+            await self.drain()
+            self.finish()
+
+    def reject(self, error: errors.TiercastError) -> None:
+        is_busy = isinstance(error, bodies.BusyError)
+        self.finish(
+            _headers((web.HTTPTooManyRequests if is_busy else web.HTTPServiceUnavailable).status_code, JSON)
+        )
+
+    async def read_body(self, authorize: http2_server.Authorize | None) -> bytes:
+        announced = int(self.header("content-length") or 0)
+        size_bytes = announced or http2_server.SMALL_BYTES
+        while size_bytes <= _BODY.size_bytes:
+            if not await self.receive(size_bytes, authorize) or announced:
+                return bytes(self.stream.received)
+            size_bytes = max(size_bytes + 1, min(4 * size_bytes, _BODY.size_bytes))
+        raise errors.TooLargeError(f"the request body is too large (limit {_BODY.size_bytes} bytes)")
+
+    async def chunks(self) -> AsyncIterator[bytes]:
+        self.connection.trust()
+        while await self.receive(1, None, may_idle=True):
+            chunk = bytes(self.stream.received)
+            self.stream.received.clear()
+            yield chunk
+
+    async def respond(self, status: int, content_type: str, data: bytes) -> None:
+        await self.send(_headers(status, content_type), b"" if self.target[0] == hdrs.METH_HEAD else data)
+
+
+@functools.lru_cache(maxsize=64)
+def _headers(status: int, content_type: str) -> bytes:
+    return http2_headers.encode_headers(
+        (":status", str(status)), ("content-type", content_type), ("server", _SERVER)
+    )
