@@ -17,7 +17,7 @@ import msgspec
 
 from coordinator import errors, limits
 from coordinator.apitypes import kv
-from coordinator.cli import local_socket
+from coordinator.client import local_socket
 from tiercast import client, leases, local, transactions
 
 _P = ParamSpec("_P")

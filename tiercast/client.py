@@ -9,7 +9,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base, kv
-from coordinator.cli.http import api_client, https, key_requests, selection
+from coordinator.client import api_client, https, key_requests, selection
 from coordinator.host import contexts
 from coordinator.support import decoding, wording
 from tiercast import leases, outcome, transactions, transport
@@ -204,7 +204,7 @@ class Client:
         all migration steps and rollout stages. If `timeout` seconds pass first, the outcome has the state
         `running`.
         """
-        from tiercast import rollouts  # noqa: PLC0415 it imports parts of the command line
+        from tiercast import rollouts  # noqa: PLC0415 only this method needs the types of rollouts and migrations
 
         return rollouts.wait(applied, timeout, self._system, https.HttpsClient, self._add_address)
 

@@ -12,7 +12,7 @@ from typing import Self
 
 from coordinator import errors
 from coordinator.apitypes import kv
-from coordinator.cli.http import key_requests
+from coordinator.client import key_requests
 from tiercast import transactions, transport
 
 RENEWALS = 3  # per time to live

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from coordinator.apitypes import kv
-from coordinator.cli import local_socket
+from coordinator.client import local_socket
 from tiercast import transactions
 
 

@@ -7,7 +7,7 @@ import msgspec
 
 from coordinator import errors, limits
 from coordinator.apitypes import kv
-from coordinator.cli.http import key_requests
+from coordinator.client import key_requests
 
 _Target = Literal["version", "create", "mod", "lease", "value"]
 _Relation = Literal["=", "!=", "<", ">"]

@@ -11,10 +11,10 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base
-from coordinator.cli import exits
-from coordinator.cli.http import api_client
+from coordinator.client import api_client, polling
 
 PAUSE_S = 0.25
+_TEMPORARY = polling.TEMPORARY | {errors.NeedsRecoveryError.code, errors.UnknownOutcomeError.code}
 _CLASSES = {
     kind.code: kind for kind in errors.TiercastError.__subclasses__() if kind.__module__ == errors.__name__
 }
@@ -29,10 +29,11 @@ class InvalidDocumentError(errors.TiercastError):
 
 def is_temporary(error: errors.TiercastError) -> bool:
     """Return whether a request that failed with this error may succeed if it is sent again later."""
-    return exits.of_code(api_client.code_of(error)) in {exits.Exit.NO_COORDINATOR, exits.Exit.TIMED_OUT}
+    return api_client.code_of(error) in _TEMPORARY
 
 
-def _typed(error: errors.TiercastError) -> errors.TiercastError:
+def typed(error: errors.TiercastError) -> errors.TiercastError:
+    """Convert an error response of the API to the exception class for its code."""
     if not isinstance(error, api_client.ProblemError):
         return error
     if error.problem.code == InvalidDocumentError.code:
@@ -85,7 +86,7 @@ class Transport:
             try:
                 return _reject_cached(self._client.call(ask))
             except errors.TiercastError as cause:
-                error = _typed(cause)
+                error = typed(cause)
             if isinstance(error, errors.UnknownOutcomeError):
                 unknown_outcome = error
             if not is_temporary(error) or time.monotonic() + PAUSE_S > deadline:

@@ -12,7 +12,7 @@ from coordinator import errors
 from coordinator.apitypes import artifacts
 from coordinator.artifacts import manifest, pack, sources
 from coordinator.cli import session
-from coordinator.cli.http import api_client
+from coordinator.client import api_client
 from coordinator.support import backoff, units
 
 PATH = f"{api_client.ADMIN}/artifacts"

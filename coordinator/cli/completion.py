@@ -15,7 +15,7 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import base, views
 from coordinator.cli import session
-from coordinator.cli.http import api_client
+from coordinator.client import api_client
 from coordinator.host import contexts
 
 PATIENCE_S = 0.3  # the shell ignores keystrokes while it waits

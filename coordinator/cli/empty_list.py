@@ -6,7 +6,7 @@ exists.
 
 from coordinator.apitypes import views
 from coordinator.cli import fleet, session
-from coordinator.cli.http import api_client
+from coordinator.client import api_client
 from coordinator.config import findings, selection
 from coordinator.support import name_lists
 

@@ -21,7 +21,7 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import base, programs, views
 from coordinator.cli import completion, exits, options, session
-from coordinator.cli.http import api_client
+from coordinator.client import api_client
 from coordinator.config import findings, model, selection
 from coordinator.host import durations
 from coordinator.support import name_lists, wording

@@ -16,7 +16,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.cli import exits, session, streams
-from coordinator.cli.http import api_client
+from coordinator.client import api_client
 from coordinator.host import compatibility
 from coordinator.support import redaction
 

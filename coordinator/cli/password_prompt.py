@@ -13,7 +13,7 @@ import click
 
 from coordinator import errors, limits
 from coordinator.cli import session
-from coordinator.cli.http import api_client
+from coordinator.client import api_client
 from coordinator.host import secret_input
 from coordinator.support import decoding
 

@@ -1,27 +1,10 @@
-"""Polls the API while a change is in progress. Polling continues even if the web role or the coordinator restarts."""
-
-from collections.abc import Callable, Iterator
-from typing import Protocol, TypeVar
+"""Prints progress lines while the command line polls the API."""
 
 from coordinator import errors
 from coordinator.cli import session
-from coordinator.cli.http import api_client
-from coordinator.host import durations
-from coordinator.support import backoff
+from coordinator.client import api_client, polling
 
-PAUSE_MIN_S = 0.2
-PAUSE_MAX_S = 1.0  # a restart takes seconds, and a longer pause would add to them
-SLACK_S = 10.0  # the response to a long poll may arrive this much later than requested
-TEMPORARY = frozenset({"no_quorum", "no_coordinator", "busy", "timed_out", "unreachable", "lost", "slow"})
-"""The codes of temporary errors, which do not mean that the rollout has failed."""
-
-
-class _Indexed(Protocol):
-    @property
-    def index(self) -> int: ...
-
-
-_View = TypeVar("_View", bound=_Indexed)
+SLACK_S, TEMPORARY = polling.SLACK_S, polling.TEMPORARY
 
 
 def retrying(client: api_client.Client, error: errors.TiercastError) -> str:
@@ -31,65 +14,18 @@ def retrying(client: api_client.Client, error: errors.TiercastError) -> str:
     return f"no answer from {client.place}, retrying: {error.message}"
 
 
-class Poller:
+class Poller(polling.Poller):
     """Sends long polls to the API and prints progress lines. If there is no terminal, a progress line is printed
     only when the state has changed.
     """
 
     def __init__(self, console: session.Session, client: api_client.Client) -> None:
-        self.client = client
+        super().__init__(client, console.clock, console.sleep)
         self._console = console
         self._reported = ""
-        self.body = b"null"
-        """The JSON of the view that `watch` yielded last."""
 
-    def watch(
-        self,
-        path: str,
-        kind: type[_View],
-        deadline: float,
-        poll_s: Callable[[], float],
-        is_current: Callable[[_View], bool] = lambda _view: True,
-    ) -> Iterator[_View]:
-        """Yield the state of a resource whenever it changes, and at least every `poll_s()` seconds. Stop at the
-        monotonic time `deadline`.
-
-        After a temporary error, the request is retried after a pause. The request is also retried if `is_current`
-        rejects the response, because a web role may still have a cached response from an earlier change.
-        """
-        clock, index, pauses = self._console.clock, None, 0
-        started = clock.monotonic()
-        while (now := clock.monotonic()) < deadline:
-            response = self.get(
-                path, index, min(poll_s(), deadline - now), f"{durations.written(now - started)}  "
-            )
-            if response is not None and is_current(view := response.as_(kind)):
-                has_changed, index, self.body = view.index != index, view.index, response.body
-                yield view
-                if has_changed or clock.monotonic() - now >= PAUSE_MIN_S:
-                    pauses = 0
-                    continue
-            pause_s = backoff.delay_s(pauses, PAUSE_MIN_S, PAUSE_MAX_S)
-            self._console.sleep(min(pause_s, max(0.0, deadline - clock.monotonic())))
-            pauses += 1
-
-    def get(
-        self, path: str, index: int | None = None, wait_s: float = 0.0, prefix: str = ""
-    ) -> api_client.Answer | None:
-        """Send a GET request and return the response, or None after a temporary error.
-
-        If `index` is given, the server waits up to `wait_s` seconds for a state that is newer than `index`. A
-        temporary error is printed as a progress line that starts with `prefix`.
-        """
-        if index is not None:
-            path += f"{'&' if '?' in path else '?'}index={index}&wait={wait_s:.3f}s"
-        try:
-            return self.client.call(api_client.Ask(path=path, timeout_s=wait_s + SLACK_S, patient=False))
-        except errors.TiercastError as error:
-            if api_client.code_of(error) not in TEMPORARY:
-                raise
-            self.report(prefix + retrying(self.client, error), api_client.code_of(error))
-            return None
+    def retrying(self, error: errors.TiercastError, prefix: str) -> None:
+        self.report(prefix + retrying(self.client, error), api_client.code_of(error))
 
     def report(self, line: str, state: str = "") -> None:
         """Print a progress line. If there is no terminal, the line is printed only if `state` has changed since the

@@ -5,18 +5,15 @@ outcome.
 """
 
 import enum
-import urllib.parse
 
 import msgspec
 
 from coordinator.apitypes import base
 from coordinator.cli import exits, polling, session
-from coordinator.cli.http import api_client
 from coordinator.cli.output import rollouts
+from coordinator.client import api_client, waiting
 
 POLL_S = 2.0  # a terminal shows the elapsed time at least this often
-POLL_LOG_S = 20.0  # a log only shows changes
-_ENDED = frozenset({"converged", "failed", "aborted", "superseded"})
 
 
 class Level(enum.StrEnum):
@@ -70,13 +67,12 @@ class Waiter:
 
     def _until(self, level: Level, timeout_s: float) -> None:
         clock, is_terminal = self._console.clock, self._console.terminal
-        path = f"{api_client.CFG}/rollouts/{urllib.parse.quote(self._rollout, safe='')}?by_site=false"
-        started, poll_s = clock.monotonic(), POLL_S if is_terminal else POLL_LOG_S
-        for view in self._poller.watch(path, base.RolloutView, started + timeout_s, lambda: poll_s):
+        started, poll_s = clock.monotonic(), POLL_S if is_terminal else waiting.POLL_S
+        for view in waiting.rollout_views(
+            self._poller, self._rollout, started + timeout_s, for_offline=level is Level.ALL, poll_s=poll_s
+        ):
             self._view = view
             self._report(view, clock.monotonic() - started)
-            if view.state in _ENDED or (view.state == "reached" and level is not Level.ALL):
-                return
             if not self._for_window and rollouts.waits_for_windows(view):
                 return
 

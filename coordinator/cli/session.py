@@ -16,7 +16,7 @@ import click
 import msgspec
 
 from coordinator import effects, errors, role
-from coordinator.cli.http import api_client, selection
+from coordinator.client import api_client, selection
 from coordinator.host import clock as clocks
 from coordinator.host import compatibility, contexts, durations, settings
 from coordinator.support import redaction
@@ -297,7 +297,7 @@ def current() -> Session:
 
 
 def _https(context: contexts.Context) -> api_client.Client:
-    from coordinator.cli.http import https  # noqa: PLC0415 30 ms that only a command that asks needs
+    from coordinator.client import https  # noqa: PLC0415 30 ms that only a command that asks needs
 
     return https.HttpsClient(context)
 

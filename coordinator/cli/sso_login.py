@@ -18,7 +18,7 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import sso
 from coordinator.cli import session
-from coordinator.cli.http import api_client
+from coordinator.client import api_client
 from coordinator.support import redaction
 
 LOGIN = f"{api_client.ADMIN}/login/sso"

@@ -1,29 +1,12 @@
 """Waits until a rollout has passed through all its stages, or until the rollout needs an operator's attention."""
 
-from coordinator import errors
 from coordinator.apitypes import stages
 from coordinator.cli import exits, polling, session
-from coordinator.cli.http import api_client
 from coordinator.cli.output import stages as stages_text
+from coordinator.client import api_client, waiting
 
-PATH = f"{api_client.CFG}/stages"
-POLL_S = 20.0
+PATH, current, of_any_kind = waiting.STAGES, waiting.current_stages, waiting.stages_of_any_kind
 _HALTED = {"stopped": exits.Exit.FAILED, "aborted": exits.Exit.FAILED, "paused": exits.Exit.TIMED_OUT}
-
-
-def current(client: api_client.Client) -> api_client.Answer:
-    """Fetch the state of the current rollout. An older coordinator reports a rollout only if it is staged."""
-    return of_any_kind(client) or client.call(api_client.Ask(path=PATH))
-
-
-def of_any_kind(client: api_client.Client) -> api_client.Answer | None:
-    """Fetch the state of the current rollout, or return None if the web role or the coordinator is too old for that."""
-    try:
-        return client.call(api_client.Ask(path=f"{PATH}?any_kind=true"))
-    except errors.TiercastError as error:
-        if api_client.code_of(error) != errors.UsageError.code and api_client.unknown_field(error) is None:
-            raise
-    return None
 
 
 class Waiter:
@@ -42,7 +25,7 @@ class Waiter:
         self._revision = revision
         self.started = 0.0
         """The wall-clock time at which the rollout started, once the coordinator has reported it."""
-        self._path = f"{PATH}?any_kind=true" if any_kind else PATH
+        self._any_kind = any_kind
 
     def wait(self, timeout_s: float, *, for_window: bool) -> tuple[exits.Exit, str]:
         """Wait for the rollout, and return an exit code and the rollout's ID. The ID is empty unless the revision
@@ -59,18 +42,9 @@ class Waiter:
 
     def _until(self, deadline: float, *, for_window: bool) -> tuple[exits.Exit, str]:
         last: stages.StagesView | None = None
-        for view in self._poller.watch(
-            self._path, stages.StagesView, deadline, lambda: POLL_S, self._is_current
-        ):
-            if view.version.revision != self._revision:
-                raise errors.ConflictError(
-                    f"revision {view.version.revision} has replaced revision {self._revision}",
-                    hint="run `tiercast rollout` to see the current rollout",
-                )
+        for view in waiting.stage_views(self._poller, self._revision, deadline, any_kind=self._any_kind):
             self.started = view.started
-            if view.state == "done" or (
-                view.rollout and (view.outcome or view.waiting_for == "confirmation")
-            ):
+            if waiting.has_passed_stages(view):
                 return exits.Exit.OK, view.rollout
             if view.state in _HALTED or (view.waiting_for == "window" and not for_window):
                 self._explain(view)
@@ -81,9 +55,6 @@ class Waiter:
             self._explain(last)
         self._console.message("still running; the rollout continues; follow it with `tiercast rollout`")
         return exits.Exit.TIMED_OUT, ""
-
-    def _is_current(self, view: stages.StagesView) -> bool:
-        return view.version.revision >= self._revision
 
     def _explain(self, view: stages.StagesView) -> None:
         self._console.message(f"{stages_text.headline(view)}; {view.reason}")

@@ -10,7 +10,7 @@ import msgspec
 
 from bench.demo import addresses, cluster, observe
 from coordinator import errors, limits
-from coordinator.cli.http import api_client, https
+from coordinator.client import api_client, https
 from coordinator.hop import streams
 from coordinator.host import contexts, disk, settings
 from coordinator.trust import authority

@@ -21,7 +21,7 @@ from aiohttp import web
 from coordinator import errors, names
 from coordinator.api.http import server
 from coordinator.apitypes import base
-from coordinator.cli.http import api_client, https
+from coordinator.client import api_client, https
 from coordinator.host import clock, contexts, metrics
 from coordinator.trust import authority, certificates, tls
 from tests.support import fake_mic, terminal

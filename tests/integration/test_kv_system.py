@@ -16,7 +16,7 @@ import pytest
 
 from bench.demo import addresses, cleanup, cluster, observe
 from coordinator import errors, limits
-from coordinator.cli.http import api_client, https
+from coordinator.client import api_client, https
 from coordinator.host import contexts
 from tests.integration import town as towns
 from tests.support import files_in_use, loaded_commands

@@ -13,7 +13,7 @@ import pytest
 from bench.demo import addresses, cleanup, cluster, observe
 from coordinator import errors, limits
 from coordinator.apitypes import routes
-from coordinator.cli.http import api_client, https
+from coordinator.client import api_client, https
 from coordinator.host import contexts
 from coordinator.support import zstd
 from nodeagent.supervision import memory_directory

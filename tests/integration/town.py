@@ -16,7 +16,7 @@ import msgspec
 from bench.demo import addresses, cleanup, cluster, observe
 from coordinator import errors, limits
 from coordinator.cli import exits
-from coordinator.cli.http import api_client, https
+from coordinator.client import api_client, https
 from coordinator.host import contexts
 
 WAIT_S = 90.0

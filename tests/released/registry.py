@@ -17,11 +17,11 @@ from coordinator.api.responses import headers as api_answers
 from coordinator.apitypes import backups, base, kv, people, routes, sessions, stages, views
 from coordinator.artifacts import manifest, pack, retention, worker
 from coordinator.artifacts import messages as artifact_messages
-from coordinator.cli import local_socket, plan_file
+from coordinator.cli import plan_file
 from coordinator.cli.commands import domains, enroll
 from coordinator.cli.commands.configuration import plan, review
 from coordinator.cli.commands.keys import kv_copy
-from coordinator.cli.http import api_client
+from coordinator.client import api_client, local_socket
 from coordinator.config import model, standby
 from coordinator.config.changes import change_summary, removal_guard
 from coordinator.config.compiler import source

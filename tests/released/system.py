@@ -28,6 +28,7 @@ SETTLED_S = 180.0
 PRELOADED = (
     "coordinator.cli.main",
     "coordinator.cli.http.https",
+    "coordinator.client.https",
     "coordinator.cli.commands.status",
     "coordinator.cli.commands.configuration.revisions",
     "coordinator.cli.commands.login",

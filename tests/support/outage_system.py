@@ -20,7 +20,7 @@ import msgspec
 
 from bench.demo import addresses, cluster, observe
 from coordinator import errors
-from coordinator.cli.http import api_client, https
+from coordinator.client import api_client, https
 from coordinator.host import contexts
 from tests.support import etcd_cluster, store_network
 

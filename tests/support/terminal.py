@@ -19,7 +19,7 @@ from coordinator.api.requests import build, parameters
 from coordinator.api.responses import headers, problems
 from coordinator.apitypes import base, routes
 from coordinator.cli import main, session
-from coordinator.cli.http import api_client
+from coordinator.client import api_client
 from coordinator.host import contexts
 from tests.support import builders, fake_mic
 

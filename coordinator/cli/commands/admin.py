@@ -11,8 +11,8 @@ from coordinator import errors
 from coordinator.apitypes import base, people
 from coordinator.cli import exits, options, password_prompt, session
 from coordinator.cli.commands import program_files
-from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
+from coordinator.client import api_client
 from coordinator.host import command_group
 from coordinator.trust import tokens
 

@@ -13,8 +13,8 @@ from coordinator import errors
 from coordinator.apitypes import artifacts
 from coordinator.artifacts import archives, content, manifest, sources, store
 from coordinator.cli import artifact_transfer, exits, options, session
-from coordinator.cli.http import api_client
 from coordinator.cli.output import artifact_text, printing
+from coordinator.client import api_client
 from coordinator.config import artifact_references
 from coordinator.support import redaction, units, wording
 

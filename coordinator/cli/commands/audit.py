@@ -11,8 +11,8 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import people
 from coordinator.cli import exits, options, session
-from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
+from coordinator.client import api_client
 from coordinator.support import new_file, redaction
 
 AUDIT = f"{api_client.ADMIN}/audit"

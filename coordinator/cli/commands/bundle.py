@@ -9,8 +9,8 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import bundles
 from coordinator.cli import artifact_transfer, completion, exits, options, session
-from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
+from coordinator.client import api_client
 from coordinator.host import command_group
 from coordinator.support import bundle_file, new_file, redaction, units, wording
 

@@ -6,8 +6,8 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import compatibility
 from coordinator.cli import exits, options, session
-from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
+from coordinator.client import api_client
 from coordinator.support import wording
 
 ROLES_LISTED = 20

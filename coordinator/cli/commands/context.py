@@ -8,8 +8,8 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.cli import completion, exits, options, session
-from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
+from coordinator.client import api_client
 from coordinator.host import command_group, contexts, pem
 
 CA_BYTES = 64 * 1024  # a CA that Tiercast creates has about 600 bytes
@@ -102,7 +102,7 @@ def set_servers(servers: tuple[str, ...], name: str) -> int:
     Commands try the addresses in the order in which you give them. You can give the address of any server that runs
     a web role (type ws).
     """
-    from coordinator.cli.http import https  # noqa: PLC0415 30 ms that nothing else here needs
+    from coordinator.client import https  # noqa: PLC0415 30 ms that nothing else here needs
 
     console = session.current()
     chosen, _held = _select_context(console, name)
@@ -128,7 +128,7 @@ def set_ca(file: BinaryIO, name: str) -> int:
     The context is changed only if one of its servers presents a certificate that the new CA has signed. To read the
     CA certificate from standard input, use `-` as FILE.
     """
-    from coordinator.cli.http import https  # noqa: PLC0415 as above
+    from coordinator.client import https  # noqa: PLC0415 as above
 
     console = session.current()
     chosen, known = _select_context(console, name)

@@ -8,8 +8,8 @@ import click
 from coordinator import errors
 from coordinator.apitypes import base, programs
 from coordinator.cli import completion, exits, fleet, options, session
-from coordinator.cli.http import api_client
 from coordinator.cli.output import printing, role_text
+from coordinator.client import api_client
 from coordinator.config import findings, selection
 from coordinator.host import durations
 

@@ -10,8 +10,8 @@ from coordinator import errors
 from coordinator.apitypes import base, people
 from coordinator.cli import completion, exits, options, session
 from coordinator.cli.commands import admin
-from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
+from coordinator.client import api_client
 from coordinator.host import command_group, settings
 from coordinator.support import decoding, new_file, redaction, wording
 

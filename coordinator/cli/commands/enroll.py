@@ -14,7 +14,7 @@ import msgspec
 
 from coordinator import errors, names
 from coordinator.cli import exits, options, session
-from coordinator.cli.http import api_client
+from coordinator.client import api_client
 from coordinator.support import redaction
 
 AGAIN_S = 30.0  # as for a change: the web role may restart during a request

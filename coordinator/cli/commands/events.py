@@ -14,8 +14,8 @@ from coordinator import errors
 from coordinator.apitypes import base, views
 from coordinator.cli import completion, exits, options, polling, session
 from coordinator.cli.commands import past_events, status
-from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
+from coordinator.client import api_client
 
 SILENCE_S = 40.0  # the server sends a heartbeat every 15 s
 AGAIN_S = 1.0

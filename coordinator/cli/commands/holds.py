@@ -11,8 +11,8 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import holds
 from coordinator.cli import completion, empty_list, exits, fleet, options, session, until
-from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
+from coordinator.client import api_client
 from coordinator.config import selection
 from coordinator.support import name_lists
 

@@ -10,8 +10,8 @@ from coordinator import errors
 from coordinator.apitypes import jobs as api
 from coordinator.cli import completion, empty_list, exits, fleet, options, session
 from coordinator.cli.commands import queued_runs
-from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
+from coordinator.client import api_client
 from coordinator.config import findings, selection
 from coordinator.host import durations
 from coordinator.support import job_messages, wording

@@ -8,8 +8,8 @@ import msgspec
 
 from coordinator.apitypes import servers
 from coordinator.cli import completion, exits, options, session
-from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
+from coordinator.client import api_client
 from coordinator.host import command_group
 
 TOKENS = f"{api_client.ADMIN}/tokens"

@@ -10,8 +10,8 @@ import msgspec
 from coordinator.apitypes import base, views
 from coordinator.cli import empty_list, exits, fleet, options, session
 from coordinator.cli.commands import status
-from coordinator.cli.http import api_client
 from coordinator.cli.output import artifact_text, printing
+from coordinator.client import api_client
 from coordinator.config import selection
 from coordinator.support import wording
 

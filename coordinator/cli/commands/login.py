@@ -11,8 +11,8 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import base, people
 from coordinator.cli import exits, options, password_prompt, session, sso_login
-from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
+from coordinator.client import api_client
 from coordinator.host import contexts
 from coordinator.support import redaction
 
@@ -200,6 +200,6 @@ def _is_selected_by_address(console: session.Session) -> bool:
 
 
 def _host(context: contexts.Context) -> str:
-    from coordinator.cli.http import https  # noqa: PLC0415 loaded by then: the system has answered
+    from coordinator.client import https  # noqa: PLC0415 loaded by then: the system has answered
 
     return https.address(context.servers[0])[0]

@@ -15,8 +15,8 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import programs
 from coordinator.cli import completion, exits, fleet, options, polling, session
-from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
+from coordinator.client import api_client
 from coordinator.config import selection
 from coordinator.support import program_messages
 

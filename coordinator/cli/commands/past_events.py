@@ -7,8 +7,8 @@ import msgspec
 
 from coordinator.apitypes import views
 from coordinator.cli import empty_list, exits, options, session
-from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
+from coordinator.client import api_client
 from coordinator.config import selection
 
 

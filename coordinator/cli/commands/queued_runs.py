@@ -6,8 +6,8 @@ import msgspec
 
 from coordinator.apitypes import jobs as api
 from coordinator.cli import exits, session
-from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
+from coordinator.client import api_client
 
 CANCEL = f"{api_client.CFG}/jobs/cancel"
 _NONE = "no run of the selected jobs is queued"

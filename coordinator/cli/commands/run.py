@@ -13,8 +13,8 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import jobs
 from coordinator.cli import completion, exits, fleet, options, polling, session
-from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
+from coordinator.client import api_client
 from coordinator.config import references, selection
 from coordinator.host import durations
 from coordinator.support import job_messages, units, wording

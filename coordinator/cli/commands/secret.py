@@ -19,8 +19,8 @@ from coordinator import errors, limits
 from coordinator.apitypes import secrets
 from coordinator.cli import exits, options, password_prompt, session, sources
 from coordinator.cli.commands.configuration import change, review, rollout_options
-from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
+from coordinator.client import api_client
 from coordinator.host import command_group
 from coordinator.support import redaction, wording
 

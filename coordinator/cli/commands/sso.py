@@ -10,8 +10,8 @@ from coordinator import errors
 from coordinator.apitypes import sso as api
 from coordinator.cli import exits, options, session, sso_login
 from coordinator.cli.commands import admin
-from coordinator.cli.http import api_client, https
 from coordinator.cli.output import printing
+from coordinator.client import api_client, https
 from coordinator.host import command_group, durations, pem
 from coordinator.support import redaction
 

@@ -8,8 +8,8 @@ import click
 from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.cli import completion, exits, options, polling, rollout_wait, session
-from coordinator.cli.http import api_client
 from coordinator.cli.output import printing, rollouts, status_summary
+from coordinator.client import api_client
 from coordinator.host import durations
 
 WATCH_S = 1.0

@@ -10,8 +10,8 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import programs
 from coordinator.cli import completion, exits, fleet, options, polling, session
-from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
+from coordinator.client import api_client
 from coordinator.host import durations
 
 LOOK_S = 0.5

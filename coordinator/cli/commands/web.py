@@ -8,7 +8,7 @@ import click
 from coordinator import errors
 from coordinator.apitypes import sessions
 from coordinator.cli import exits, options, session
-from coordinator.cli.http import api_client
+from coordinator.client import api_client
 from coordinator.support import redaction
 
 LINK = "/session/link"

@@ -1,1 +1,1 @@
-"""Sends requests to the API over HTTPS, and retries failed connections."""
+"""Receives the redirect of a single sign-on login. The package `coordinator.client` sends the requests to the API."""

@@ -17,8 +17,8 @@ from coordinator.cli import (
     sources,
 )
 from coordinator.cli.commands.configuration import change, in_steps, plan, prepared, review, rollout_options
-from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
+from coordinator.client import api_client
 from coordinator.config.changes import removal_guard
 from coordinator.host import revision_number
 

@@ -19,8 +19,8 @@ from coordinator.cli import (
     stages_wait,
 )
 from coordinator.cli.commands.configuration import in_steps, plan, prepared, review
-from coordinator.cli.http import api_client
 from coordinator.cli.output import findings, plan_text, printing, rollouts
+from coordinator.client import api_client
 from coordinator.config.changes import removal_guard
 from coordinator.host import durations
 from coordinator.support import trace_context

@@ -5,8 +5,8 @@ import msgspec
 
 from coordinator.apitypes import stages
 from coordinator.cli import exits, options, session
-from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
+from coordinator.client import api_client
 from coordinator.host import revision_number
 
 

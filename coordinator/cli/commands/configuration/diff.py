@@ -13,8 +13,8 @@ from coordinator import errors
 from coordinator.apitypes import base, views
 from coordinator.cli import completion, exits, options, session, sources
 from coordinator.cli.commands.configuration import plan
-from coordinator.cli.http import api_client
 from coordinator.cli.output import plan_text, printing
+from coordinator.client import api_client
 from coordinator.config import reading
 
 ACTIVE = "active"

@@ -8,8 +8,8 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.cli import exits, options, session, sources
-from coordinator.cli.http import api_client
 from coordinator.cli.output import document_text, findings, printing
+from coordinator.client import api_client
 from coordinator.config import equivalence, model, reading, rollout_settings
 from coordinator.config import findings as faults
 from coordinator.config import schema as schemas

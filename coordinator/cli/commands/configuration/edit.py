@@ -14,9 +14,9 @@ from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.cli import exits, options, session, sources
 from coordinator.cli.commands.configuration import change, in_steps, review, rollout_options
-from coordinator.cli.http import api_client
 from coordinator.cli.output import document_text, findings, printing
 from coordinator.cli.text_editor import Texts
+from coordinator.client import api_client
 from coordinator.config import model
 
 IMMEDIATE_EXIT_S = 3.0  # the launcher of a graphical editor returns within this time

@@ -7,8 +7,8 @@ import msgspec
 
 from coordinator.apitypes import base
 from coordinator.cli import exits, options, session, sources
-from coordinator.cli.http import api_client
 from coordinator.cli.output import findings, printing
+from coordinator.client import api_client
 from coordinator.config import notation, reading
 from coordinator.config.changes import text_rendering
 from coordinator.config.reading import explanation

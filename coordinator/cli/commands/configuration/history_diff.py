@@ -6,8 +6,8 @@ import msgspec
 
 from coordinator.apitypes import base, views
 from coordinator.cli import exits, session
-from coordinator.cli.http import api_client
 from coordinator.cli.output import plan_text, printing
+from coordinator.client import api_client
 
 
 def say(console: session.Session, client: api_client.Client, answer: api_client.Answer, form: str) -> int:

@@ -13,7 +13,7 @@ from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.cli import completion
 from coordinator.cli import options as shared_options
-from coordinator.cli.http import api_client
+from coordinator.client import api_client
 from coordinator.support import wording
 
 ALL = -1

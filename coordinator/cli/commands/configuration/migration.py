@@ -6,8 +6,8 @@ import click
 
 from coordinator.apitypes import migration as apitypes_migration
 from coordinator.cli import exits, migration_wait, options, rollout_wait, session
-from coordinator.cli.http import api_client
 from coordinator.cli.output import migrations, printing
+from coordinator.client import api_client
 from coordinator.host import command_group
 
 

@@ -10,8 +10,8 @@ from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.cli import exits, options, plan_file, session, sources
 from coordinator.cli.commands.configuration import plan_offline, rollout_options
-from coordinator.cli.http import api_client
 from coordinator.cli.output import findings, plan_text, printing
+from coordinator.client import api_client
 
 
 @click.command(

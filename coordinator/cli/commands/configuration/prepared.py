@@ -11,8 +11,8 @@ from coordinator import errors
 from coordinator.apitypes import prepare as apitypes_prepare
 from coordinator.cli import exits, polling, rollout_wait, session
 from coordinator.cli import options as shared_options
-from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
+from coordinator.client import api_client
 from coordinator.support import wording
 
 LOOK_S = 1.0

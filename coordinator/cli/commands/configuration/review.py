@@ -12,8 +12,8 @@ from coordinator.cli import (
     sources,
 )
 from coordinator.cli.commands.configuration import in_steps, plan
-from coordinator.cli.http import api_client
 from coordinator.cli.output import findings, plan_text
+from coordinator.client import api_client
 from coordinator.config.changes import removal_guard
 
 

@@ -8,8 +8,8 @@ from coordinator import errors
 from coordinator.apitypes import base, views
 from coordinator.cli import completion, exits, options, session
 from coordinator.cli.commands.configuration import history_diff
-from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
+from coordinator.client import api_client
 from coordinator.config import notation
 from coordinator.host import revision_number
 

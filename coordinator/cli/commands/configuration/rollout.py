@@ -14,9 +14,9 @@ from coordinator.apitypes import traces
 from coordinator.cli import completion, exits, migration_wait, options, session, stages_wait
 from coordinator.cli.commands import status
 from coordinator.cli.commands.configuration import confirm, migration
-from coordinator.cli.http import api_client
 from coordinator.cli.output import printing, trace_text
 from coordinator.cli.output import stages as stages_text
+from coordinator.client import api_client
 from coordinator.host import command_group, revision_number
 
 WHICH = click.argument(

@@ -15,8 +15,8 @@ from coordinator import errors, limits
 from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import exits, options, session
 from coordinator.cli.commands.keys import kv_copy, kv_lock, kv_programs, kv_published, kv_requests
-from coordinator.cli.http import api_client, key_requests
 from coordinator.cli.output import printing
+from coordinator.client import api_client, key_requests
 from coordinator.host import command_group
 from coordinator.support import decoding, redaction
 

@@ -18,8 +18,8 @@ from coordinator import errors, limits
 from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import exits, options, session
 from coordinator.cli.commands.keys import kv_requests
-from coordinator.cli.http import key_requests
 from coordinator.cli.output import printing
+from coordinator.client import key_requests
 from coordinator.support import decoding, redaction, wording
 
 FILE_BYTES: Final = 2 * limits.KV_QUOTA_BYTES  # allows for base64 and the JSON around it

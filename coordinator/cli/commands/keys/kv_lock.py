@@ -23,7 +23,7 @@ from coordinator import errors
 from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import exits, options, session
 from coordinator.cli.commands.keys import kv_programs, kv_requests, user_command
-from coordinator.cli.http import api_client, key_requests
+from coordinator.client import api_client, key_requests
 from coordinator.support import wording
 
 LEAST_S: Final = 5.0  # a shorter lease could expire during a coordinator failover

@@ -17,7 +17,7 @@ import msgspec
 from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import session
 from coordinator.cli.commands.keys import user_command
-from coordinator.cli.http import key_requests
+from coordinator.client import key_requests
 
 SIGNALLED = 128  # a shell reports 128 plus the signal's number for a killed program
 

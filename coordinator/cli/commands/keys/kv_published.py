@@ -9,9 +9,9 @@ import msgspec
 
 from coordinator import errors, limits
 from coordinator.apitypes import kv
-from coordinator.cli import exits, local_socket, options, session
-from coordinator.cli.http import key_requests
+from coordinator.cli import exits, options, session
 from coordinator.cli.output import printing
+from coordinator.client import key_requests, local_socket
 from coordinator.host import durations
 from coordinator.support import wording
 

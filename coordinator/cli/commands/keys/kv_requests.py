@@ -8,7 +8,7 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import kv as apitypes_kv
 from coordinator.cli import exits, session
-from coordinator.cli.http import api_client, key_requests
+from coordinator.client import api_client, key_requests
 
 AGAIN_S = 1.0
 

@@ -12,7 +12,7 @@ from coordinator.apitypes import base
 from coordinator.cli import completion, session
 from coordinator.cli.commands import describe, logs, restart, status
 from coordinator.cli.commands.configuration import diff
-from coordinator.cli.http import api_client
+from coordinator.client import api_client
 from tests.support import terminal
 
 Verb = base.Verb

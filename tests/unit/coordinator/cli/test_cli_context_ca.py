@@ -12,7 +12,7 @@ from collections.abc import Iterator
 import pytest
 
 from coordinator import errors, names
-from coordinator.cli.http import https
+from coordinator.client import https
 from coordinator.host import clock, contexts
 from coordinator.trust import authority, certificates, tls
 from tests.support import terminal

@@ -8,7 +8,7 @@ import pytest
 
 from coordinator import errors
 from coordinator.apitypes import base, views
-from coordinator.cli.http import api_client, https
+from coordinator.client import api_client, https
 from coordinator.host import contexts
 from tests.support import fake_mic, terminal
 

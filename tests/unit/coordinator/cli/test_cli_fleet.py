@@ -9,7 +9,7 @@ import pytest
 
 from coordinator.apitypes import base, jobs
 from coordinator.cli.commands import jobs as jobs_command
-from coordinator.cli.http import api_client
+from coordinator.client import api_client
 from coordinator.config import model
 from coordinator.propagation import operations
 from coordinator.support import job_messages

@@ -14,7 +14,7 @@ import pytest
 from coordinator import errors, names
 from coordinator.api.http import event_stream
 from coordinator.apitypes import base, views
-from coordinator.cli.http import api_client
+from coordinator.client import api_client
 from tests.support import fake_mic, fake_mic_views, terminal
 
 GOLDEN = pathlib.Path(__file__).parent / "golden"

@@ -6,7 +6,7 @@ import ssl
 import pytest
 
 from coordinator import limits
-from coordinator.cli.http import retry
+from coordinator.client import retry
 from tests.support import terminal
 
 

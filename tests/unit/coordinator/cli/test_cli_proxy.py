@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from coordinator.cli.http import https, proxy
+from coordinator.client import https, proxy
 
 
 @pytest.mark.parametrize(

@@ -6,9 +6,9 @@ import msgspec
 import pytest
 
 from coordinator.apitypes import base, stages
-from coordinator.cli.http import https
 from coordinator.cli.output import role_text
 from coordinator.cli.output import stages as stages_text
+from coordinator.client import https
 from tests.support import fake_mic_holds
 
 

@@ -8,8 +8,8 @@ import pytest
 
 from coordinator import errors, names
 from coordinator.apitypes import base
-from coordinator.cli import polling
 from coordinator.cli.output import stages
+from coordinator.client import polling
 from tests.support import fake_mic, fake_mic_holds, terminal
 
 ROLLOUT = base.Verb.ROLLOUT

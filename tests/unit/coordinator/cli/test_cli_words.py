@@ -16,8 +16,8 @@ from coordinator import errors
 from coordinator.api.responses import statuses
 from coordinator.apitypes import base
 from coordinator.cli import exits, main, session, sources
-from coordinator.cli.http import https
 from coordinator.cli.output import document_text, findings, printing
+from coordinator.client import https
 from coordinator.config import model, reading
 from coordinator.host import contexts, durations
 from tests.support import builders, terminal

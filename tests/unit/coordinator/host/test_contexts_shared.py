@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings, strategies
 
 from coordinator import errors
-from coordinator.cli.http import api_client
+from coordinator.client import api_client
 from coordinator.host import contexts, yaml_edit
 from tests.support import terminal
 

@@ -9,8 +9,7 @@ import pytest
 import tiercast
 from coordinator import errors, names
 from coordinator.apitypes import base
-from coordinator.cli import polling
-from coordinator.cli.http import api_client
+from coordinator.client import api_client, polling
 from coordinator.host import contexts
 from tiercast import rollouts, transport
 
@@ -154,7 +153,7 @@ def test_wait_follows_the_stages_and_then_the_servers():
 
 
 def test_importing_the_client_loads_no_heavy_library():
-    code = "import sys, tiercast; print(*{'asyncio', 'anyio', 'aiohttp', 'click', 'cryptography', 'yaml'} & set(sys.modules))"
+    code = "import sys, tiercast, tiercast.rollouts; print(*{'asyncio', 'anyio', 'aiohttp', 'click', 'cryptography', 'yaml', 'coordinator.cli'} & set(sys.modules))"
     assert subprocess.check_output([sys.executable, "-c", code], text=True).strip() == ""
 
 

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coordinator import errors
-from coordinator.cli.http import https
+from coordinator.client import https
 from coordinator.store.backends.etcd import access
 from coordinator.support import endpoints
 from nodeagent.main import join_client

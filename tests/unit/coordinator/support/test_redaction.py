@@ -86,7 +86,7 @@ def test_a_crash_of_a_command_names_type_and_place_alone(tmp_path: pathlib.Path)
 
 @pytest.mark.parametrize("token", [f"{SECRET}\nx", f"{SECRET} x", f"\ufeff{SECRET}é", f"{SECRET}\0"])
 def test_a_token_that_is_none_is_not_sent_and_not_shown(token: str) -> None:
-    from coordinator.cli.http import https  # noqa: PLC0415 as the command line has it
+    from coordinator.client import https  # noqa: PLC0415 as the command line has it
     from coordinator.host import contexts  # noqa: PLC0415
 
     with pytest.raises(

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 import msgspec
 
 from coordinator import effects, errors, limits
-from coordinator.cli.http import api_client, proxy, retry
+from coordinator.client import api_client, proxy, retry
 from coordinator.host import clock as clocks
 from coordinator.host import compatibility, contexts
 from coordinator.support import endpoints, redaction

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from coordinator.apitypes import kv
-from coordinator.cli.http import api_client
+from coordinator.client import api_client
 
 KV = f"{api_client.ADMIN}/kv"
 POLL_S = 25.0

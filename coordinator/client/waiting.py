@@ -1,0 +1,171 @@
+"""Follows a rollout, its stages or a migration until it has ended or needs an operator. The command line and the
+Python client both use this module, so that they always report the same outcome.
+
+The change continues even if the caller stops waiting. A lost connection says nothing about the outcome.
+"""
+
+import urllib.parse
+from collections.abc import Callable, Iterator
+
+import msgspec
+
+from coordinator import errors, names
+from coordinator.apitypes import base, migration, stages
+from coordinator.client import api_client, polling
+from coordinator.host import contexts
+
+STAGES = f"{api_client.CFG}/stages"
+MIGRATION = f"{api_client.CFG}/migration"
+POLL_S = 20.0
+MIGRATION_POLL_S = 10.0
+TRY_S = 3.0  # how long a new address of the API is tried, and how soon again
+_ENDED = frozenset({"converged", "failed", "aborted", "superseded"})
+_HALTED = frozenset({"stopped", "aborted", "paused"})
+
+
+def rollout_views(
+    poller: polling.Poller,
+    rollout: str,
+    deadline: float,
+    *,
+    for_offline: bool = False,
+    poll_s: float = POLL_S,
+) -> Iterator[base.RolloutView]:
+    """Yield the states of a rollout until all reachable servers run its revision, or until the monotonic time
+    `deadline`. If `for_offline` is set, wait for the offline servers too.
+    """
+    path = f"{api_client.CFG}/rollouts/{urllib.parse.quote(rollout, safe='')}?by_site=false"
+    for view in poller.watch(path, base.RolloutView, deadline, lambda: poll_s):
+        yield view
+        if view.state in _ENDED or (view.state == "reached" and not for_offline):
+            return
+
+
+def current_stages(client: api_client.Client) -> api_client.Answer:
+    """Fetch the state of the current rollout. An older coordinator reports a rollout only if it is staged."""
+    return stages_of_any_kind(client) or client.call(api_client.Ask(path=STAGES))
+
+
+def stages_of_any_kind(client: api_client.Client) -> api_client.Answer | None:
+    """Fetch the state of the current rollout, or return None if the web role or the coordinator is too old for that."""
+    try:
+        return client.call(api_client.Ask(path=f"{STAGES}?any_kind=true"))
+    except errors.TiercastError as error:
+        if api_client.code_of(error) != errors.UsageError.code and api_client.unknown_field(error) is None:
+            raise
+    return None
+
+
+def stage_views(
+    poller: polling.Poller, revision: int, deadline: float, *, any_kind: bool
+) -> Iterator[stages.StagesView]:
+    """Yield the states of the staged rollout of `revision` until the revision is active, the rollout has halted or
+    the monotonic time `deadline` has passed. Raises `ConflictError` if another revision replaces this one.
+
+    If `any_kind` is set, the rollout does not need to have stages. Such a rollout lasts while the coordinator
+    monitors the new revision for failures.
+    """
+    path = f"{STAGES}?any_kind=true" if any_kind else STAGES
+    for view in poller.watch(
+        path, stages.StagesView, deadline, lambda: POLL_S, lambda view: view.version.revision >= revision
+    ):
+        if view.version.revision != revision:
+            raise errors.ConflictError(
+                f"revision {view.version.revision} has replaced revision {revision}",
+                hint="run `tiercast rollout` to see the current rollout",
+            )
+        yield view
+        if has_passed_stages(view) or view.state in _HALTED:
+            return
+
+
+def has_passed_stages(view: stages.StagesView) -> bool:
+    """Return whether a rollout has no further stage to wait for, so that `view.rollout` can be followed."""
+    return view.state == "done" or bool(view.rollout and (view.outcome or view.waiting_for == "confirmation"))
+
+
+class Addresses(msgspec.Struct, frozen=True):
+    """The callbacks with which a caller follows the API to a new address."""
+
+    system: Callable[[], contexts.Context]
+    connect: Callable[[contexts.Context], api_client.Client]
+    learn: Callable[[str], None]
+    """Receives each new address that has responded."""
+
+
+class Migration:
+    """Follows one migration."""
+
+    def __init__(
+        self, poller: polling.Poller, addresses: Addresses, wanted: str, first: names.Version
+    ) -> None:
+        """Follow the migration with the ID `wanted`, or the latest migration if `wanted` is empty. `first` is the
+        first revision that the migration created.
+        """
+        self._poller, self._addresses, self._wanted, self._first = poller, addresses, wanted, first
+        self.view: migration.MigrationView | None = None
+        """The last known state."""
+        self._was_returning: bool | None = None
+        self._reached: set[str] = set()
+
+    def views(self, deadline: float) -> Iterator[migration.MigrationView]:
+        """Yield the states of the migration until it has finished, has been paused or stopped, or needs
+        confirmation, or until the monotonic time `deadline`.
+        """
+        for view in self._poller.watch(
+            MIGRATION, migration.MigrationView, deadline, self._poll_s, self._is_current
+        ):
+            self.view = view
+            self._was_returning = view.back if self._was_returning is None else self._was_returning
+            yield view
+            self._switch_to(view.asks)
+            if not self.is_running:
+                return
+
+    @property
+    def is_running(self) -> bool:
+        view = self.view
+        return view is None or (
+            view.state == "running" and view.waiting_for != "confirmation" and self._is_wanted(view)
+        )
+
+    @property
+    def is_diverted(self) -> bool:
+        """Whether the migration has been replaced or cancelled, or has turned back during the wait."""
+        view = self.view
+        return view is not None and (
+            not self._is_wanted(view)
+            or view.back != self._was_returning
+            or (view.state == "cancelled") != view.back
+        )
+
+    def _is_wanted(self, view: migration.MigrationView) -> bool:
+        return self._wanted in {"", view.id}
+
+    def _poll_s(self) -> float:
+        return TRY_S if self.view and self.view.asks else MIGRATION_POLL_S
+
+    def _is_current(self, view: migration.MigrationView) -> bool:
+        return self._is_wanted(view) or view.version >= self._first
+
+    def _switch_to(self, urls: tuple[str, ...]) -> None:
+        """Start using the API's new addresses, for a migration that moves the API.
+
+        The migration's next step may remove the old address. The coordinator therefore delays that step until a
+        client has connected to the new address.
+        """
+        connect = self._addresses.connect
+        for url in urls:
+            if url in self._reached:
+                continue
+            system = self._addresses.system()
+            try:
+                connect(contexts.Context(url, system.ca, system.token)).call(
+                    api_client.Ask(path=MIGRATION, timeout_s=TRY_S, patient=False)
+                )
+            except errors.TiercastError:
+                continue  # the progress line tells the user how to reach the address from another machine
+            self._reached.add(url)
+            others = tuple(server for server in system.servers if server != url)
+            self._poller.client = connect(contexts.Context((url, *others), system.ca, system.token))
+            self._addresses.learn(url)
