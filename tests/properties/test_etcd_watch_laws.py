@@ -85,7 +85,7 @@ class Client:
             try:
                 await watches.watch(self._at, context.Caller("admin", "", "", "", person), asked, self.write)
             except BaseExceptionGroup as several:
-                raise service._first(several) from several
+                raise service.first_error(several) from several
 
 
 @asynccontextmanager
