@@ -12,8 +12,8 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import backups
 from coordinator.cli import artifact_transfer, exits, options, session
-from coordinator.cli.http import api_client
 from coordinator.cli.output import printing
+from coordinator.client import api_client
 from coordinator.host import backup_archive, command_group, passphrase_option, secret_input
 from coordinator.support import new_file, redaction, units, wording
 from coordinator.trust import passphrases

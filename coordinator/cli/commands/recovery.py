@@ -5,8 +5,8 @@ import msgspec
 
 from coordinator.apitypes import backups, base
 from coordinator.cli import exits, options, session
-from coordinator.cli.http import api_client
 from coordinator.cli.output import status_summary
+from coordinator.client import api_client
 from coordinator.host import command_group
 
 PATH = f"{api_client.CFG}/recovery"
