@@ -116,6 +116,7 @@ REFERENCES: Final = behaviour(2, "a reference to another role")
 STAGES: Final = behaviour(2, "a staged rollout")
 CONFIRMATION: Final = behaviour(2, "the automatic revert of an unconfirmed revision")
 WINDOW: Final = behaviour(4, "a maintenance window")
+PENDING_RESTARTS: Final = behaviour(5, "a restart with its own conditions for each server")
 
 
 @functools.lru_cache(maxsize=256)

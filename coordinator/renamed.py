@@ -419,6 +419,7 @@ ATTRIBUTES: dict[str, str] = {
     "nodeagent.servershell.status:RoleStatus": "coordinator.propagation.protocol.server_status:RoleStatus",
     "coordinator.mic.state.prepare_answers:Answer": "coordinator.propagation.child.prepared_body:Told",
     "coordinator.propagation.protocol.activity:Sequence": "coordinator.propagation.protocol.orders:Orders",
+    "coordinator.config.rollout_settings:Window": "coordinator.config.maintenance_windows:Window",
     "coordinator.cli.rollout_wait:retrying": "coordinator.cli.polling:retrying",
     "coordinator.cli.commands.configuration.apply:Change": "coordinator.cli.commands.configuration.change:Change",
     "coordinator.cli.commands.configuration.apply:Choice": "coordinator.cli.commands.configuration.review:Choice",

@@ -102,6 +102,8 @@ class Plan(apitypes_stages.Options, frozen=True, forbid_unknown_fields=True):
     source: Source
     full: bool = False
     """Whether the text lists every item instead of shortening long lists."""
+    rollback: bool = False
+    """Plan a rollback to the revision in `source`, instead of an apply."""
 
 
 class Planned(msgspec.Struct, frozen=True):
@@ -209,6 +211,21 @@ class Rollback(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     """The offline servers that a migration should not wait for; see `Apply.strand`."""
     replace: bool = False
     """End the rollout in progress, and start this rollback in its place."""
+    stages: tuple[str, ...] = ()
+    """The stages of the rollback. This field and the following fields work as in `Apply`, except that a rollback
+    ignores the stages and the maintenance window of the document.
+    """
+    stage_s: float = 30.0
+    keep: int | None = None
+    """How many healthy replicas of each template stay up. By default, a rollback takes the number from the changes that
+    it undoes, or from the `rollout` section of the document.
+    """
+    at_once: bool = False
+    confirm_s: float = 0.0
+    by: apitypes_stages.By = ""
+    keep_per: apitypes_stages.KeepPer = ""
+    window: str = ""
+    auto_revert: bool = False
 
 
 class Applied(msgspec.Struct, frozen=True):
@@ -367,6 +384,8 @@ class SiteView(msgspec.Struct, frozen=True):
     servers: tuple[ServerView, ...]
     download: str = ""
     """The download progress of the artifacts that the site's servers are waiting for."""
+    owes: str = ""
+    """The restart that the site's offline servers still owe, with its maintenance window."""
 
 
 class StatusView(msgspec.Struct, frozen=True):

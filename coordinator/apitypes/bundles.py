@@ -23,6 +23,9 @@ class BundleView(msgspec.Struct, frozen=True):
     artifacts: tuple[str, ...] = ()
     """The names of the artifacts that the site's roles use."""
     warnings: tuple[str, ...] = ()
+    owes: str = ""
+    """When the site's servers will restart after the import, if the revision has a maintenance window or `keep`."""
+    has_window: bool = False
 
 
 class SubmitReceipt(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -35,8 +38,8 @@ class Acknowledged(msgspec.Struct, frozen=True):
     server: str
     revision: int
     state: str
-    """The server's result: `ready`, `failed` or `refused`. If the server had not finished, the value is its last
-    acknowledgement level.
+    """The server's result: `ready`, `failed` or `refused`. If the server was waiting to start the revision, the value
+    is `held`. If the server had not finished, the value is its last acknowledgement level.
     """
     detail: str = ""
     outdated: bool = False

@@ -44,6 +44,27 @@ def others_at_site(
                 yield other, role.name
 
 
+def at_other_sites(expanded: expansion.Expanded, site: names.SiteName, replica_set: str) -> int:
+    """Return how many replicas of a set the document places outside a site."""
+    roles = (role for role in expanded.roles.values() if role.running and role.site != site)
+    return sum(name_of(expanded, role) == replica_set for role in roles)
+
+
+def changing(
+    current: expansion.Expanded, wanted: expansion.Expanded, server: names.ServerName
+) -> tuple[tuple[names.RoleName, str], ...]:
+    """Return the running roles of a server whose definition or worker process differs in the `wanted` document, each
+    with the name of its replica set.
+    """
+    after = {role.name: (node.name, role) for node in topology.nodes(wanted, server) for role in node.roles}
+    return tuple(
+        (role.name, name_of(current, role))
+        for node in topology.nodes(current, server)
+        for role in node.roles
+        if after.get(role.name) != (node.name, role)
+    )
+
+
 def keys(name: str, site: str, keep_per: str) -> tuple[Key, ...]:
     """Return the scopes in which a replica is counted for `--keep`: its site, the whole system, or both if
     `keep_per` is empty.

@@ -1,4 +1,4 @@
-"""Checks stages and maintenance windows, and reads the rollout settings and the site time zones of a document.
+"""Checks stages, and reads the rollout settings and the site time zones of a document.
 
 Servers of releases 0.1.0 and 0.2.0 reject a document with keys that they do not know. `portable` therefore moves the
 newer rollout settings into site labels, which every release accepts. Read them with `of` and `zone_name`,
@@ -24,8 +24,6 @@ ROLLOUT_LABEL = "tiercast.rollout"
 
 _STAGE = re.compile(r"[1-9][0-9]{0,6}%?|(site|server):[^ ,]+|label:[^ ,=]+=[^,]*|rest", re.ASCII)
 _RELEASED_STAGE_TIME = re.compile(r"[0-9]{1,5}[smh]")
-_TIME = r"([01]?[0-9]|2[0-3]):([0-5][0-9])"
-_WINDOW = re.compile(rf"{_TIME} ?[-\u2013] ?(?:{_TIME}|24:00)", re.ASCII)
 
 
 def check_stage_time(seconds: float) -> None:
@@ -70,38 +68,6 @@ def _check_number(stage: str, earlier: Sequence[str]) -> None:
                 f"the rollout stage {stage} adds no server, because it is not larger than the earlier stage {other}",
                 hint="list the stages in increasing order; each number or percentage is a total that includes the earlier stages",
             )
-
-
-class Window(msgspec.Struct, frozen=True):
-    """A daily period of local time, which may span midnight."""
-
-    opens: dt.time
-    closes: dt.time
-
-    @classmethod
-    def parse(cls, text: str) -> "Window":
-        """Parse a daily window such as `22:00-05:00`. Raises `UsageError` if the text is not a valid window."""
-        match = _WINDOW.fullmatch(text)
-        if match is None:
-            raise errors.UsageError(
-                f"{text[:40]!r} is not a valid maintenance window",
-                hint="write the start and the end as two times of day, such as 22:00-05:00",
-            )
-        numbers = [int(group or 0) for group in match.groups()]
-        window = cls(dt.time(numbers[0], numbers[1]), dt.time(numbers[2], numbers[3]))
-        if window.opens == window.closes:
-            raise errors.UsageError(
-                f"the maintenance window {text} opens and closes at the same time",
-                hint="remove the window to allow changes at any time",
-            )
-        return window
-
-    def is_open(self, wall: float, zone: dt.tzinfo) -> bool:
-        """Return whether the maintenance window is open at the Unix time `wall` in the time zone `zone`."""
-        now = dt.datetime.fromtimestamp(wall, zone).time()
-        if self.opens < self.closes:
-            return self.opens <= now < self.closes
-        return now >= self.opens or now < self.closes
 
 
 @functools.lru_cache(maxsize=1024)

@@ -151,6 +151,7 @@ REFRESH_ALL = Operation("refresh-all", _Empty, _Empty, _LOCAL, 3)
 RENEW_NOW = Operation("renew", bytes, _Empty, _LOCAL, 3)
 IMPORT = Operation(bundles.IMPORT, _Empty, bytes, _LOCAL, 4)
 PROMOTE = Operation("promote", bytes, bytes, _LOCAL, 4)
+OPEN_WINDOW = Operation("open-window", _Empty, int, _LOCAL, 5)
 
 # Towards the coordinator, which authenticates a forwarded request by the request's content
 PERMIT = Operation("permit", restart_permits.Request, bytes, (Sender.RELAY_CHILD,), 4, Handler.RELAY, binary=True)

@@ -49,6 +49,7 @@ for _command in (
     *(join_commands.join, join_commands.leave, join_commands.check),
     *(service_commands.install, service_commands.uninstall),
     *(role_commands.logs, role_commands.restart, role_commands.run_job, role_commands.import_),
+    role_commands.open_window,
 ):
     server.add_command(_command)
 

@@ -14,19 +14,24 @@ from coordinator import errors, names
 from coordinator.artifacts import content, store
 from coordinator.hop import courier
 from coordinator.host import disk, settings
-from coordinator.propagation import bundles
-from coordinator.propagation.protocol import messages
+from coordinator.propagation import bundles, operations
+from coordinator.propagation.protocol import messages, restarts
 from coordinator.support import bundle_file, redaction
 from coordinator.trust import authority, statements
 from nodeagent.main import control_client
 
 POLL_S = 0.2
 FAILED, TIMED_OUT = 5, 6
+_WINDOW, _TURN = "waits for its window", "waits for its turn"
 Acks = Mapping[names.ServerId, messages.AckState]
 
 
-def run(layout: settings.Layout, path: pathlib.Path, receipt: pathlib.Path, timeout_s: float) -> int:
-    """Import a bundle, wait for the site's servers, write the receipt, and return the exit code."""
+def run(
+    layout: settings.Layout, path: pathlib.Path, receipt: pathlib.Path, timeout_s: float, *, now: bool = False
+) -> int:
+    """Import a bundle, wait for the site's servers, write the receipt, and return the exit code. With `now`, this
+    server does not wait for its maintenance window.
+    """
     if not layout.identity.is_dir():
         raise errors.NotFoundError(
             f"no server found in {layout.root}", hint="pass the server's directory with --dir"
@@ -40,10 +45,17 @@ def run(layout: settings.Layout, path: pathlib.Path, receipt: pathlib.Path, time
         f"imported revision {bundle.version.revision} for the site {bundle.site}; waiting for its servers",
         err=True,
     )
-    acks = _wait(layout, bundle, timeout_s)
+    if now:
+        control_client.request(layout, operations.OPEN_WINDOW.name)
+    acks = _wait(layout, bundle, timeout_s, identity.server_id if now else None)
     states = {server: _state(bundle, acks.get(server)) for server in bundle.servers}
     for server, name in sorted(bundle.servers.items(), key=lambda item: item[1]):
         click.echo(f"{name}: {_description(bundle, acks.get(server))}")
+    if waiting := sorted(bundle.servers[server] for server, state in states.items() if state == _WINDOW):
+        click.echo(
+            f"to restart without waiting for the window, run `tiercast server open-window` on {', '.join(waiting)}",
+            err=True,
+        )
     rows = tuple(messages.Row(server, False, acks[server]) for server in bundle.servers if server in acks)
     signed = statements.sign(identity, bundle_file.RECEIPT, msgspec.msgpack.encode(bundles.Receipt(rows)))
     try:
@@ -124,12 +136,19 @@ def _unpack(file: BinaryIO, part: bundle_file.Part, name: str, stores: Sequence[
             store.remove_tree(scratch)
 
 
-def _wait(layout: settings.Layout, bundle: bundles.Bundle, timeout_s: float) -> Acks:
+def _wait(
+    layout: settings.Layout, bundle: bundles.Bundle, timeout_s: float, opened: names.ServerId | None
+) -> Acks:
+    """Wait until every server has finished or waits for its window. The server `opened` is about to leave its window."""
     deadline = time.monotonic() + timeout_s
     while True:
         acks = courier.newest_acks(layout.root)
-        states = {_state(bundle, acks.get(server)) for server in bundle.servers}
-        if states <= {"ready", "failed", "refused"} or time.monotonic() >= deadline:
+        states = {server: _state(bundle, acks.get(server)) for server in bundle.servers}
+        is_settled = all(
+            state in {"ready", "failed", "refused"} or (state == _WINDOW and server != opened)
+            for server, state in states.items()
+        )
+        if is_settled or time.monotonic() >= deadline:
             return acks
         time.sleep(POLL_S)
 
@@ -139,12 +158,16 @@ def _description(bundle: bundles.Bundle, ack: messages.AckState | None) -> str:
     description includes the reason.
     """
     state = _state(bundle, ack)
+    if ack is not None and state in {_WINDOW, _TURN}:
+        return f"runs revision {ack.version.revision} ({ack.detail!r})"
     if ack is None or ack.version < bundle.version or state == "ready" or not ack.detail:
         return state
     return f"{state} ({ack.detail!r})"
 
 
 def _state(bundle: bundles.Bundle, ack: messages.AckState | None) -> str:
+    if ack is not None and restarts.awaited_revision(ack) >= bundle.version.revision:
+        return _WINDOW if ack.code == messages.WINDOW_CLOSED else _TURN
     if ack is None or ack.version < bundle.version:
         return "has not reported this revision"
     if ack.outcome is not messages.Outcome.OK:

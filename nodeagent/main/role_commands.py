@@ -1,5 +1,5 @@
-"""Defines the `tiercast server` commands that act on the roles of this machine: `logs`, `restart`, `run-job` and
-`import`. None of these commands needs the coordinator.
+"""Defines the `tiercast server` commands that act on the roles of this machine: `logs`, `restart`, `run-job`,
+`import` and `open-window`. None of these commands needs the coordinator.
 """
 
 import datetime as dt
@@ -223,15 +223,47 @@ def run_job(directory: str | None, role: str) -> int:
               help="Write the receipt to this file [default: FILE.receipt].")  # fmt: skip
 @click.option("--timeout", callback=_seconds, default="5m", show_default=True, metavar="DURATION",
               help="Wait this long for the site's servers before writing the receipt.")  # fmt: skip
-def import_(directory: str | None, file: pathlib.Path, receipt: pathlib.Path | None, timeout: float) -> int:
+@click.option(
+    "--now", is_flag=True, help="Let this server start the revision outside its maintenance window."
+)
+def import_(
+    directory: str | None,
+    file: pathlib.Path,
+    receipt: pathlib.Path | None,
+    timeout: float,
+    *,
+    now: bool = False,
+) -> int:
     """Import a bundle that `tiercast bundle create` wrote.
 
     The command verifies the bundle, passes it to this server and to the site relay, and writes a receipt.
 
-    The exit code is 5 if a server of the site has failed, and 6 if a server was not ready in time.
+    The exit code is 5 if a server of the site has failed, and 6 if a server was not ready in time or waits for its
+    maintenance window.
     """
     from nodeagent.main import import_bundle  # noqa: PLC0415 only this command needs it
 
     return import_bundle.run(
-        _Server(directory).layout, file, receipt or pathlib.Path(f"{file}.receipt"), timeout
+        _Server(directory).layout, file, receipt or pathlib.Path(f"{file}.receipt"), timeout, now=now
     )
+
+
+@click.command("open-window")
+@_DIR
+def open_window(directory: str | None) -> int:
+    """Let this server start the revision that waits for its maintenance window.
+
+    The other servers of the site keep waiting. If the change keeps replicas up, the server still waits until another
+    replica is ready.
+    """
+    from coordinator.propagation import operations  # noqa: PLC0415 only this command needs it
+
+    server = _Server(directory)
+    revision = operations.OPEN_WINDOW.decode_response(server.ask(operations.OPEN_WINDOW.name))
+    if revision:
+        click.echo(
+            f"revision {revision} no longer waits for the window; follow it with `tiercast server status{server.option}`"
+        )
+    else:
+        click.echo("no revision is waiting on this server")
+    return 0

@@ -400,8 +400,19 @@ class Shell:
         if is_cut_off != self.running.is_cut_off:
             self.running.is_cut_off = is_cut_off
             outputs += self._changed(now)
-        self.running.deferral.read(wall, now)
+        failed = {ack.role for ack in self._verdict().roles if ack.outcome is not messages.Outcome.OK}
+        self.running.deferral.read(wall, now, failed)
         return outputs + (self._changed(now) if self.running.deferral.is_due else self._ask_for_permit(now))
+
+    def _open_window(self, request: requests.Asked, now: float) -> list[Output]:
+        """Let the waiting revision start outside its maintenance window, and respond with the revision's number. The
+        number is 0 if no revision is waiting.
+        """
+        waiting = self.running.deferral.schedule
+        revision = 0 if waiting is None else waiting.revision
+        self.running.opened = self.content.version.generation, revision
+        response = operations.OPEN_WINDOW.encode_response(revision)
+        return self._respond(request, "", response, now) + self._changed(now)
 
     def _ask_for_permit(self, now: float) -> list[Output]:
         """When it is this server's turn in a maintenance window, ask the site relay for permission to restart the
@@ -439,6 +450,9 @@ class Shell:
             case events.Downloads():
                 self._downloads = event
                 return []
+            case events.Stocked(kind, items):
+                self.running.stock[kind] = items
+                return [] if self.running.deferral.schedule is None else self._changed(now)
             case events.WallClock(wall):
                 return self._check_window(wall, now)
             case events.StopNodes():
@@ -515,6 +529,8 @@ class Shell:
                 return self._respond(request, "", operations.STATUS.encode_response(self.status(now)), now)
             case operations.RAISE_BOOT:
                 return self._respond(request, "", b"", now) + self._handle_raise_boot(request.data)
+            case operations.OPEN_WINDOW:
+                return self._open_window(request, now)
             case operations.RENEW_NOW:
                 renew = events.Renew(new_key=request.data == b"new key")
                 return [*self._respond(request, "", b"", now), renew]

@@ -1,26 +1,38 @@
-"""Decides when this server starts a revision that must wait for a maintenance window. The module is pure.
+"""Decides when this server starts a revision whose restart has conditions. The module is pure.
 
-The decision does not depend on the coordinator. The server waits for three conditions, in this order:
+The decision does not depend on the coordinator. The server waits for these conditions, in this order:
 
-- The window must be open. The wall clock is read every second, so daylight saving time and corrections of the clock
-  take effect immediately.
+- The artifacts and secrets of the revision must be on this server, so that the roles restart as soon as it starts.
+- The site must not be frozen, and the window must be open. The wall clock is read every second, so daylight saving
+  time and corrections of the clock take effect immediately.
 - The servers restart one after another, and this server's turn must have come. That delay is measured with the
   monotonic clock.
 - If the site has other replicas of the server's roles, the site relay must permit the restart.
 """
 
+import datetime as dt
 import math
+from collections.abc import Collection, Container, Iterator
 
 import msgspec
 
 from coordinator import limits, names
-from coordinator.config import expansion, replica_sets, rollout_settings, topology
+from coordinator.config import (
+    artifact_references,
+    expansion,
+    maintenance_windows,
+    replica_sets,
+    rollout_settings,
+    secret_references,
+    topology,
+)
 from coordinator.propagation.parent import restart_permits
-from coordinator.propagation.protocol import messages, objects
+from coordinator.propagation.protocol import messages, objects, restarts
 
 READ_S = 1.0
 ASK_S = 2.0  # between requests for a permit
 TURN_S = 60.0  # most programs restart within this time; the site relay delays the next turn for a slower one
+QUICK_TURN_S = 3.0  # without a window, the turns only decide which server asks for its permit first
 GRACE_S = 600.0  # a server that was held for another replica still follows that replica just after the window closes
 
 
@@ -31,72 +43,119 @@ class Schedule(msgspec.Struct, frozen=True):
 
     revision: int
     period: str
-    """The daily window, or an empty string if an operator has allowed any time of day."""
+    """The maintenance window, or an empty string if the server may restart at any time."""
     zone: str
     turn: int = 0
     is_held: bool = False
     permit: restart_permits.Request | None = None
     """The request that the site relay must grant before the restart, or None if no permit is needed."""
     server: str = ""
+    is_queued: bool = False
+    """Whether the server is held only because too few replicas are up that its site relay cannot see."""
+    lacks: str = ""
+    """An artifact or a secret of the revision that has not arrived yet."""
+    frozen_until: float = 0.0
+    repairs: tuple[names.RoleName, ...] = ()
+    """The roles that an urgent change or a revert replaces. If one of them has failed, the server skips its turn."""
+    is_overdue: bool = False
+    """Whether the running revision was not confirmed in time, in which case the server waits for at most `TURN_S`."""
+
+
+class Switch(msgspec.Struct, frozen=True):
+    """A server's move from the document that it runs to the document of another revision."""
+
+    own: objects.Admission
+    pointer: objects.Pointer
+    current: expansion.Expanded
+    wanted: expansion.Expanded
 
 
 def schedule(
     window: objects.Window,
-    own: objects.Admission,
-    pointer: objects.Pointer,
-    current: expansion.Expanded,
-    wanted: expansion.Expanded,
+    owed: objects.Conditions,
+    switch: Switch,
     *,
     is_cut_off: bool = False,
+    stock: Container[str] | None = None,
 ) -> Schedule | None:
-    """Return the conditions under which this server may switch from the `current` to the `wanted` document. Return
-    None if the server may switch immediately, because it runs no role or none of its roles changes.
+    """Return when this server may make a switch that has the conditions `owed`. Return None if the server may switch
+    immediately, because it runs no role or none of its roles changes.
 
-    `is_cut_off` means that the server has lost contact with the coordinator.
+    `is_cut_off` means that the server has lost contact with the coordinator. `stock` holds the digests of the stored
+    artifacts and the pins of the stored secrets.
     """
+    own, pointer, current, wanted = msgspec.structs.astuple(switch)
     nodes = topology.nodes(current, own.name)
     if not nodes or nodes == topology.nodes(wanted, own.name):
         return None
     document = wanted.document if own.site in wanted.document.sites else current.document
-    turns = replica_sets.turns(wanted, window.keep, window.keep_per, window.promoted)
-    is_hold_outdated = is_cut_off and window.hold.for_replicas and topology.ics(current, own.name)
+    changing = replica_sets.changing(current, wanted, own.name)
+    keep = 0 if own.server_id in window.exempt else owed.keep
+    is_queued = bool(keep) and own.server_id in window.queued and not is_cut_off
+    is_overdue = owed.kind == restarts.REVERT and owed.forced
+    needs_stock = stock is not None and bool(owed.period or keep) and not is_overdue
     return Schedule(
         pointer.revision,
-        window.period,
-        rollout_settings.zone_name(document, names.SiteName(own.site)),
-        0 if own.server_id in window.exempt else turns.get(own.name, 0),
-        (window.hold.everyone or own.server_id in window.hold.servers) and not is_hold_outdated,
-        _permit(window, own, pointer, current, wanted),
+        owed.period,
+        rollout_settings.zone_name(document, own.site),
+        _turn(window, owed, switch, {name for _, name in changing}) if keep else 0,
+        is_queued or _is_held(window.hold, owed, switch, is_cut_off=is_cut_off),
+        _permit(owed, switch, changing) if keep else None,
         own.name,
+        is_queued,
+        next(_lacking(switch, stock), "") if needs_stock and stock is not None else "",
+        restarts.frozen_until(window, owed, own.site),
+        tuple(role for role, _ in changing) if restarts.passes(owed) else (),
+        is_overdue,
     )
 
 
+def _turn(window: objects.Window, owed: objects.Conditions, switch: Switch, sets: Collection[str]) -> int:
+    """Return the server's position in the order of restarts. Without a window, only the replicas of the site count."""
+    server, wanted = switch.own.name, switch.wanted
+    others = {other for name in sets for other, _ in replica_sets.others_at_site(wanted, server, name)}
+    if not owed.period and not others:
+        return 0
+    turns = replica_sets.turns(wanted, owed.keep, owed.keep_per, window.promoted)
+    turn = turns.get(server, 0)
+    return turn if owed.period else len({turns[other] for other in others if turns[other] < turn})
+
+
+def _is_held(hold: objects.Hold, owed: objects.Conditions, switch: Switch, *, is_cut_off: bool) -> bool:
+    server = switch.own.server_id
+    is_outdated = is_cut_off and hold.for_replicas and topology.ics(switch.current, switch.own.name)
+    return (hold.everyone or server in hold.servers) and not (is_outdated or restarts.passes(owed))
+
+
 def _permit(
-    window: objects.Window,
-    own: objects.Admission,
-    pointer: objects.Pointer,
-    current: expansion.Expanded,
-    wanted: expansion.Expanded,
+    owed: objects.Conditions, switch: Switch, changing: tuple[tuple[names.RoleName, str], ...]
 ) -> restart_permits.Request | None:
     """Return the request for a restart permit that this server must send to its site relay. Return None if no
     permit is needed, for example because the restarting roles have no other replica at the site.
     """
-    if not window.keep or window.keep_per == replica_sets.SYSTEM or own.server_id in window.exempt:
+    own, wanted = switch.own, switch.wanted
+    shared = tuple(item for item in changing if any(replica_sets.others_at_site(wanted, own.name, item[1])))
+    if not shared or not topology.ics(switch.current, own.name):
         return None
-    changed = (
-        (role.name, replica_sets.name_of(current, role))
-        for role in current.by_server.get(own.name, ())
-        if role.running and role != wanted.roles.get(role.name)
-    )
-    restarts = tuple(item for item in changed if any(replica_sets.others_at_site(wanted, own.name, item[1])))
-    if not restarts or not topology.ics(current, own.name):
-        return None
-    keep = replica_sets.to_keep(("", own.site), window.keep, window.keep_per)
-    return restart_permits.Request(pointer.revision, pointer.digest, keep, restarts)
+    keep = replica_sets.to_keep(("", own.site), owed.keep, owed.keep_per)
+    if owed.keep_per == replica_sets.SYSTEM:  # the site must supply the replicas that the other sites lack
+        keep -= min(replica_sets.at_other_sites(wanted, own.site, name) for _, name in shared)
+    pointer = switch.pointer
+    return restart_permits.Request(pointer.revision, pointer.digest, keep, shared) if keep > 0 else None
+
+
+def _lacking(switch: Switch, stock: Container[str]) -> Iterator[str]:
+    server = switch.own.name
+    for references in artifact_references.on_server(switch.wanted, server).values():
+        yield from (
+            f"the artifact {one.name}" for one in references if one.digest and one.digest not in stock
+        )
+    secrets = secret_references.of_server(switch.wanted, server)
+    yield from (f"the secret {secret.name}" for secret in sorted(secrets) if secret.pin not in stock)
 
 
 class Deferral:
-    """Tracks one revision that waits for a maintenance window.
+    """Tracks one revision that waits for the conditions of its restart.
 
     Servers restart one after another. This server starts waiting for its turn as soon as it has the revision and
     the window is open.
@@ -116,6 +175,10 @@ class Deferral:
         self._requests = 0
         self._replicas_down = ""
         """The replicas that were down when the site relay last denied the restart permit."""
+        self._was_released = False
+        """Whether the coordinator has held this server back and then released it, which proves that its turn has come."""
+        self._due_by = math.inf
+        self._wall = 0.0
 
     @property
     def is_undecided(self) -> bool:
@@ -130,8 +193,12 @@ class Deferral:
         """
         if wanted == self.schedule:
             return
+        if wanted is None or not wanted.is_overdue:
+            self._due_by = math.inf
         if wanted is None or self.schedule is None or wanted.revision != self.schedule.revision:
-            self._open_until = -math.inf
+            self._open_until, self._was_released = -math.inf, False
+        elif self.schedule.is_held and not wanted.is_held:
+            self._was_released = True
         self._ask_at, self._replicas_down = None, ""
         self.schedule, self.is_due, self._is_open, self._turns_began = wanted, False, None, None
         self.deadline = None if wanted is None else now
@@ -145,26 +212,46 @@ class Deferral:
         self.deadline = now + READ_S
         return True
 
-    def read(self, wall: float, now: float) -> None:
+    def read(self, wall: float, now: float, failed: Container[names.RoleName] = ()) -> None:
         """Check whether the maintenance window is open and this server's turn to restart has come. `wall` is the
-        wall-clock time, and `now` is the monotonic time.
+        wall-clock time, `now` is the monotonic time, and `failed` holds the roles that have failed on this server.
 
         Once the servers have begun to restart one after another, they continue even if the window closes. However,
         if a server gets no restart permit within `GRACE_S` of its turn, it waits for the next window.
         """
         if self.schedule is None:
             return
-        period, zone = self.schedule.period, rollout_settings.zone_named(self.schedule.zone)
-        if not period or (zone is not None and rollout_settings.Window.parse(period).is_open(wall, zone)):
+        self._wall = wall
+        if self.schedule.lacks or wall < self.schedule.frozen_until:
+            self._open_until, self._turns_began = -math.inf, None
+        elif self._is_in_window:
             self._open_until = now + GRACE_S
         self._is_open = now < self._open_until or now < self._turn_at + GRACE_S
         if not self._is_open:
             self._turns_began = self._ask_at = None
-        elif not self.schedule.is_held:
+            return
+        self.is_due |= any(role in failed for role in self.schedule.repairs)
+        if self.schedule.is_overdue:
+            self._due_by = min(self._due_by, now + TURN_S)
+            self.is_due |= now >= self._due_by
+        if not self.schedule.is_held:
             self._turns_began = now if self._turns_began is None else self._turns_began
             if now >= self._turn_at:
                 self.is_due |= self.schedule.permit is None
                 self._ask_at = now if self._ask_at is None else self._ask_at
+
+    @property
+    def _is_in_window(self) -> bool:
+        assert self.schedule is not None
+        period, zone = self.schedule.period, rollout_settings.zone_named(self.schedule.zone)
+        return not period or (
+            zone is not None and maintenance_windows.Window.parse(period).is_open(self._wall, zone)
+        )
+
+    @property
+    def _turn_s(self) -> float:
+        assert self.schedule is not None
+        return TURN_S if self.schedule.period else 0.0 if self._was_released else QUICK_TURN_S
 
     @property
     def _turn_at(self) -> float:
@@ -173,7 +260,7 @@ class Deferral:
         """
         if self.schedule is None or self._turns_began is None:
             return -math.inf
-        return self._turns_began + self.schedule.turn * TURN_S
+        return self._turns_began + self.schedule.turn * self._turn_s
 
     def next_request(self, now: float) -> tuple[int, restart_permits.Request] | None:
         """If it is time to ask the site relay for a restart permit, return the request and its sequence number.
@@ -187,7 +274,9 @@ class Deferral:
         ):
             return None
         self._ask_at, self._requests = math.inf, self._requests + 1
-        return self._requests, self.schedule.permit
+        assert self._turns_began is not None
+        has_waited = self._was_released or now >= self._turns_began + self.schedule.turn * TURN_S
+        return self._requests, msgspec.structs.replace(self.schedule.permit, has_waited=has_waited)
 
     def answered(self, number: int, replicas_down: str | None, now: float) -> None:
         """Handle the site relay's response to a request for a restart permit. `replicas_down` names the replicas
@@ -200,7 +289,10 @@ class Deferral:
             return  # the schedule has changed, or the window has closed
         self._ask_at = now + ASK_S
         if replicas_down is None:
-            self.is_due = not self._replicas_down and now >= self._turn_at + TURN_S
+            assert self.schedule is not None
+            self.is_due = self.schedule.is_overdue or (
+                not self._replicas_down and now >= self._turn_at + TURN_S
+            )
         else:
             self._replicas_down = replicas_down[: limits.DETAIL_CHARACTERS // 2]
             self.is_due = not replicas_down
@@ -212,30 +304,41 @@ class Deferral:
         """
         if self.schedule is None or self._is_open is None:
             return "", ""
-        revision, period, zone, turn, is_held, _, server = msgspec.structs.astuple(self.schedule)
-        if self._is_open and self._replicas_down:
+        if not self._is_open:
+            code = messages.TURN_PENDING if self._is_in_window else messages.WINDOW_CLOSED
+            return code, self._why_closed(self.schedule)
+        revision = self.schedule.revision
+        if replicas := self._replicas_down or ("another replica" if self.schedule.is_queued else ""):
             return messages.REPLICAS_DOWN, (
-                f"revision {revision} cannot start until {self._replicas_down} is ready (--keep); "
-                f"to override this, run `tiercast rollout skip --on {server}` while the site is online"
+                f"revision {revision} cannot start until {replicas} is ready (--keep); "
+                f"to override this, run `tiercast rollout skip --on {self.schedule.server}` while the site is online"
             )
-        if self._is_open and self._ask_at is not None:
+        if self._ask_at is not None:
             return messages.TURN_PENDING, (
                 f"waiting up to {TURN_S:.0f} s for the site relay to permit the start of revision {revision}"
             )
-        if self._is_open:
-            cause = (
-                "the coordinator holds this server back; see `tiercast rollout`"
-                if is_held
-                else f"{turn * TURN_S:.0f} s after the first replicas"
-            )
-            return messages.TURN_PENDING, f"waiting for its turn to start revision {revision} ({cause})"
-        if rollout_settings.zone_named(zone) is None:
-            return messages.WINDOW_CLOSED, (
-                f"revision {revision} cannot start, because this server does not know the time zone {zone}; "
+        cause = (
+            "the coordinator holds this server back; see `tiercast rollout`"
+            if self.schedule.is_held
+            else f"{self.schedule.turn * self._turn_s:.0f} s after the first replicas"
+        )
+        return messages.TURN_PENDING, f"waiting for its turn to start revision {revision} ({cause})"
+
+    def _why_closed(self, waiting: Schedule) -> str:
+        revision, zone = waiting.revision, rollout_settings.zone_named(waiting.zone)
+        if self._wall < waiting.frozen_until:
+            until = dt.datetime.fromtimestamp(waiting.frozen_until, dt.UTC)
+            return f"waiting for the end of the freeze, at {until:%Y-%m-%d %H:%M:%SZ}, to start revision {revision}"
+        if self._is_in_window:
+            return f"waiting for the download of {waiting.lacks} to start revision {revision}"
+        if zone is None:
+            return (
+                f"revision {revision} cannot start, because this server does not know the time zone {waiting.zone}; "
                 "install the package tzdata and restart the server agent"
             )
-        opens = rollout_settings.Window.parse(period).opens
-        return (
-            messages.WINDOW_CLOSED,
-            f"waiting for the window, which opens at {opens:%H:%M} {zone}, to start revision {revision}",
+        window = maintenance_windows.Window.parse(waiting.period)
+        opens = window.next_opening(self._wall, zone).strftime(
+            "at %H:%M" if window.is_daily else "on %a at %H:%M"
         )
+        download = waiting.lacks and f"; {waiting.lacks} has not arrived yet"
+        return f"waiting for the window, which opens {opens} {waiting.zone}, to start revision {revision}{download}"

@@ -1,6 +1,7 @@
 """The inputs and outputs of the server agent's state machine that concern its worker processes."""
 
 from collections.abc import Mapping
+from typing import Literal
 
 import msgspec
 
@@ -88,6 +89,13 @@ class Downloads(msgspec.Struct, frozen=True):
     roles: Mapping[names.RoleName, Download]
 
 
+class Stocked(msgspec.Struct, frozen=True):
+    """Which of the needed artifacts (by digest) or secrets (by pin) are stored on this server."""
+
+    kind: Literal["artifacts", "secrets"]
+    items: frozenset[str]
+
+
 class WallClock(msgspec.Struct, frozen=True):
     """The outcome of `ReadClock`: the number of seconds since 1970."""
 
@@ -106,6 +114,7 @@ NodeInput = (
     | Refresh
     | RestartNodes
     | Downloads
+    | Stocked
     | WallClock
 )
 

@@ -44,7 +44,7 @@ class Releases:
         layout: settings.Layout,
         shell: core.Shell,
         ground: driver.DriverEnv,
-        feed: Callable[[events.Downloads], None],
+        feed: Callable[[events.Downloads | events.Stocked], None],
     ) -> None:
         self._layout, self._shell, self._ground, self._feed = layout, shell, ground, feed
         self._store = store.Store(layout.releases, read_only=True)
@@ -111,6 +111,10 @@ class Releases:
             if reference.digest
         }
         self._fetch(wanted)
+        if (stored := frozenset(filter(self._store.has, wanted))) != self._shell.running.stock.get(
+            "artifacts"
+        ):
+            self._feed(events.Stocked("artifacts", stored))
         pending = self._pending(self._planned())
         if pending != self._reported:
             self._reported = pending

@@ -4,7 +4,7 @@ The coordinator's signed *target* names the active revision, and may name anothe
 `effective.running` selects this server's revision, which takes effect as soon as the server has stored its
 document.
 
-If the target has a maintenance window, `deferral` decides when a newer revision starts. Until then, the worker
+If the target sets conditions for the restart, `deferral` decides when that revision starts. Until then, the worker
 processes keep their current configuration. A server and its worker processes always run the same revision.
 """
 
@@ -13,10 +13,11 @@ from collections.abc import Callable
 import msgspec
 
 from coordinator import errors, names
+from coordinator.config import expansion
 from coordinator.propagation import mirror
 from coordinator.propagation.child import intake, prepared_body
 from coordinator.propagation.parent import authorization
-from coordinator.propagation.protocol import effective, objects
+from coordinator.propagation.protocol import effective, objects, restarts
 from nodeagent.servershell import deferral, trial
 
 
@@ -36,6 +37,10 @@ class Running:
         self.deferral = deferral.Deferral()
         self.is_cut_off = False
         """Whether the coordinator's heartbeats had stopped when the wall clock was last read for `deferral`."""
+        self.stock: dict[str, frozenset[str]] = {}
+        """The stored artifacts (by digest) and secrets (by pin), under the name of the task that reported them."""
+        self.opened: tuple[int, int] | None = None
+        """The generation and the revision for which a local user has overridden the maintenance window."""
         self._kept: effective.Kept | None = None
         self.content: mirror.Content = accepted.content
         """The signed objects that the server has accepted. Their `version` and `digest` identify the revision that
@@ -119,7 +124,7 @@ class Running:
         timer_starts = accepted.target is not None and self.trial.follow(accepted.target.content, now)
         wanted, current = self._wanted(own), self.content
         self.deferral.follow(self._schedule(own, wanted), now)
-        if self.deferral.schedule is None or self.deferral.is_due:
+        if (self.deferral.schedule is None or self.deferral.is_due) and not self._awaits_document(own):
             self.deferral.follow(None, now)
             self.content = wanted
         else:
@@ -144,27 +149,56 @@ class Running:
             self.refused = self._refusal(target, pointer)
         return content.running(pointer if is_stored else None)
 
-    def _schedule(self, own: objects.Admission | None, wanted: mirror.Content) -> deferral.Schedule | None:
-        """Return when the maintenance window allows the `wanted` revision to start, or None if the revision may
-        start now. A switch to an earlier revision never waits.
+    def _awaits_document(self, own: objects.Admission | None) -> bool:
+        """Return whether this server is a canary whose rollout has got a new revision that has not arrived yet. The
+        server must not return to the active revision in the meantime.
         """
-        window = None if wanted.target is None else wanted.target.content.window
-        if window is None or own is None or own.state is not objects.AdmissionState.PLACED:
+        target = self._intake.content.target
+        if own is None or target is None or self.content.runs is None or self.refused or self.trial.expired:
+            return False
+        prepared = target.content.prepared
+        is_early = effective.is_early(target.content, self._server, own.site)
+        return is_early and prepared is not None and prepared.digest not in self._intake.shelf
+
+    def _schedule(self, own: objects.Admission | None, wanted: mirror.Content) -> deferral.Schedule | None:
+        """Return when the `wanted` revision may start, or None if the revision may start now."""
+        if wanted.target is None or own is None or own.state is not objects.AdmissionState.PLACED:
             return None
-        if wanted.version <= self.content.version:
+        target = wanted.target.content
+        if wanted.digest == self.content.digest or (target.window is None and not self.trial.expired):
             return None
         reader, bodies = authorization.Reader(), self._intake.shelf
-        old, new = (reader.read(one.digest, bodies.get(one.digest)) for one in (self.content, wanted))
-        if old is None or new is None:
+        digests = (self.content.digest, target.active.digest, wanted.digest)
+        old, active, new = (reader.read(digest, bodies.get(digest)) for digest in digests)
+        if old is None or active is None or new is None or self._awaits_document(own):
             return None
+        if (owed := self._conditions(target, own, active, wanted.version)) is None:
+            return None
+        period = restarts.period(owed, own.site, new.document, active.document)
+        if self.opened == (target.generation, wanted.version.revision):
+            owed, period = msgspec.structs.replace(owed, forced=owed.kind != restarts.REVERT), ""
         return deferral.schedule(
-            window,
-            own,
-            objects.Pointer(wanted.version.revision, wanted.digest),
-            old,
-            new,
+            target.window or objects.Window(""),
+            msgspec.structs.replace(owed, period=period),
+            deferral.Switch(own, objects.Pointer(wanted.version.revision, wanted.digest), old, new),
             is_cut_off=self.is_cut_off,
+            stock=frozenset[str]().union(*self.stock.values()),
         )
+
+    def _conditions(
+        self,
+        target: objects.Target,
+        own: objects.Admission,
+        active: expansion.Expanded,
+        wanted: names.Version,
+    ) -> objects.Conditions | None:
+        runs, unconfirmed = self.content.version, target.unconfirmed
+        if unconfirmed is not None and self.trial.expired and wanted < runs:
+            return None if self.trial.restarted else restarts.overdue(unconfirmed)
+        if target.window is None:
+            return None
+        since = runs.revision if runs.generation == wanted.generation else 0
+        return restarts.conditions(target.window, active.document, own.name, since, wanted.revision)
 
     def _refusal(
         self, target: objects.Target, pointer: objects.Pointer

@@ -25,7 +25,7 @@ from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import effective, join_messages, objects
 from coordinator.support import redaction
 from coordinator.trust import secret_transfer
-from nodeagent.servershell import core, secret_needs
+from nodeagent.servershell import core, events, secret_needs
 from nodeagent.supervision import memory_directory, orphans, secret_cache
 
 VERIFY_S = 60.0  # how soon a copy that was damaged or deleted on this server is fetched again
@@ -49,7 +49,15 @@ class _LastGood(msgspec.Struct):
 class SecretSync:
     """Fetches and deletes the secrets of one server. Without TLS, as in some tests, it does nothing."""
 
-    def __init__(self, layout: settings.Layout, env: driver.DriverEnv, machine: core.Shell, ask: Ask) -> None:
+    def __init__(
+        self,
+        layout: settings.Layout,
+        env: driver.DriverEnv,
+        machine: core.Shell,
+        ask: Ask,
+        feed: Callable[[events.Stocked], None],
+    ) -> None:
+        self._feed = feed
         self._layout, self._env, self._machine, self._ask = layout, env, machine, ask
         self._cache = secret_cache.Cache(layout.root)
         self._needs = secret_needs.Needs()
@@ -86,6 +94,8 @@ class SecretSync:
             return longest_s
         stored, fallback = await anyio.to_thread.run_sync(self._inspect, wanted, self._role_names())
         self._may_have_secrets = bool(wanted or stored)
+        if stored != self._machine.running.stock.get("secrets"):
+            self._feed(events.Stocked("secrets", stored))
         actions = self._needs.decide(wanted, stored, fallback, self._env.clock.monotonic())
         for pin in actions.delete:
             await anyio.to_thread.run_sync(self._cache.remove, pin)

@@ -169,7 +169,9 @@ class ServerShell:
             self._keys.adopt,
             self._upward.ask,
         )
-        self._secrets = secret_sync.SecretSync(place.layout, place.ground, self.machine, self._bundle.ask)
+        self._secrets = secret_sync.SecretSync(
+            place.layout, place.ground, self.machine, self._bundle.ask, self.driver.feed
+        )
         join = functools.partial(self._upward.ask, join_messages.JOIN)
         self._failover = failover.Failover(place.layout, self.machine, place.ground, boot)
         assert place.ground.own is not None

@@ -86,6 +86,10 @@ def _wider(new: str, old: str) -> bool:
     if new == f"{path}<{text}>: {text}":
         return True
     kind, _, default = old.partition(", default ")
+    if default.startswith("[") and new.startswith(f"{kind}, default ["):
+        return new.startswith(
+            f"{old.removesuffix(']')},"
+        )  # an array-like struct has got more fields at its end
     if not default.startswith("{") or not new.startswith(f"{kind}, default {{"):
         return False
     return contains(json.loads(new.partition(", default ")[2]), json.loads(default))

@@ -10,7 +10,7 @@ from collections import Counter
 import pytest
 
 from coordinator.apitypes import base, stages
-from coordinator.config import rollout_settings
+from coordinator.config import maintenance_windows, rollout_settings
 from coordinator.mic.config import returning
 from coordinator.mic.rollout import decide
 from coordinator.mic.state import rollout_store
@@ -183,7 +183,7 @@ class Run:
         if not (record and record.policy.window and pointer.revision == record.version.revision):
             return
         zone = rollout_settings.zone_named(branches.ZONES[agent.site])
-        window, wall = rollout_settings.Window.parse(record.policy.window), chain.world.clock.wall()
+        window, wall = maintenance_windows.Window.parse(record.policy.window), chain.world.clock.wall()
         is_open = window.is_open(wall, zone) or window.is_open(wall - 2 * deferral.GRACE_S, zone)
         assert is_open, f"{agent.name} restarts outside its window"
         self.seen["window"] += 1
@@ -242,3 +242,7 @@ async def test_a_violation_of_keep_in_an_offline_site_is_found(monkeypatch):
 
 async def test_an_aborted_migration_does_not_wait_for_servers_that_its_window_holds_back():
     assert (await play(391))["aborted"]
+
+
+async def test_an_abort_is_possible_although_waiting_servers_have_skipped_a_revision():
+    assert (await play(165))["aborted"]

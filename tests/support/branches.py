@@ -9,13 +9,13 @@ import random
 
 import msgspec
 
-from coordinator import names
+from coordinator import limits, names
 from coordinator.apitypes import base, stages
 from coordinator.config import expansion, model
 from coordinator.mic.rollout import controller
 from coordinator.propagation import operations
 from coordinator.propagation.parent import restart_permits
-from coordinator.propagation.protocol import effective, messages
+from coordinator.propagation.protocol import effective, messages, objects, restarts
 from nodeagent.servershell import deferral, trial
 from tests.support import builders, mic_world
 
@@ -65,6 +65,17 @@ def with_standby(plain):
             "order": order,
             "params": {"standby": ["/bin/shop", "follow"], "synced": ["/bin/true"]},
         }
+
+
+def with_shops(**versions):
+    """Return a change that gives the shops of some sites their own version."""
+
+    def change(plain):
+        for site, version in versions.items():
+            for number in (1, 2):
+                plain["roles"][f"shop{site}{number}"]["params"] = {"command": ["/bin/shop", version]}
+
+    return change
 
 
 class Agent:
@@ -149,6 +160,33 @@ class Chain:
     async def apply(self, wanted, **options):
         return await self.world.apply(self.mic, wanted, **options)
 
+    async def change(self, wanted, seconds=0, **options):
+        """Apply a document, let time pass, and return the response."""
+        code, response = await self.apply(wanted, **options)
+        assert code == "", response
+        await self.run(seconds)
+        return response
+
+    async def at_utc(self, hour, seconds=100):
+        """Let time pass until the given hour, and then long enough for a rollout to act."""
+        self.world.clock.now += (hour * 3600 - self.world.clock.wall() // 60 * 60) % 86400
+        await self.run(seconds, tick_s=5.0)
+
+    async def set_line(self, site, *, is_up):
+        for agent in self.agents.values():
+            agent.line_is_up = is_up if agent.site == site else agent.line_is_up
+        await self.run(0 if is_up else 2 * limits.SILENT_S, tick_s=limits.SILENT_S)
+
+    async def dark_sites(self, seconds):
+        """Let time pass, and return the sites at which both shops were down at some moment."""
+        dark = set()
+        for _ in range(seconds // 2):
+            await self.run(2)
+            dark |= {
+                site for site in ZONES if not any(self.agents[f"{site}{n}"].is_up(self.now) for n in (1, 2))
+            }
+        return dark
+
     async def ask(self, verb, request):
         return await self.world.ask(self.mic, verb, request)
 
@@ -187,9 +225,9 @@ class Chain:
             self.documents[pointer.digest] = expansion.expand(
                 model.decode(await self.ctx.body(pointer.revision))
             )
-        found = self.documents[pointer.digest].document
-        version = "" if agent.name == "c1" else found.templates["shop"].params["command"][1]
-        return version, found.servers[agent.name].interfaces["lan"]
+        expanded = self.documents[pointer.digest]
+        version = "" if agent.name == "c1" else expanded.roles[f"shop{agent.name}"].params["command"][1]
+        return version, expanded.document.servers[agent.name].interfaces["lan"]
 
     async def step_servers(self):
         for agent in self.agents.values():
@@ -211,14 +249,25 @@ class Chain:
 
     def _may_start(self, agent, pointer):
         schedule = None
-        if agent.target.window and pointer.revision > agent.pointer.revision:
+        window, runs = (
+            agent.target.window or objects.Window("", pending=()),
+            agent.pointer and agent.pointer.revision,
+        )
+        active = self.documents[agent.target.active.digest].document
+        owed = restarts.conditions(window, active, agent.name, runs, pointer.revision)
+        if agent.trial.expired and pointer.revision < runs:
+            owed = restarts.overdue(agent.target.unconfirmed)
+        if owed and runs:
             own = self.ctx.state.content.admissions[agent.id].content
             old, new = self.documents[agent.pointer.digest], self.documents[pointer.digest]
-            schedule = deferral.schedule(
-                agent.target.window, own, pointer, old, new, is_cut_off=not agent.line_is_up
-            )
+            owed = msgspec.structs.replace(owed, period=restarts.period(owed, own.site, new.document, active))
+            switch = deferral.Switch(own, pointer, old, new)
+            schedule = deferral.schedule(window, owed, switch, is_cut_off=not agent.line_is_up)
         agent.deferral.follow(schedule, self.now)
-        agent.deferral.read(self.world.clock.wall(), self.now)
+        failed = (
+            [role.role for role in agent.ack.roles if role.outcome == self.role_outcome] if agent.ack else []
+        )
+        agent.deferral.read(self.world.clock.wall(), self.now, failed)
         if due := agent.deferral.next_request(self.now):
             replicas_down = self.permits[agent.site].decide(agent.name, due[1], new, self._row, self.now)
             agent.deferral.answered(due[0], replicas_down, self.now)

@@ -71,6 +71,12 @@ def create(site: str, path: pathlib.Path | None) -> int:
     console.say(
         f"wrote {path} ({size}): revision {view.version.revision} for {wording.listing(view.servers)}"
     )
+    if view.owes:
+        console.say(f"{site}, after the import: {view.owes}")
+    if view.has_window:
+        console.message(
+            "to override the window on site, add --now to the import, and run `tiercast server open-window` on the other servers"
+        )
     console.message(
         f"copy the bundle to the server that runs the site relay, and run there: tiercast server import {path.name}"
     )

@@ -119,6 +119,7 @@ def remarks(view: base.StatusView, *, every: bool) -> Iterator[str]:
         yield f"converged: {printing.count(len(converged_sites), 'site')}, {printing.count(count, 'server')}"
     if offline_sites := [site for site in view.sites if away(site)]:
         yield f"offline: {wording.listing([_format_offline_site(view, site) for site in offline_sites])}"
+        yield from _owed_restarts(offline_sites, every=every)
     if len(view.programs) > 1:
         version_counts = [
             f"{name or 'before 0.2.0'} on {wording.count(number, 'server')}"
@@ -147,6 +148,13 @@ def remarks(view: base.StatusView, *, every: bool) -> Iterator[str]:
         expelled_names = dict.fromkeys(server.server for server in view.expelled)  # a name may be given again
         text = ", ".join(expelled_names) + (f" {wording.and_more(more)}" if more else "")
         yield f"expelled: {text}"
+
+
+def _owed_restarts(offline_sites: Iterable[base.SiteView], *, every: bool) -> Iterator[str]:
+    lines = [f"{site.site}: offline; {site.owes}" for site in offline_sites if site.owes]
+    yield from lines if every else lines[:NAMED]
+    if not every and len(lines) > NAMED:
+        yield f"{wording.and_more(len(lines) - NAMED, 'offline site')} with a pending restart; see `tiercast status --not-converged`"
 
 
 def _stages(following: base.NextRevision | None) -> str:
@@ -234,5 +242,5 @@ def _format_offline_site(view: base.StatusView, site: base.SiteView) -> str:
     if len(offline_servers) == total:
         lines.append(printing.since(min(blocking.since_s for blocking in offline_servers)))
         reasons = {blocking.reason for blocking in offline_servers}
-        lines += reasons if len(reasons) == 1 else ()
+        lines += reasons if len(reasons) == 1 and not site.owes else ()
     return f"{site.site} ({', '.join(part for part in lines if part)})"

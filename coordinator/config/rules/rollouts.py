@@ -3,7 +3,7 @@
 import zoneinfo
 
 from coordinator import errors
-from coordinator.config import findings, rollout_settings
+from coordinator.config import findings, maintenance_windows, rollout_settings
 from coordinator.config.rules import rule_input
 from coordinator.support import units
 
@@ -14,7 +14,7 @@ def settings(scope: rule_input.Scope, collector: findings.Findings) -> None:
     checks = {
         "stages": lambda: rollout_settings.check_stages(tuple(map(str, rollout.stages)), lenient=True),
         "stage_time": lambda: rollout_settings.check_stage_time(units.seconds(rollout.stage_time)),
-        "window": lambda: rollout.window and rollout_settings.Window.parse(rollout.window),
+        "window": lambda: rollout.window and maintenance_windows.Window.parse(rollout.window),
     }
     for key, check in checks.items():
         try:

@@ -3,9 +3,10 @@
 While a server is out of contact with the coordinator, it can still receive revisions from its relay or from other
 servers. The server may therefore run any revision from its last acknowledged one onwards.
 
-The plan ignores an older revision in only two cases:
+The plan ignores an older revision in only three cases:
 
-- No server can have the revision.
+- No server can have the revision. A connected server that waits to start a revision has skipped those before it.
+- The change restores a revision that was already active while servers could have the older one.
 - The plan already covers another revision that looks the same to the change rules.
 """
 
@@ -23,11 +24,11 @@ from coordinator.config.changes import transition
 from coordinator.mic.config import document_source, known_versions
 from coordinator.mic.members import prepare
 from coordinator.mic.people import domains
-from coordinator.mic.request import context
+from coordinator.mic.request import context, rollout
 from coordinator.mic.state import keys, state
 from coordinator.mic.state import membership as state_membership
 from coordinator.propagation import convergence
-from coordinator.propagation.protocol import messages
+from coordinator.propagation.protocol import messages, restarts
 from coordinator.store import membership
 
 _Result = TypeVar("_Result")
@@ -69,17 +70,46 @@ def _oldest(ctx: context.RequestContext, facts: convergence.Facts, *, leaving: b
     return oldest.revision if oldest.generation == ctx.state.version.generation else 0
 
 
-async def held(ctx: context.RequestContext) -> dict[int, frozenset[names.ServerName]]:
+def _candidates(ctx: context.RequestContext) -> dict[tuple[int, int], frozenset[names.ServerName]]:
+    """Group the servers by the oldest revision that they may run, and by the first revision that they may start."""
+    view, target = ctx.master.convergence, ctx.state.content.target
+    assert target is not None
+    unconfirmed = target.content.unconfirmed
+    latest = (target.content.active if unconfirmed is None else unconfirmed.previous).revision
+    waiting = (server for server in view.asked if view.defers(server)) if target.content.window else ()
+    awaited = {
+        view.asked[server].name: restarts.awaited_revision(facts.ack)
+        for server in waiting
+        if (facts := view.facts[server]).links and facts.ack is not None
+    }
+    if not awaited:
+        return {(oldest, min(latest, oldest)): servers for oldest, servers in ranges(ctx).items()}
+    result: dict[tuple[int, int], set[names.ServerName]] = {}
+    for oldest, servers in ranges(ctx).items():
+        for server in servers:
+            result.setdefault((oldest, min(latest, awaited.get(server) or oldest)), set()).add(server)
+    return {key: frozenset(servers) for key, servers in result.items()}
+
+
+async def held(ctx: context.RequestContext, restored: int = 0) -> dict[int, frozenset[names.ServerName]]:
     """Map each revision to the servers that may be running it.
 
     The change rules read only some parts of a document. If several revisions are equal in those parts, only the
     oldest of the revisions is listed.
+
+    If a change restores the revision `restored`, only the revisions that were active since then are listed.
     """
     result: dict[int, frozenset[names.ServerName]] = {}
     active, stored_revisions = ctx.state.version.revision, sorted(ctx.state.records)
-    for oldest, servers in ranges(ctx).items():
+    if restored:
+        stored_revisions = [
+            n for n in stored_revisions if n >= restored and not rollout.was_never_active(ctx, n)
+        ]
+    for (oldest, following), servers in _candidates(ctx).items():
         outlines: set[names.Digest] = set()
-        for revision in [n for n in stored_revisions if min(oldest, active) <= n <= active]:
+        for revision in [
+            n for n in stored_revisions if n == min(oldest, active) or max(oldest, following) <= n <= active
+        ]:
             outline_digest = await _outline(ctx, revision)
             if outline_digest is not None and outline_digest not in outlines:
                 outlines.add(outline_digest)
@@ -101,7 +131,9 @@ async def _outline(ctx: context.RequestContext, revision: int) -> names.Digest |
     return outlines[digest]
 
 
-async def live(ctx: context.RequestContext, target: model.Document) -> tuple[transition.Live, ...]:
+async def live(
+    ctx: context.RequestContext, target: model.Document, restored: int = 0
+) -> tuple[transition.Live, ...]:
     """Return the active document, followed by the older documents that some server may still run.
 
     The change rules read only some parts of a document. If several documents are equal in those parts, only one of
@@ -111,7 +143,7 @@ async def live(ctx: context.RequestContext, target: model.Document) -> tuple[tra
     active = await _outline(ctx, current.version.revision)
     assert active is not None
     revisions, servers = {active: current.version.revision}, {active: frozenset[names.ServerName]()}
-    holders = await held(ctx)
+    holders = await held(ctx, restored)
     for revision in sorted(holders, reverse=True):
         outline_digest = await _outline(ctx, revision)
         if outline_digest is not None:
@@ -184,14 +216,16 @@ async def plan(
     ctx: context.RequestContext,
     prepared_document: document_source.Prepared,
     entry: document_pair.Entry | None = None,
+    *,
+    restored: int = 0,
 ) -> transition.Plan:
     """Return the plan for activating a document. `entry` identifies the web role through which the request reached
-    the coordinator.
+    the coordinator. `restored` is the earlier revision that a rollback or an abort returns to.
     """
     offline = absent(ctx, prepared_document.document)
     compute = functools.partial(
         transition.plan,
-        await live(ctx, prepared_document.document),
+        await live(ctx, prepared_document.document, restored),
         prepared_document.document,
         ctx.catalogue,
         absent=offline,

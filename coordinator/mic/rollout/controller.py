@@ -10,12 +10,14 @@ from coordinator.mic.config import prepare_status, returning, revision_traces
 from coordinator.mic.migration import actions
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as history
-from coordinator.mic.rollout import decide, engine, observation, request, transaction, windows
+from coordinator.mic.restarts import pending
+from coordinator.mic.rollout import decide, engine, observation, request, transaction
 from coordinator.mic.state import rollout_progress, rollout_record
 from coordinator.mic.state.rollout_record import Record, State
 from coordinator.propagation.protocol import objects
 
 POLL_S = 0.5  # timers and the reports of single servers do not wake the loop
+TURNS_POLL_S = 1.0  # a server that reconnects waits longer than this for its turn
 ACTION_POLL_S = 0.1  # most actions of a migration end soon after they begin
 AUTHOR = "MIC"
 """The author of revisions and audit entries that the coordinator creates on its own."""
@@ -31,8 +33,9 @@ class _Action:
 
 async def reconcile(ctx: context.RequestContext) -> float | None:
     """Take the next action of the rollout in progress, and return the seconds until the next attempt."""
+    is_owed = await _delay_restarts(ctx)
     if ctx.state.latest_rollout.in_progress is None:
-        return None
+        return TURNS_POLL_S if is_owed else None
     try:
         return await _reconcile(ctx)
     except errors.TiercastError as problem:
@@ -43,6 +46,15 @@ async def reconcile(ctx: context.RequestContext) -> float | None:
         if _show(ctx, decide.Wait("error", text, decide.ABORT)):
             _LOG.crashed("rollout cannot continue")
     return POLL_S
+
+
+async def _delay_restarts(ctx: context.RequestContext) -> bool:
+    """Update the delays of the pending restarts, and return whether any server owes such a restart."""
+    if not pending.owing(ctx):
+        return False
+    async with ctx.write_lock:
+        await transaction.Transaction(ctx, None).commit()
+    return True
 
 
 async def _reconcile(ctx: context.RequestContext) -> float | None:
@@ -58,7 +70,7 @@ async def _reconcile(ctx: context.RequestContext) -> float | None:
     async with ctx.write_lock:
         record = ctx.state.latest_rollout.in_progress
         if record is None:
-            return None
+            return 0.0
         observed = await ctx.component(observation.Observer).observe(ctx, record)
         decision = decide.decide(record, observed, ctx.clock.monotonic())
         action = decision.step.action if isinstance(decision, decide.Migrate) else None
@@ -107,7 +119,9 @@ async def _apply_decision(
     ctx, state_before = txn.ctx, record.state
     match decision:
         case objects.Hold():
-            txn.retarget(window=windows.instruction(record, decision))
+            txn.set_window(
+                msgspec.structs.replace(txn.target.window or objects.Window("", pending=()), hold=decision)
+            )
         case decide.Release(servers):
             record = engine.release(txn, record, decide.early(record, observed, servers))
         case decide.Activate():

@@ -3,20 +3,24 @@
 Both the request that starts a rollout and the controller that continues it use these actions.
 """
 
+from collections.abc import Iterable
+
 import msgspec
 
 from coordinator import errors, limits, names
 from coordinator.config import model
+from coordinator.config.changes import transition
 from coordinator.config.migration import rendering, steps
 from coordinator.mic.config import document_source, plan
 from coordinator.mic.holds import freezes
 from coordinator.mic.migration import observe
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as history
-from coordinator.mic.rollout import request, strategy, transaction, windows
+from coordinator.mic.restarts import pending
+from coordinator.mic.rollout import conditions, request, strategy, transaction
 from coordinator.mic.state import migrations, rollout_record
 from coordinator.mic.state.rollout_record import OnFailure, Record, State
-from coordinator.propagation.protocol import effective, objects
+from coordinator.propagation.protocol import effective, objects, restarts
 
 ABORTED, FAILED = "aborted", "failed"
 
@@ -27,7 +31,8 @@ async def begin(txn: transaction.Transaction, record: Record, revision: transact
     """
     if not record.is_staged:
         return await _activate(txn, record, revision)
-    summary = await txn.prepare(revision)
+    window = conditions.prepared(txn.ctx, txn.state, _change(record, revision))
+    summary = await txn.prepare(revision, window=window)
     stages = ", ".join(step.stage for step in record.steps)
     txn.detail = f"{txn.detail} (stages {stages})"
     txn.announce(record, "begun", f"stages {stages}", summary.line)
@@ -53,8 +58,48 @@ async def begin_migration_step(
 def release(txn: transaction.Transaction, record: Record, early: objects.Early) -> Record:
     """Tell more servers to run the prepared revision."""
     record, confirm_s = _start_confirmation(txn.ctx, record)
-    txn.retarget(early=early, unconfirmed=txn.unconfirmed(confirm_s), window=_window(txn, record))
-    return _note_offline(txn, record)
+    txn.retarget(early=early, unconfirmed=txn.unconfirmed(confirm_s, record.policy))
+    noted, policy = _note_offline(txn, record), record.policy
+    offline = noted.released_offline[len(record.released_offline) :]
+    if offline and policy.in_turn and not policy.window:  # the coordinator cannot release these one by one
+        in_turn = objects.Conditions(
+            "", policy.keep, policy.keep_per, restarts.IMMEDIATE, forced=policy.forced
+        )
+        _add_pending(txn, objects.Pending(record.version.revision, in_turn), offline)
+    return noted
+
+
+def _add_pending(
+    txn: transaction.Transaction, change: objects.Pending, servers: Iterable[names.ServerId]
+) -> None:
+    changes, asked = pending.of(txn.ctx, txn.state), txn.ctx.master.convergence.asked
+    owing = frozenset(asked[server].name for server in servers if server in asked)
+    owing = owing.union(*(owed.servers for owed in changes if owed.change == change))
+    others = (owed for owed in changes if owed.change != change)
+    txn.set_window(conditions.with_changes(txn.state, (*others, pending.Owed(change, owing))))
+
+
+def _withdraw(txn: transaction.Transaction, record: Record) -> None:
+    """Withdraw the revision of a staged rollout. Its healthy canaries return to the active revision in turn."""
+    policy, asked, revision = record.policy, txn.ctx.master.convergence.asked, record.version.revision
+    canaries = [
+        server
+        for server in record.servers
+        if server in asked and effective.is_early(txn.target, server, asked[server].site)
+    ]
+    txn.withdraw()
+    remaining = (owed for owed in pending.of(txn.ctx, txn.state) if owed.change.revision != revision)
+    txn.set_window(conditions.with_changes(txn.state, remaining))
+    if canaries and policy.in_turn and not record.restarts_together:
+        undo = objects.Conditions(
+            "", policy.keep, policy.keep_per, restarts.REVERT, forced=_is_overdue(txn, record)
+        )
+        _add_pending(txn, objects.Pending(revision, undo, withdrawn=True), canaries)
+
+
+def _is_overdue(txn: transaction.Transaction, record: Record) -> bool:
+    confirm_by = txn.ctx.rollout_progress.confirm_by
+    return record.awaits_confirmation and confirm_by is not None and txn.ctx.clock.monotonic() >= confirm_by
 
 
 async def activate_prepared(txn: transaction.Transaction, record: Record) -> Record:
@@ -70,19 +115,41 @@ async def activate_prepared(txn: transaction.Transaction, record: Record) -> Rec
 
 async def _activate(txn: transaction.Transaction, record: Record, revision: transaction.Revision) -> Record:
     record, confirm_s = _start_confirmation(txn.ctx, record)
-    window = txn.target.window if revision.document.has_new_source else _window(txn, record)
-    await txn.activate(revision, record.rollout, confirm_s, window)
+    window = conditions.activated(txn.ctx, txn.state, _change(record, revision))
+    await txn.activate(revision, record.rollout, txn.unconfirmed(confirm_s, record.policy), window)
+    if record.policy.in_turn:
+        entry = txn.state.rollouts[record.rollout]
+        txn.add_to_history(
+            msgspec.structs.replace(entry, keep=record.policy.keep, keep_per=record.policy.keep_per)
+        )
     record = _note_offline(txn, record)
     is_watched = record.steps[-1].on_failure is not OnFailure.REPORT
     record = msgspec.structs.replace(record, activated=True, step=len(record.steps) - is_watched)
     return record if record.migration is None else rollout_record.after_migration_step(record)
 
 
-def _window(txn: transaction.Transaction, record: Record) -> objects.Window | None:
-    """Return the maintenance window settings that the rollout's next action sends to the servers. The list of
-    servers that must not restart yet stays unchanged.
-    """
-    return windows.instruction(record, None if txn.target.window is None else txn.target.window.hold)
+def _change(record: Record, revision: transaction.Revision) -> conditions.Change:
+    together = bool(record.policy.window) and record.restarts_together
+    return conditions.Change(
+        record.version.revision,
+        revision.document.document,
+        revision.difference,
+        record.policy,
+        together,
+        record.ignores_window,
+    )
+
+
+async def activate_alone(
+    txn: transaction.Transaction,
+    revision: transaction.Revision,
+    policy: rollout_record.Policy,
+    undone: int = 0,
+) -> None:
+    """Activate a revision that has no rollout record of its own. `undone` is the revision that it reverts, if any."""
+    number = txn.next_version(revision.document.digest).revision
+    change = conditions.Change(number, revision.document.document, revision.difference, policy)
+    await txn.activate(revision, window=conditions.activated(txn.ctx, txn.state, change, undone=undone))
 
 
 def _note_offline(txn: transaction.Transaction, record: Record) -> Record:
@@ -119,7 +186,8 @@ def _start_confirmation(ctx: context.RequestContext, record: Record) -> tuple[Re
 def open_window(txn: transaction.Transaction) -> None:
     """Let the servers that wait for a maintenance window restart now. They still restart one after another."""
     txn.detail = txn.detail or f"revision {txn.state.version.revision}: maintenance window ignored"
-    txn.change_window(period="")
+    opened = conditions.opened(pending.of(txn.ctx, txn.state), forced=True)
+    txn.change_window(period="", pending=pending.encoded(opened, txn.state.document))
     record = txn.state.latest_rollout.in_progress
     if record is not None and record.policy.window and not record.ignores_window:
         txn.save(msgspec.structs.replace(record, ignores_window=True))
@@ -149,7 +217,9 @@ def supersede(
         txn.record_outcome(record, ABORTED)
     elif record.activated and record.awaits_confirmation and successor is not None:
         txn.record_outcome(record, history.REVERTED)
-    if is_prepared or txn.target.unconfirmed is not None:
+    if is_prepared:
+        _withdraw(txn, record)
+    elif txn.target.unconfirmed is not None:
         txn.withdraw()
     assert txn.caller is not None
     record = rollout_record.aborted(record, f"replaced by a change from {txn.caller.name}")
@@ -168,31 +238,76 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
     issued = 0 if record.migration is None else record.migration.done
     if record.steps and not record.activated:
         txn.record_outcome(record, ABORTED)
-        txn.withdraw()
+        _withdraw(txn, record)
     elif unconfirmed is not None or record.migration is None:
         document = await document_source.kept_revision(ctx, record.previous.revision)
-        change_plan = await plan.plan(ctx, document)
-        if change_plan.refusals and unconfirmed is None:  # servers revert an unconfirmed revision in any case
-            raise request.RuledOutError(change_plan.refusals)
+        change_plan = await plan.plan(ctx, document, restored=record.previous.revision)
         if ctx.state.latest_rollout.in_progress is None:  # undoing a completed rollout is a rollback
             freezes.check(ctx, change_plan, document.document)
+        if change_plan.refusals and unconfirmed is None:  # servers revert an unconfirmed revision in any case
+            txn.record_outcome(record, outcome)
+            return await _revert_in_steps(txn, record, document, change_plan.refusals, reason)
         txn.record_outcome(record, outcome)
-        await txn.activate(transaction.Revision(document, change_plan.difference, reason))
+        policy = msgspec.structs.replace(_undo_policy(ctx, record), forced=_is_overdue(txn, record))
+        revision = transaction.Revision(document, change_plan.difference, reason)
+        await activate_alone(txn, revision, policy, undone=record.version.revision)
         issued -= 1
     txn.announce(record, State.ABORTED, reason)
     record = rollout_record.aborted(record, reason)
     if record.migration is None:
         return record
+    return_steps: tuple[steps.Step, ...] = ()
     if txn.state.version == ctx.state.version:
         return_steps = await _way_back(ctx, record.migration)
         issued = len(return_steps)
-        if txn.target.window and return_steps and not all(gate.is_open for gate in return_steps[0].gates):
-            txn.retarget(window=None)  # the first step back would wait for servers that the window holds back
     txn.summarise(record)  # the stages or the confirmation of this step have ended
+    return _going_back(txn, record, return_steps, issued)
+
+
+def _going_back(
+    txn: transaction.Transaction, record: Record, return_steps: tuple[steps.Step, ...], total: int
+) -> Record:
+    """Return the record of an aborted migration that is about to return to its start."""
+    if return_steps and not all(gate.is_open for gate in return_steps[0].gates):
+        # The first step back may wait for the servers that have not started the migration's last revision.
+        earlier = (
+            owed for owed in pending.of(txn.ctx, txn.state) if owed.change.revision <= record.base.revision
+        )
+        txn.set_window(conditions.with_changes(txn.state, earlier))
+        txn.change_window(hold=objects.Hold())
     record = msgspec.structs.replace(
-        record, state=State.RUNNING, policy=rollout_record.Policy(), steps=(), step=0, confirmation=None
+        record, state=State.RUNNING, policy=_undo_policy(txn.ctx, record), steps=(), step=0, confirmation=None
     )
-    return rollout_record.with_migration(record, back=True, done=0, total=issued, pause_after=0)
+    return rollout_record.with_migration(record, back=True, done=0, total=total, pause_after=0)
+
+
+async def _revert_in_steps(
+    txn: transaction.Transaction,
+    record: Record,
+    document: document_source.Prepared,
+    refusals: tuple[transition.Refusal, ...],
+    reason: str,
+) -> Record:
+    """Undo a single revision through a migration, because the rules forbid the direct way back. Raises
+    `RefusedError` if no migration is possible either.
+    """
+    ctx = txn.ctx
+    way = await way_to(ctx, document.document, ())
+    if way.refusals or not way.steps:
+        raise request.RuledOutError(steps.standing(way, refusals) or refusals)
+    txn.announce(record, State.ABORTED, reason)
+    record = rollout_record.aborted(record, reason)
+    txn.summarise(record)
+    migration = rollout_record.Migration(ctx.state.content.digest, document.digest)
+    record = _going_back(txn, msgspec.structs.replace(record, migration=migration), way.steps, len(way.steps))
+    txn.save(record, migrations.Documents(ctx.state.document, document.document, (), document.texts))
+    return record
+
+
+def _undo_policy(ctx: context.RequestContext, record: Record) -> rollout_record.Policy:
+    """Return the policy of an abort or an automatic revert, which leaves the windows of other changes in force."""
+    policy = conditions.for_undo(ctx, ctx.state.document, record.base.revision)
+    return msgspec.structs.replace(policy, kind=restarts.REVERT, respects_windows=True)
 
 
 async def _way_back(

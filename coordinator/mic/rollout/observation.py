@@ -116,7 +116,7 @@ class Observer:
             )
         target = ctx.state.content.target
         window = None if target is None else target.content.window
-        hold = window.hold if window and window == windows.instruction(record, window.hold) else None
+        hold = None if window is None else window.hold
         return msgspec.structs.replace(observed, servers=servers, replicas_up=up, replicas=total, hold=hold)
 
     def _updating_since(self, server: names.ServerId, facts: convergence.Facts, now: float) -> float:
@@ -233,7 +233,10 @@ def _count_replicas(
         is_expected = facts.links or (facts.reachable and is_released(ctx, record, server))
         if is_expected and server not in view.excused and server not in record.skipped:
             is_untouched = bool(record.policy.window and facts.links) and not _has_started(facts, record)
-            not_ready = replicas.down(facts, is_untouched=is_untouched)
+            is_about_to_restart = (
+                not record.policy.window and view.defers(server) and is_released(ctx, record, server)
+            )
+            not_ready = None if is_about_to_restart else replicas.down(facts, is_untouched=is_untouched)
             by_server[server], placed = replicas.on_server(ctx.state.expanded, entry.name, not_ready, sets)
             for name, count in placed.items():
                 for key in replica_sets.keys(name, entry.site, record.policy.keep_per):

@@ -7,7 +7,7 @@ import msgspec
 from coordinator import errors, names
 from coordinator.apitypes import base
 from coordinator.apitypes import stages as stage_types
-from coordinator.config import replica_sets, rollout_settings
+from coordinator.config import maintenance_windows, model, replica_sets, rollout_settings
 from coordinator.config.changes import removal_guard, transition
 from coordinator.config.migration import steps
 from coordinator.host import durations
@@ -38,6 +38,8 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
     positive number pauses the migration after that many steps.
     """
     is_rollback: bool = False
+    has_keep: bool = False
+    """Whether a rollback sets `keep` itself, instead of taking it from the changes that it undoes."""
     prepare_only: bool = False
     digest: str = ""
     """The digest of the API request, which is used to recognise a retry."""
@@ -140,7 +142,7 @@ def check_options(request: ChangeRequest) -> None:
         )
     rollout_settings.check_stages(options.stages, lenient=options.stages_default)
     if options.window:
-        rollout_settings.Window.parse(options.window)
+        maintenance_windows.Window.parse(options.window)
     rollout_settings.check_stage_time(options.stage_s)
     if options.keep < 0:
         raise errors.UsageError(f"the number of replicas to keep must not be negative, but is {options.keep}")
@@ -151,10 +153,13 @@ def check_options(request: ChangeRequest) -> None:
 
 
 def policy_of(request: ChangeRequest, document: document_source.Prepared) -> rollout_record.Policy:
-    """Combine the options of the request with the `rollout` section of the document. The request takes precedence."""
-    if request.is_rollback or request.prepare_only or document.has_new_source:
-        return rollout_record.Policy()
-    options, settings = request.options, rollout_settings.of(document.document)
+    """Combine the options of the request with the `rollout` section of the document. The request takes precedence,
+    and a rollback ignores the document.
+    """
+    if request.prepare_only or document.has_new_source:
+        return rollout_record.Policy(respects_windows=True)
+    options = request.options
+    settings = model.Rollout() if request.is_rollback else rollout_settings.of(document.document)
     stages, lenient = options.stages, options.stages_default
     healthy_s, keep = options.stage_s, options.keep
     if not stages:
@@ -172,6 +177,9 @@ def policy_of(request: ChangeRequest, document: document_source.Prepared) -> rol
         window=options.window or ("" if options.at_once else settings.window),
         confirm_s=options.confirm_s,
         auto_revert=options.auto_revert or settings.auto_revert,
+        respects_windows=request.rotation is not None and not options.at_once,
+        forced=options.at_once,
+        from_document=bool(settings.window) and not (options.window or options.at_once),
     )
 
 

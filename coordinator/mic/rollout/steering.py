@@ -56,7 +56,7 @@ async def steer(
         is_blocked = not record.in_progress and windows.short_of_replicas(ctx)
         if request.action == "skip" and (request.server or is_blocked):
             await _exempt(ctx, caller, request.server)
-        elif not (request.now and record.state is State.DONE):
+        elif record.in_progress or not request.now:
             await _act(ctx, caller, record, request.action)
         if request.now:
             txn = transaction.Transaction(ctx, caller)

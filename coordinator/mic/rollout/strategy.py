@@ -6,12 +6,14 @@ import msgspec
 
 from coordinator import errors, features, names
 from coordinator.config import artifact_references, core_params, model, rollout_settings, topology
-from coordinator.config.changes import change_summary, diff
+from coordinator.config.changes import diff
 from coordinator.host import durations
 from coordinator.mic.config import document_source, known_versions
 from coordinator.mic.request import context
-from coordinator.mic.rollout import cohorts, replicas, windows
+from coordinator.mic.restarts import outlook
+from coordinator.mic.rollout import cohorts, conditions, replicas, windows
 from coordinator.mic.state import failover, membership, records, rollout_record
+from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import OnFailure, Precondition, Record
 from coordinator.propagation.protocol import activity
 from coordinator.support import wording
@@ -25,11 +27,13 @@ def rollout_id(ctx: context.RequestContext, revision: int) -> names.RolloutId:
     return names.RolloutId(f"r{revision}-{ctx.deps.random.token(ROLLOUT_ID_BYTES)}")
 
 
-def next_version(ctx: context.RequestContext, digest: names.Digest) -> names.Version:
+def next_version(
+    ctx: context.RequestContext, digest: names.Digest, state: mic_state.State | None = None
+) -> names.Version:
     """Return the version number for the document with this digest. A document that is already prepared keeps its
-    revision number; any other document gets the next free number.
+    revision number; any other document gets the next free number. `state` defaults to the committed state.
     """
-    state = ctx.state
+    state = state or ctx.state
     if state.prepared is not None and state.prepared.record.digest == digest:
         return names.Version(state.version.generation, state.prepared.record.revision)
     return names.Version(state.version.generation, max(state.records) + 1)
@@ -155,7 +159,7 @@ def affected(
     """Return the enrolled servers that the change affects, for assignment to stages. Servers that run release 0.1.0
     are left out, because they cannot run a revision before it is active.
     """
-    changed = {server for _, servers in change_summary.summary(difference).servers for server in servers}
+    changed = conditions.changed_servers(difference)
     changed -= set(known_versions.lacking(ctx, features.STAGES, changed))
     convergence = ctx.master.convergence
     coordinators = {role.server for role in ctx.state.expanded.by_type.get(core_params.MIC, ())}
@@ -218,15 +222,12 @@ def _policy_lines(ctx: context.RequestContext, record: Record, document: model.D
         sites = {targets[server].site for server in record.servers} or document.sites.keys()
         zones = sorted({rollout_settings.zone_name(document, site) for site in sites})
         yield f"maintenance window: {policy.window} ({wording.listing(zones, LISTED)}); --now overrides it"
-    facts, digests = ctx.master.convergence.facts, {step.digest for step in record.steps}
-    waiting = [
-        server
-        for server in windows.left_over(ctx)
-        if (ack := facts[server].ack) and ack.digest not in digests
-    ]
-    if waiting and not policy.window:
-        listed = wording.listing(sorted(targets[server].name for server in waiting), LISTED)
+    digests = {step.digest for step in record.steps}
+    if conditions.opens_all_windows(policy) and (waiting := outlook.waiting_for_windows(ctx, digests)):
+        listed = outlook.named(ctx, waiting)
         yield f"this change has no maintenance window, so the servers that are waiting for a window will restart now: {listed}"
+    if policy.kind and policy.in_turn:
+        yield f"healthy replicas restart in turn (--keep {policy.keep}), and failed replicas restart immediately"
     if policy.auto_revert:
         healthy_time = durations.written(policy.healthy_s)
         yield f"auto-revert: the change is reverted if a server fails before it has been healthy for {healthy_time}"

@@ -22,8 +22,10 @@ from coordinator.mic.config import plan as planning
 from coordinator.mic.migration import merging, plan_pages
 from coordinator.mic.request import context, idempotency
 from coordinator.mic.request import rollout as history
-from coordinator.mic.rollout import engine, guards, request, strategy, transaction, windows
+from coordinator.mic.restarts import outlook, pending
+from coordinator.mic.rollout import conditions, engine, guards, request, strategy, transaction, windows
 from coordinator.mic.state import membership, migrations, rollout_record
+from coordinator.propagation.protocol import restarts
 from coordinator.support import trace_context, wording
 
 MIGRATION_ID_BYTES = 3
@@ -46,7 +48,10 @@ async def rollback(
     `apply`.
     """
     source = base.Source(revision=arguments.to)
-    return await submit(ctx, caller, _change_request(caller, arguments, source=source, is_rollback=True))
+    fields = {"source": source, "is_rollback": True, "has_keep": arguments.keep is not None}
+    if arguments.keep is None:
+        arguments = msgspec.structs.replace(arguments, keep=stages.Options().keep)
+    return await submit(ctx, caller, _change_request(caller, arguments, **fields))
 
 
 async def prepare(
@@ -131,7 +136,13 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
     `UsageError` for invalid options, and `ConflictError` if the change conflicts with a rollout in progress.
     """
     options = msgspec.convert(arguments, stages.Options, from_attributes=True)
-    change = request.ChangeRequest(source=arguments.source, options=options, steps=-1)
+    change = request.ChangeRequest(
+        source=arguments.source,
+        options=options,
+        steps=-1,
+        is_rollback=arguments.rollback,
+        has_keep=options.keep != stages.Options().keep,
+    )
     request.check_options(change)
     document = await _resolve(ctx, change.source)
     proposal = await _propose(ctx, caller, change, document)
@@ -146,7 +157,7 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
     is_possible = proposal.migration_steps or (change_plan.verdict == "direct" and proposal.merged is None)
     lines = strategy.describe(ctx, _record(ctx, proposal), document.document) if is_possible else ""
     if _opens_window(ctx, proposal):
-        lines = windows.describe_opening(ctx)
+        lines = "".join(outlook.opening(ctx))
     content = await planning.beside(document, excerpt.plan, change_plan, full=arguments.full)
     planned = base.Planned(
         verdict=change_plan.verdict,
@@ -218,8 +229,26 @@ async def _resolve_rollback(
     revision = change.source.revision or history.back(ctx)
     if not revision:
         raise errors.NotFoundError("there is no revision before the active one")
-    change = msgspec.structs.replace(change, message=change.message or f"rollback to revision {revision}")
-    return change, await document_source.prepared(ctx, base.Source(revision=revision))
+    message, source = change.message or f"rollback to revision {revision}", base.Source(revision=revision)
+    return msgspec.structs.replace(change, message=message, source=source), await document_source.prepared(
+        ctx, source
+    )
+
+
+def _policy(
+    ctx: context.RequestContext, change: request.ChangeRequest, requested: document_source.Prepared
+) -> rollout_record.Policy:
+    policy = request.policy_of(change, requested)
+    if change.rotation is not None and not (policy.window or policy.forced):
+        # A rotation shows no plan, so it waits as long as the servers do unless it is asked not to.
+        return msgspec.structs.replace(policy, window=windows.awaited(ctx))
+    if not change.is_rollback or policy.stages or policy.window:
+        return policy
+    if not change.has_keep:
+        undo = conditions.for_undo(ctx, requested.document, change.source.revision)
+        keep, keep_per = 0 if policy.forced else undo.keep, policy.keep_per or undo.keep_per
+        policy = msgspec.structs.replace(policy, keep=keep, keep_per=keep_per)
+    return msgspec.structs.replace(policy, kind=restarts.URGENT)
 
 
 async def _propose(
@@ -230,10 +259,7 @@ async def _propose(
 ) -> request.Proposal:
     # This is not a resolver: it applies to rollbacks too, and a rotation must not be committed after it.
     requested = change.adopted or await secret_pins.pinned(ctx, requested, change.rotation)
-    document, merged, policy = requested, None, request.policy_of(change, requested)
-    if change.rotation is not None and not (policy.window or change.options.at_once):
-        # A rotation shows no plan, so it must not end the wait for an earlier change without being asked to.
-        policy = msgspec.structs.replace(policy, window=windows.awaited(ctx))
+    document, merged, policy = requested, None, _policy(ctx, change, requested)
     record = ctx.state.latest_rollout.in_progress
     if record is not None and _may_merge(record, change, requested):
         try:
@@ -241,7 +267,9 @@ async def _propose(
         except merging.OverlapError as overlap:
             raise guards.conflict(record, f", and {overlap.message}") from None
         policy = msgspec.structs.replace(policy, stages=())
-    change_plan = await planning.plan(ctx, document, caller.entry)
+    restored = change.source.revision if change.is_rollback else 0
+    is_known = restored and not history.was_never_active(ctx, restored)
+    change_plan = await planning.plan(ctx, document, caller.entry, restored=restored if is_known else 0)
     if change_plan.verdict != "unchanged" and not (change.is_rollback or change.source.revision):
         warnings = (*change_plan.warnings, *await undone.warnings(ctx, document))
         change_plan = msgspec.structs.replace(change_plan, warnings=warnings)
@@ -331,7 +359,7 @@ async def _start(txn: transaction.Transaction, proposal: request.Proposal) -> ba
         if running is not None and change.options.replace:
             engine.supersede(txn, running, None)
         if _opens_window(ctx, proposal):
-            lines = windows.describe_opening(ctx)
+            lines = "".join(outlook.opening(ctx))
             engine.open_window(txn)
         response = base.Applied(ctx.state.version, document.digest, ctx.state.rollout, unchanged=True)
     else:
@@ -368,13 +396,18 @@ async def _begin(
     first, txn.detail = proposal.migration_steps[0], f"migration {record.id}: {record.message}"
     if first.action is None and all(gate.is_open for gate in first.gates):
         record = await engine.begin_migration_step(txn, record, first, documents)
+    elif conditions.opens_all_windows(
+        record.policy
+    ):  # the first step may wait for the servers that wait for a window
+        opened = conditions.opened(pending.of(ctx, txn.state), forced=record.policy.forced)
+        txn.set_window(conditions.with_changes(txn.state, opened))
     txn.save(record, documents)
     return record
 
 
 async def _prepare(txn: transaction.Transaction, revision: transaction.Revision) -> base.Applied:
     digest, prepared = revision.document.digest, txn.state.prepared
-    version = strategy.next_version(txn.ctx, digest)
+    version = txn.next_version(digest)
     is_prepared = prepared is not None and prepared.record.digest == digest
     if not is_prepared:
         txn.remember(version, digest)
@@ -394,7 +427,8 @@ async def _join(
     is_goal = rollout_record.has_arrived(record, proposal.requested.digest)
     stranded = tuple(sorted({*record.migration.stranded, *proposal.stranded}))
     if not proposal.is_unchanged:
-        await txn.activate(transaction.Revision(document, proposal.plan.difference, proposal.request.message))
+        revision = transaction.Revision(document, proposal.plan.difference, proposal.request.message)
+        await engine.activate_alone(txn, revision, proposal.policy)
     if not proposal.is_unchanged or stranded != record.migration.stranded:
         txn.detail = txn.detail or f"migration {record.id}: does not wait for {', '.join(proposal.stranded)}"
         txn.save(rollout_record.with_migration(record, stranded=stranded), merged)

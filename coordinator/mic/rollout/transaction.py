@@ -16,7 +16,7 @@ from coordinator.mic.config import document_source, kept_source, plan, revision_
 from coordinator.mic.members import prepare as store_members
 from coordinator.mic.request import change_events, context, idempotency
 from coordinator.mic.request import rollout as history
-from coordinator.mic.rollout import strategy
+from coordinator.mic.rollout import strategy, turns
 from coordinator.mic.secrets import upkeep
 from coordinator.mic.servers import admissions
 from coordinator.mic.state import (
@@ -100,21 +100,37 @@ class Transaction:
         """Change the maintenance window settings that are sent to the servers. Do nothing if the current rollout
         has no window.
         """
-        window = self.target.window
-        if window is not None and (changed := msgspec.structs.replace(window, **changes)) != window:
-            self.retarget(window=changed)
+        if (window := self.target.window) is not None:
+            self.set_window(msgspec.structs.replace(window, **changes))
+
+    def set_window(self, window: objects.Window | None) -> None:
+        """Replace the maintenance window settings that are sent to the servers."""
+        if window != self.target.window:
+            self.retarget(window=window)
+
+    async def delay_restarts(self) -> None:
+        """Update the servers and sites whose pending restarts wait for other replicas or for the end of a freeze."""
+        if (window := self.target.window) is not None and window.pending:
+            queued, frozen = await turns.delays(self.ctx, self.state, window)
+            self.change_window(queued=queued, frozen=frozen)
+
+    def next_version(self, digest: names.Digest) -> names.Version:
+        """Return the version that the document with this digest gets in this transaction."""
+        is_first = self.state.version == self.ctx.state.version
+        return strategy.next_version(self.ctx, digest, self.ctx.state if is_first else self.state)
 
     def withdraw(self) -> None:
         """Withdraw the prepared revision. Servers that run it return to the active revision."""
         self.retarget(prepared=None, early=None, unconfirmed=None)
         self._update(prepared=None)
 
-    async def prepare(self, revision: Revision) -> change_summary.Summary:
-        """Distribute a revision to all servers without running it."""
+    async def prepare(self, revision: Revision, **changes: Any) -> change_summary.Summary:  # noqa: ANN401 fields of a target
+        """Distribute a revision to all servers without running it. `changes` are further fields of the new target."""
         body = revision.document.body
         signed, summary = await self._store(revision)
         record = signed.content
-        self.retarget(prepared=objects.Pointer(record.revision, record.digest, len(body)), early=None)
+        pointer = objects.Pointer(record.revision, record.digest, len(body))
+        self.retarget(**{"prepared": pointer, "early": None, **changes})
         self._update(prepared=state.Prepared(record, body))
         self.detail = f"revision {record.revision} prepared{self._trace}: {record.message}".removesuffix(": ")
         return summary
@@ -123,12 +139,11 @@ class Transaction:
         self,
         revision: Revision,
         rollout: names.RolloutId | None = None,
-        confirm_s: float = 0.0,
+        unconfirmed: objects.Unconfirmed | None = None,
         window: objects.Window | None = None,
     ) -> None:
-        """Make a revision the active one. If `confirm_s` is set, each server reverts the revision unless it is
-        confirmed within that many seconds. If `window` is set, each server waits for its maintenance window before
-        it starts the revision.
+        """Make a revision the active one. If `unconfirmed` is set, each server reverts the revision unless it is
+        confirmed in time. `window` holds the conditions under which the servers restart (see `conditions`).
         """
         ctx, before, document = self.ctx, self.state, revision.document
         signed, _ = await self._store(revision)
@@ -140,7 +155,7 @@ class Transaction:
             rollout=rollout,
             prepared=None,
             early=None,
-            unconfirmed=self.unconfirmed(confirm_s),
+            unconfirmed=unconfirmed,
             window=window,
         )
         seated = admissions.signed(ctx, membership.seated(before.content, expanded))
@@ -155,12 +170,13 @@ class Transaction:
         self._removes_entry = self.caller is not None and _removes_entry(expanded, self.caller)
         self.detail = f"revision {record.revision}{self._trace}: {record.message}".removesuffix(": ")
 
-    def unconfirmed(self, seconds: float) -> objects.Unconfirmed | None:
+    def unconfirmed(self, seconds: float, policy: rollout_record.Policy) -> objects.Unconfirmed | None:
         """Return the instruction that gives a new revision a confirmation deadline of `seconds`. If the deadline
         passes, servers revert to the revision that is active now. Return None if `seconds` is 0.
         """
         active = objects.Pointer(self.state.version.revision, self.state.content.digest, len(self.state.body))
-        return objects.Unconfirmed(active, seconds) if seconds else None
+        keep = policy.keep if policy.in_turn else 0
+        return objects.Unconfirmed(active, seconds, keep, policy.keep_per) if seconds else None
 
     @property
     def _trace(self) -> str:
@@ -174,7 +190,7 @@ class Transaction:
         """
         ctx, document, caller = self.ctx, revision.document, self.caller
         assert caller is not None
-        version = strategy.next_version(ctx, document.digest)
+        version = self.next_version(document.digest)
         prepared = self.state.records.get(version.revision)
         if document.texts or prepared is None:
             self._second_schema[version.revision] = kept_source.has_second_schema(ctx, document.texts)
@@ -288,6 +304,7 @@ class Transaction:
         """Commit the transaction, and send the new state to the servers. Raises the same errors as
         `RequestContext.commit`.
         """
+        await self.delay_restarts()
         ctx, before, after = self.ctx, self.ctx.state, self.state
         if after is before:
             return

@@ -1,8 +1,8 @@
-"""Implements the coordinator's side of maintenance windows.
+"""Implements the coordinator's side of a rollout with a maintenance window.
 
-The module builds the window settings that servers receive in the signed target, and rejects changes that cannot
-wait for a window. Each server agent decides on its own when its window is open. `decide` chooses the servers that
-must not restart yet.
+The module finds the servers that such a rollout waits for, and rejects changes that cannot wait for a window. Each
+server agent decides on its own when its window is open, under the `conditions` in the signed target. `decide` chooses
+the servers that must not restart yet.
 """
 
 from collections.abc import Iterator
@@ -12,25 +12,11 @@ from coordinator.config import core_params, expansion, replica_sets, rollout_set
 from coordinator.config.changes import diff
 from coordinator.mic.config import plan
 from coordinator.mic.request import context
+from coordinator.mic.restarts import outlook, pending
 from coordinator.mic.rollout import request
 from coordinator.mic.state import failover
 from coordinator.mic.state.rollout_record import Record
-from coordinator.propagation.protocol import activity, messages, objects
-from coordinator.support import wording
-
-
-def instruction(record: Record, hold: objects.Hold | None = None) -> objects.Window | None:
-    """Return the maintenance window settings to send to the servers, or None if the rollout has no window. `hold`
-    lists the servers that must not restart yet.
-    """
-    policy = record.policy
-    if not policy.window:
-        return None
-    period = "" if record.ignores_window else policy.window
-    keep = 0 if record.restarts_together else policy.keep
-    return objects.Window(
-        period, keep, policy.keep_per, hold or objects.Hold(), record.promoted, record.exempt
-    )
+from coordinator.propagation.protocol import activity, messages
 
 
 def promoted(ctx: context.RequestContext) -> tuple[names.ServerName, ...]:
@@ -51,51 +37,49 @@ def left_over(ctx: context.RequestContext) -> dict[names.ServerId, tuple[str, ..
     """
     view, earlier = ctx.master.convergence, ctx.state.latest_rollout.record
     restarts = {} if earlier is None else earlier.restarts
-    return {server: restarts.get(server, ()) for server in view.asked if view.defers(server)}
+    return {
+        server: restarts.get(server, ())
+        for server, restart in pending.owing(ctx).items()
+        if view.defers(server) and not outlook.frozen_until(ctx, restart.conditions, view.asked[server].site)
+    }
 
 
 def short_of_replicas(ctx: context.RequestContext) -> tuple[names.ServerId, ...]:
-    """Return the connected servers that may not restart because too few other replicas are up. The site relay makes
-    this decision.
+    """Return the connected servers that may not restart because too few other replicas are up. The site relay or
+    `turns` makes this decision.
     """
+    view, target = ctx.master.convergence, ctx.state.content.target
+    queued = target.content.window.queued if target and target.content.window else ()
     return tuple(
         server
-        for server, facts in ctx.master.convergence.facts.items()
+        for server, facts in view.facts.items()
         if facts.links
         and facts.ack is not None
-        and facts.ack.code == messages.REPLICAS_DOWN
-        and server in ctx.master.convergence.asked
+        and (facts.ack.code == messages.REPLICAS_DOWN or server in queued)
+        and server in view.asked
     )
 
 
 def awaited(ctx: context.RequestContext) -> str:
-    """Return the daily window for which servers are waiting, or an empty string if no server is waiting for one."""
-    target = ctx.state.content.target
-    window = None if target is None else target.content.window
-    return window.period if window is not None and left_over(ctx) else ""
-
-
-def describe_opening(ctx: context.RequestContext) -> str:
-    """Return a line for a plan that lists the servers waiting for their maintenance window. The line says that
-    `--now` restarts those servers. Return an empty string if no server is waiting.
-    """
-    if not awaited(ctx):
-        return ""
-    listed = wording.listing(sorted(ctx.master.convergence.asked[server].name for server in left_over(ctx)))
-    return f"with --now, the servers that wait for the maintenance window restart now, in turn: {listed}"
+    """Return the window for which connected servers are waiting, or an empty string if none is waiting for one."""
+    view = ctx.master.convergence
+    waiting = (restart for server, restart in pending.owing(ctx).items() if view.facts[server].links)
+    return next((restart.conditions.period for restart in waiting if restart.conditions.period), "")
 
 
 async def turns(ctx: context.RequestContext, record: Record) -> dict[names.ServerName, int]:
     """Return the order in which the servers restart during the maintenance window. Each server computes the same
     order on its own.
     """
-    window = instruction(record)
-    document = None if window is None else await ctx.document(record.version.revision)
-    if window is None or document is None:
+    policy, target = record.policy, ctx.state.content.target
+    document = await ctx.document(record.version.revision) if policy.window else None
+    if document is None:
         return {}
+    keep = 0 if record.restarts_together else policy.keep
+    promoted_servers = target.content.window.promoted if target and target.content.window else record.promoted
     return await plan.beside(
         ctx.state,
-        lambda: replica_sets.turns(expansion.expand(document), window.keep, window.keep_per, window.promoted),
+        lambda: replica_sets.turns(expansion.expand(document), keep, policy.keep_per, promoted_servers),
     )
 
 

@@ -13,6 +13,7 @@ from coordinator import errors, limits, names
 from coordinator.apitypes import bundles as api
 from coordinator.config import artifact_references, core_params, findings
 from coordinator.mic.request import context
+from coordinator.mic.restarts import outlook
 from coordinator.mic.servers import bundle_secrets
 from coordinator.mic.state import keys
 from coordinator.propagation import bundles
@@ -73,16 +74,22 @@ async def create(
         ctx.clock.wall(),
     )
     signed = bundles.sign(ctx.signer, content.trust.raw, bundle)
-    if len(signed) > SIGNED_BYTES:
-        size, limit = units.written_size(len(signed)), units.written_size(SIGNED_BYTES)
-        raise errors.RefusedError(f"the bundle is too large: {size} without its artifacts (limit {limit})")
+    _check_size(signed)
     async with ctx.write_lock:
         detail = f"created a bundle of revision {content.version.revision} for the site {site}"
         await ctx.commit(context.Change((), ctx.state, caller=caller, detail=detail))
     artifacts = tuple(sorted(bundle.artifacts.values()))
+    servers, owes = tuple(sorted(members.values())), outlook.of_servers(ctx, members)
+    has_window = not members.keys().isdisjoint(outlook.waiting_for_windows(ctx))
     return api.BundleView(
-        site, content.version, tuple(sorted(members.values())), signed, artifacts, tuple(warnings)
+        site, content.version, servers, signed, artifacts, tuple(warnings), owes, has_window
     )
+
+
+def _check_size(signed: bytes) -> None:
+    if len(signed) > SIGNED_BYTES:
+        size, limit = units.written_size(len(signed)), units.written_size(SIGNED_BYTES)
+        raise errors.RefusedError(f"the bundle is too large: {size} without its artifacts (limit {limit})")
 
 
 def _published_keys(ctx: context.RequestContext, site: names.SiteName) -> bytes:
@@ -191,4 +198,6 @@ def _record(
     if not outdated:
         convergence.row(names.LinkId(0), messages.Row(server, False, ack), ctx.clock.monotonic())
     state = ack.level.word if ack.outcome is messages.Outcome.OK else ack.outcome.value
+    if ack.code in messages.DEFERRING and ack.outcome is messages.Outcome.OK:
+        state = "held"  # the level describes the revision that the server still runs
     return api.Acknowledged(name, ack.version.revision, state, ack.detail, outdated)

@@ -37,6 +37,9 @@ class Rollout(msgspec.Struct, frozen=True, array_like=True):
     """The digest of the whole request. A different request with the same id is rejected."""
     overtaken: str = ""
     """The rollout's state when the next rollout superseded it."""
+    keep: int = 0
+    """How many replicas the rollout kept up, if it restarted replicas in turn. A rollback does the same."""
+    keep_per: str = ""
 
 
 class Draft(msgspec.Struct, frozen=True, array_like=True):

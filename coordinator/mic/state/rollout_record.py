@@ -65,10 +65,24 @@ class Policy(msgspec.Struct, frozen=True, array_like=True):
     window: str = ""
     confirm_s: float = 0.0
     auto_revert: bool = False
+    kind: str = ""
+    """`restarts.URGENT` for an urgent change or a rollback, `restarts.REVERT` for an abort, and otherwise empty."""
+    respects_windows: bool = False
+    """Whether servers that wait for the window of an earlier change keep waiting although this change has no window."""
+    forced: bool = False
+    """Whether the operator passed `--now`."""
+    from_document: bool = False
+    """Whether each site uses the window that the document sets for it. `window` then only describes those windows."""
+    skip_frozen: bool = False
 
     @property
     def is_plain(self) -> bool:
         return not (self.stages or self.window or self.confirm_s or self.auto_revert)
+
+    @property
+    def in_turn(self) -> bool:
+        """Whether `keep` is in force. A plain apply has a value for `keep` too, but ignores it."""
+        return bool(self.keep and (self.stages or self.window or self.kind))
 
 
 class Step(msgspec.Struct, frozen=True, array_like=True):
@@ -170,6 +184,10 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     """
     exempt: tuple[names.ServerId, ...] = ()
     """Servers that an operator has allowed to restart in their maintenance window even if that violates `--keep`."""
+    first_revision: int = 0
+    """The revision with which the rollout began, if an urgent change has since given the rollout a new revision."""
+    activated_as: int = 0
+    """The revision that the rollout activated, if an urgent change has since replaced that revision."""
 
     @property
     def in_progress(self) -> bool:
@@ -185,6 +203,11 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
         from which the migration started.
         """
         return self.steps[0].version if self.steps else self.base
+
+    @property
+    def first_version(self) -> names.Version:
+        """The version with which the rollout began. It determines the order of the servers."""
+        return names.Version(self.version.generation, self.first_revision or self.version.revision)
 
     @property
     def is_staged(self) -> bool:

@@ -19,6 +19,7 @@ from coordinator.mic.config import revision_traces
 from coordinator.mic.holds import verbs
 from coordinator.mic.request import context, long_poll, other_names, server_requests
 from coordinator.mic.request import rollout as request_rollout
+from coordinator.mic.restarts import outlook, pending
 from coordinator.mic.servers import unplaced
 from coordinator.mic.state import failover, holds, job_table, membership, records, rollout_record
 from coordinator.mic.views import histories
@@ -106,14 +107,13 @@ def view(ctx: context.RequestContext, held: records.Rollout) -> base.RolloutView
 
 
 def _waiting_for_window(ctx: context.RequestContext) -> int:
-    target = ctx.state.content.target
-    if target is None or target.content.window is None or not target.content.window.period:
-        return 0  # an operator has ended the wait, although the servers may not have reported that yet
+    known = ctx.master.convergence.facts
     return sum(
-        facts.sync in {convergence.Sync.HELD, convergence.Sync.FAILED}
+        (facts := known[server]).sync in {convergence.Sync.HELD, convergence.Sync.FAILED}
         and facts.ack is not None
         and facts.ack.code == messages.WINDOW_CLOSED
-        for facts in ctx.master.convergence.facts.values()
+        for server, restart in pending.owing(ctx).items()
+        if restart.conditions.period  # an operator may have ended the wait since the server last reported
     )
 
 
@@ -174,7 +174,8 @@ def reason(ctx: context.RequestContext, server: names.ServerId) -> str:
     if observed.facts[server].sync is convergence.Sync.MAINTENANCE:
         maintenance = holds.over(ctx.state.holds, observed.asked[server], ctx.clock.wall())
         return "" if maintenance is None else holds.told(maintenance)
-    return observed.reason(server)
+    owes = "" if observed.facts[server].links else outlook.of_server(ctx, server)
+    return "; ".join(filter(None, (observed.reason(server), owes)))
 
 
 def rollout_reason(ctx: context.RequestContext, record: rollout_record.Record) -> str:
@@ -339,7 +340,8 @@ def _site(
         candidates.sort(key=lambda s: (RANK[observed.facts[s].sync], observed.asked[s].name))
         listed = budget.of(candidates)
     download = "" if worst is convergence.Sync.CONVERGED else usage.downloads(ctx, servers).get(site, "")
-    return base.SiteView(site, str(worst), counts, tuple(server_view(ctx, s) for s in listed), download)
+    owes = outlook.of_servers(ctx, (server for server in servers if not observed.facts[server].links))
+    return base.SiteView(site, str(worst), counts, tuple(server_view(ctx, s) for s in listed), download, owes)
 
 
 def good(ctx: context.RequestContext, server: names.ServerId) -> bool:

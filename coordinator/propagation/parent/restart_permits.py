@@ -1,4 +1,4 @@
-"""Keeps enough replicas running (`--keep`) while the servers of one site restart during a maintenance window. The
+"""Keeps enough replicas running (`--keep`) while the servers of one site restart on their own. The
 coordinator is not involved, and this module does no I/O.
 
 Before a server agent restarts a replica, it asks its site relay for a permit. The relay knows the latest ack of
@@ -12,7 +12,7 @@ from collections.abc import Callable
 import msgspec
 
 from coordinator import limits, names
-from coordinator.config import expansion, replica_sets
+from coordinator.config import expansion, replica_sets, topology
 from coordinator.propagation import role_states
 from coordinator.propagation.protocol import messages
 from coordinator.support import wording
@@ -36,6 +36,10 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     """How many replicas of each replica set must stay up at the site."""
     restarts: tuple[tuple[names.RoleName, str], ...]
     """The roles that the revision changes on the server, each with the name of its replica set."""
+    has_waited: bool = True
+    """Whether the replicas that restart earlier have had time to do so. Until then, the server also waits for replicas
+    on servers that may be connected to another relay of the site.
+    """
 
 
 Rows = Callable[[names.ServerName], messages.Row | None]
@@ -46,8 +50,8 @@ class Permits:
     """Decides which servers of a site may restart their replicas now."""
 
     def __init__(self) -> None:
-        self._granted: dict[names.ServerName, tuple[int, float]] = {}
-        """The revision and the time of each server's latest permit."""
+        self._granted: dict[names.ServerName, tuple[int, int, float]] = {}
+        """For each server's latest permit: the permitted revision, the revision that the server ran, and the time."""
         self._first_request_at: float | None = None
 
     def decide(
@@ -61,20 +65,21 @@ class Permits:
         if self._first_request_at is None:
             self._first_request_at = now
         self._granted.pop(server, None)
-        own = rows(server)
+        own, is_unsure = rows(server), not request.has_waited and len(topology.ics(expanded, server)) > 1
         own_down = None if own is None or own.ack is None else role_states.not_ready(own.ack)
         for name in sorted({name for role, name in request.restarts if role not in (own_down or ())}):
             up, down = 0, []
             for other, role in replica_sets.others_at_site(expanded, server, name):
                 is_up = self._is_up(other, role, rows(other), now)
-                if is_up is False:
+                if is_up is False or (is_up is None and is_unsure):
                     down.append(f"{role} on {other}")
                 up += bool(is_up)
                 if up >= request.keep:
                     break
             if down and up < request.keep:
                 return wording.listing(down, 2)
-        self._granted[server] = request.revision, now
+        runs = 0 if own is None or own.ack is None else own.ack.version.revision
+        self._granted[server] = request.revision, runs, now
         return ""
 
     def _is_up(
@@ -85,8 +90,9 @@ class Permits:
             assert self._first_request_at is not None
             return False if now - self._first_request_at < CONNECT_S else None
         if server in self._granted:
-            revision, granted_at = self._granted[server]
-            has_started = row.linked and row.ack.version.revision >= revision
+            revision, ran, granted_at = self._granted[server]
+            runs = row.ack.version.revision
+            has_started = row.linked and (runs == revision or runs > max(revision, ran))
             is_waiting = row.linked and row.ack.code in messages.DEFERRING
             if not has_started and now - granted_at < (UNUSED_S if is_waiting else RESTART_S):
                 return False

@@ -6,8 +6,8 @@ Every server runs the active revision, with these exceptions:
 - During a staged rollout, the servers in `Target.early` run the prepared revision.
 - If `Target.unconfirmed` is set, each server reverts to the previous revision when its confirmation timeout
   expires.
-- If `Target.window` is set, a server may keep an earlier revision until its maintenance window. The server agent
-  makes that decision.
+- If `Target.window` is set, a server may keep its revision until the conditions of its restart are met (see
+  `restarts`). The server agent makes that decision.
 
 Invariants:
 
@@ -81,7 +81,8 @@ def is_early(target: objects.Target, server: names.ServerId, site: names.SiteNam
         return False
     if site in early.sites or server in early.servers:
         return True
-    return early.below > 0 and position(target.generation, target.prepared.revision, server) < early.below
+    revision = early.hashed_with or target.prepared.revision
+    return early.below > 0 and position(target.generation, revision, server) < early.below
 
 
 def others(target: objects.Target) -> tuple[objects.Pointer, ...]:

@@ -48,6 +48,10 @@ class Early(msgspec.Struct, frozen=True, array_like=True):
     """The threshold that selects further servers for a staged rollout: those whose hash value
     (`effective.position`) is below this number.
     """
+    hashed_with: int = 0
+    """The revision number from which the hash values are computed, or 0 for the number of the prepared revision. The
+    selection therefore stays the same when an urgent change gives the prepared revision a new number.
+    """
 
 
 class Unconfirmed(msgspec.Struct, frozen=True, array_like=True):
@@ -63,6 +67,9 @@ class Unconfirmed(msgspec.Struct, frozen=True, array_like=True):
     """The confirmation timeout. On each server, the timeout starts when the server accepts the revision. If the
     server reboots, the timeout counts as expired, because the elapsed time is unknown.
     """
+    keep: int = 0
+    """How many replicas stay up while the servers revert."""
+    keep_per: str = ""
 
 
 class Hold(msgspec.Struct, frozen=True, array_like=True):
@@ -79,9 +86,44 @@ class Hold(msgspec.Struct, frozen=True, array_like=True):
     """
 
 
+class Conditions(msgspec.Struct, frozen=True, array_like=True):
+    """The conditions under which a server may restart its roles for a change. `restarts` interprets them."""
+
+    period: str = ""
+    """The maintenance window, `restarts.DOCUMENT`, or an empty string if the change has no window."""
+    keep: int = 0
+    keep_per: str = ""
+    kind: str = ""
+    together: bool = False
+    """Whether the servers restart together, even if an earlier change asked for `keep`."""
+    forced: bool = False
+    """Whether the restart ignores the `restart_when` check of programs."""
+
+
+class Pending(msgspec.Struct, frozen=True, array_like=True):
+    """A change that some of its servers may not have started yet."""
+
+    revision: int
+    conditions: Conditions
+    withdrawn: bool = False
+    """Whether the revision was aborted before it became active. The conditions then apply to leaving the revision."""
+    listed: bytes = b""
+    """The servers that owe the change, as a compressed bitmap over the sorted servers of the active document."""
+    others: tuple[names.ServerName, ...] = ()
+    """The servers that owe the change and that the active document does not list."""
+
+
+class Freeze(msgspec.Struct, frozen=True, array_like=True):
+    """Delays the pending changes of some sites, or of all sites if `sites` is empty, until a Unix time."""
+
+    until: float
+    sites: tuple[names.SiteName, ...] = ()
+
+
 class Window(msgspec.Struct, frozen=True, array_like=True):
-    """Tells each server to keep its current revision until the maintenance window of its site is open. Servers with
-    a protocol version below 4 ignore this setting.
+    """Tells each server to keep its current revision until the conditions of its restart are met. Servers with a
+    protocol version below 4 ignore this setting. Servers with protocol 4 ignore `pending` and the fields after it, and
+    apply `period` and `keep` to every restart.
     """
 
     period: str
@@ -100,6 +142,13 @@ class Window(msgspec.Struct, frozen=True, array_like=True):
     """
     exempt: tuple[names.ServerId, ...] = ()
     """The servers that an operator has allowed to restart even if that violates `keep`."""
+    pending: tuple[Pending, ...] | None = None
+    """The changes that servers still owe, in the order in which they were made. The value is None if a coordinator of
+    release 0.3.0 signed the target, in which case `period` and `keep` apply to all servers.
+    """
+    queued: tuple[names.ServerId, ...] = ()
+    """The connected servers that wait for replicas which their site relay cannot see."""
+    frozen: tuple[Freeze, ...] = ()
 
 
 class Target(msgspec.Struct, frozen=True, array_like=True):

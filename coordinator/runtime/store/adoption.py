@@ -168,11 +168,20 @@ def _reissue(
         compatible=old_target.published_mode in {None, "0.1"},
         compatible_0_2=old_target.published_mode != "",
         second_schema=(version.revision,) if old_target.active.revision in old_target.second_schema else (),
-        window=old_target.window and msgspec.structs.replace(old_target.window, hold=objects.Hold()),
+        window=_recovered_window(old_target),
         recovered=result.recovered,
     )
     signed = mirror.SignedRecord(signer.sign(objects.Kind.RECORD, objects.encode(record)), record)
     return signed, signed_revision.sign_target(signer, target, signed)
+
+
+def _recovered_window(target: objects.Target) -> objects.Window | None:
+    if (window := target.window) is None:
+        return None
+    pending = window.pending and tuple(
+        one for one in window.pending if one.revision <= target.active.revision
+    )
+    return msgspec.structs.replace(window, hold=objects.Hold(), pending=pending, queued=())
 
 
 def _corrected_admissions(

@@ -125,15 +125,20 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
 @options.if_revision
 @options.allow_removals
 @in_steps.options
-@rollout_options.replace
+@rollout_options.for_rollback
 @options.message
 @options.yes
 @options.dry_run
 @options.system
 @printing.output("table", "json", "yaml")
-def rollback(to: int | None, replace: bool, **given: Any) -> int:  # noqa: ANN401 click's options, each typed where it is declared
-    """Restore the document of an earlier revision, as a new revision."""
+def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's options, each typed where it is declared
+    """Restore the document of an earlier revision, as a new revision.
+
+    A rollback ignores the stages and the maintenance window of the document. Failed replicas restart immediately.
+    Healthy replicas restart in turn if the document or the undone change has stages, a window or a value for --keep.
+    """
     console = session.current()
+    rollout = rollout_options.fields(given, is_rollback=True)
     choice = msgspec.convert(given, review.Choice)
     review.must_be_able_to_ask(console, choice)
     client = console.client()
@@ -145,7 +150,7 @@ def rollback(to: int | None, replace: bool, **given: Any) -> int:  # noqa: ANN40
         choice = msgspec.structs.replace(choice, allow_removals=removal_guard.UNGUARDED)
     reviewed_plan = None
     if not choice.yes and not choice.dry_run:
-        reviewed_plan = review.planned_by(client, sources.Named(revision=before), {"at_once": True})
+        reviewed_plan = _plan_rollback(client, sources.Named(revision=before), rollout)
         if not review.agrees(console, reviewed_plan, choice, "apply", full_plan_command):
             return exits.Exit.OK
     request = {
@@ -157,10 +162,19 @@ def rollback(to: int | None, replace: bool, **given: Any) -> int:  # noqa: ANN40
         "allow_removals": choice.removing,
     }
     request |= in_steps.fields(reviewed_plan, choice.step, choice.strand)
-    request |= {"replace": True} if replace else {}
+    request |= rollout
     return change.Rollback(console, client, choice, full_plan_command, reviewed_plan).carry_out(
         f"{api_client.CFG}/rollback", request, sources.Named(revision=before)
     )
+
+
+def _plan_rollback(client: api_client.Client, source: sources.Named, rollout: dict[str, Any]) -> base.Planned:
+    try:
+        return plan.requested(client, source, {**rollout, "rollback": True}).as_(base.Planned)
+    except errors.TiercastError as error:
+        if api_client.unknown_field(error) is None:
+            raise
+    return review.planned_by(client, source, {"at_once": True})  # how an older coordinator rolls back
 
 
 def _find_rollback_target(

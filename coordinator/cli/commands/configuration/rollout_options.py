@@ -13,11 +13,9 @@ VARIABLE = "TIERCAST_STAGES"
 replace = click.option(
     "--replace", is_flag=True, help="End the rollout in progress and make this change instead."
 )
+_STAGE_HELP = "A stage is a number, a percentage, site:NAME, server:NAME, label:KEY=VALUE or rest."
 # fmt: off
-given = options.together(
-    click.option("--stages", default="", metavar="1,10%,rest", envvar=VARIABLE,
-                 help=f"Roll out in stages, and stop at the first failure ({VARIABLE}). "
-                      "A stage is a number, a percentage, site:NAME, server:NAME, label:KEY=VALUE or rest."),
+_shared = options.together(
     click.option("--by", type=click.Choice(["server", "site"]), default=None,
                  help="Choose whether servers join a stage individually or as whole sites [default: server]."),
     click.option("--stage-time", "stage_s", type=options.Duration(), default=None,
@@ -32,15 +30,27 @@ given = options.together(
                  help="Revert the change unless `tiercast rollout confirm` is run within this time."),
     click.option("--window", default=None, metavar="22:00-05:00",
                  help="Apply the change at each site only during this daily period, in the site's local time."),
+)
+given = options.together(
+    click.option("--stages", default="", metavar="1,10%,rest", envvar=VARIABLE,
+                 help=f"Roll out in stages, and stop at the first failure ({VARIABLE}). {_STAGE_HELP}"),
+    _shared,
     click.option("--now", "at_once", is_flag=True,
                  help=f"Ignore the maintenance window and any default stages from the document or {VARIABLE}."),
+    replace,
+)
+for_rollback = options.together(
+    click.option("--stages", default="", metavar="1,10%,rest",
+                 help=f"Roll back in stages, and stop at the first failure. {_STAGE_HELP}"),
+    _shared,
+    click.option("--now", "at_once", is_flag=True, help="Restart all affected replicas simultaneously."),
     replace,
 )
 # fmt: on
 _FIELDS = ("by", "stage_s", "keep", "keep_per", "auto_revert", "confirm_s", "window", "at_once", "replace")
 
 
-def fields(values: dict[str, Any], *, runs: bool = True) -> dict[str, Any]:
+def fields(values: dict[str, Any], *, runs: bool = True, is_rollback: bool = False) -> dict[str, Any]:
     """Remove the rollout options from `values`, and return the fields of the request. Raises `UsageError` if the
     options are invalid or contradict each other.
 
@@ -58,11 +68,11 @@ def fields(values: dict[str, Any], *, runs: bool = True) -> dict[str, Any]:
         request |= {"stages_default": True} if is_default else {}
     if not runs:
         request.pop("at_once", None)
-    _check(request, runs=runs)
+    _check(request, runs=runs, is_rollback=is_rollback)
     return request
 
 
-def _check(request: dict[str, Any], *, runs: bool) -> None:
+def _check(request: dict[str, Any], *, runs: bool, is_rollback: bool = False) -> None:
     if not runs and request.keys() - {"replace"}:
         raise errors.UsageError(
             "rollout options cannot be used here, because preparing or withdrawing a revision does not roll it out",
@@ -76,7 +86,8 @@ def _check(request: dict[str, Any], *, runs: bool) -> None:
     if request.keys() >= {"window", "at_once"}:
         raise errors.UsageError("--window and --now cannot be combined")
     is_gradual = not request.keys().isdisjoint({"stages", "by", "window", "confirm_s"})
-    if not is_gradual and ("keep" in request or ("stage_s" in request and "auto_revert" not in request)):
+    needs_stages = "keep" in request and not is_rollback
+    if not is_gradual and (needs_stages or ("stage_s" in request and "auto_revert" not in request)):
         raise errors.UsageError(
             "--stage-time and --keep need --stages", hint="add stages, for example `--stages 1,10%,rest`"
         )

@@ -1,12 +1,11 @@
 """Rollout strategies at the coordinator: auto-revert, sites, windows, replacing a rollout, and what the history says."""
 
-import datetime as dt
-
 import msgspec
 import pytest
 
 from coordinator.apitypes import base, holds, stages
 from coordinator.config import document_keys, expansion
+from coordinator.mic.restarts import pending
 from coordinator.mic.rollout import decide
 from coordinator.mic.state import failover, keys, records, rollout_summaries
 from coordinator.propagation.protocol import messages
@@ -25,32 +24,18 @@ async def chain():
     return await branches.Chain().open()
 
 
-async def started(chain, wanted, seconds=0, **options):
-    code, response = await chain.apply(wanted, **options)
-    assert code == "", response
-    await chain.run(seconds)
-    return response
-
-
-async def at_utc(chain, hour):
-    """Let time pass until the given hour, and then long enough for a rollout to act."""
-    now = dt.datetime.fromtimestamp(chain.world.clock.wall(), dt.UTC)
-    chain.world.clock.now += (now.replace(hour=hour, minute=0) - now).total_seconds() % 86400
-    await chain.run(100, tick_s=5.0)
-
-
 @pytest.mark.parametrize(
     ("options", "outcome"), [(PILOT, "aborted"), ({}, "failed")], ids=["canary", "plain"]
 )
 async def test_auto_revert_restores_the_previous_document(chain, options, outcome):
-    await started(chain, document(BROKEN), 30, auto_revert=True, **options)
+    await chain.change(document(BROKEN), 30, auto_revert=True, **options)
     view = await chain.view()
     assert (chain.versions(), view["state"], "reverted automatically" in view["reason"]) == (
         OLD,
         "aborted",
         True,
     )
-    await started(chain, document("v2"), 10)
+    await chain.change(document("v2"), 10)
     outcomes, back = await chain.outcomes()
     assert (outcomes[3], outcomes[back]) == (outcome, "converged")
     assert BROKEN in (await chain.ask(Verb.SHOW, base.Show(revision=3, document=True)))[1]["files"][0]["text"]
@@ -58,34 +43,34 @@ async def test_auto_revert_restores_the_previous_document(chain, options, outcom
 
 async def test_a_role_that_rejects_its_parameters_fails_the_stage(chain):
     chain.role_outcome = messages.Outcome.REFUSED
-    await started(chain, document(BROKEN), 20, **PILOT)
+    await chain.change(document(BROKEN), 20, **PILOT)
     assert chain.record.state == "stopped"
 
 
 async def test_a_freeze_prevents_the_abort_of_a_completed_rollout(chain):
-    await started(chain, document(BROKEN), 10)
+    await chain.change(document(BROKEN), 10)
     await chain.ask(Verb.FREEZE, holds.Freeze(seconds=1e5, message="Christmas"))
     assert (await chain.steer("abort"))[0] == "refused"
 
 
 async def test_an_aborted_revision_can_be_applied_again(chain):
-    await started(chain, document("v2"), 6, **PILOT)
+    await chain.change(document("v2"), 6, **PILOT)
     await chain.steer("abort")
     code, response = await chain.ask(Verb.APPLY, base.Apply(source=base.Source(revision=3)))
     assert (code, response["version"]) == ("", [1, 4])
 
 
 async def test_a_revision_that_fails_after_converging_is_no_rollback_target(chain):
-    await started(chain, document("v2"), 10)
+    await chain.change(document("v2"), 10)
     chain.agents["a1"].failing_roles = ("shopa1",)
     await chain.run(2)
-    await started(chain, document("v3"), 10)
+    await chain.change(document("v3"), 10)
     outcomes, back = await chain.outcomes()
     assert (outcomes[3], back) == ("failed", 2)
 
 
 async def test_by_site_the_replicas_of_a_branch_restart_in_turn(chain):
-    await started(chain, document("v2"), **PILOT)
+    await chain.change(document("v2"), **PILOT)
     seen = []
     for _ in range(25):
         await chain.run(2)
@@ -99,12 +84,12 @@ async def test_an_unrelated_failed_program_delays_nothing(chain):
     for name in ("a1", "b1"):
         chain.agents[name].failing_roles = (f"ic{name[0]}",)
     await chain.run(2)
-    await started(chain, document("v2"), 60, **PILOT)
+    await chain.change(document("v2"), 60, **PILOT)
     assert (chain.versions(), chain.record.state) == (NEW, "done")
 
 
 async def test_a_pilot_whose_line_drops_delays_the_rollout_until_it_returns(chain):
-    await started(chain, document("v2"), 4, stages=("server:a2", "rest"), stage_s=10.0, auto_revert=True)
+    await chain.change(document("v2"), 4, stages=("server:a2", "rest"), stage_s=10.0, auto_revert=True)
     chain.agents["a2"].line_is_up = False
     await chain.run(120)
     view = await chain.view()
@@ -115,14 +100,14 @@ async def test_a_pilot_whose_line_drops_delays_the_rollout_until_it_returns(chai
 
 
 async def test_a_confirmation_after_an_abort_names_the_abort(chain):
-    await started(chain, document("v2"), 4, confirm_s=600.0)
+    await chain.change(document("v2"), 4, confirm_s=600.0)
     await chain.steer("abort")
     code, problem = await chain.ask(Verb.CONFIRM, stages.Confirm())
     assert (code, "aborted by" in problem["detail"]) == ("conflict", True)
 
 
 async def test_skip_ends_a_wait(chain):
-    await started(chain, document("v2"), 20, stages=("1", "rest"), stage_s=3600.0)
+    await chain.change(document("v2"), 20, stages=("1", "rest"), stage_s=3600.0)
     assert (await chain.steer("skip"))[0] == ""
     await chain.run(20)
     assert chain.versions() == NEW
@@ -130,7 +115,7 @@ async def test_skip_ends_a_wait(chain):
 
 async def test_a_canary_that_is_cut_off_is_noticed_by_the_next_coordinator(chain):
     goal = document(hosts={"a2": UNROUTABLE})
-    await started(chain, goal, 6, steps=-1, stages=("1", "rest"), auto_revert=True, confirm_s=900.0)
+    await chain.change(goal, 6, steps=-1, stages=("1", "rest"), auto_revert=True, confirm_s=900.0)
     await chain.fail_over()
     await chain.run(decide.DEADLINE_S + 60, tick_s=20.0)
     assert (chain.record.state, chain.record.reverted_automatically) == ("aborted", True)
@@ -139,18 +124,18 @@ async def test_a_canary_that_is_cut_off_is_noticed_by_the_next_coordinator(chain
 
 
 async def test_each_site_restarts_in_its_own_night(chain):
-    await at_utc(chain, 11)  # noon in Berlin, 20:00 in Tokyo
+    await chain.at_utc(11)  # noon in Berlin, 20:00 in Tokyo
     for name in ("b1", "b2"):
         chain.agents[name].line_is_up = False
-    await started(chain, document("v2", rollout={"window": "22:00-05:00"}), 30)
+    await chain.change(document("v2", rollout={"window": "22:00-05:00"}), 30)
     view = await chain.view()
     assert (chain.versions(), view["waiting_for"], "--now" in view["hint"]) == (OLD, "window", True)
     assert [(stage["running"], stage["absent"]) for stage in view["stages"]] == [(0, 2)]
-    await at_utc(chain, 13)
+    await chain.at_utc(13)
     assert chain.versions() == "v1 v1 v1 v1 v2 v2"
-    await at_utc(chain, 22)
+    await chain.at_utc(22)
     assert (chain.versions(), chain.record.state) == ("v2 v2 v1 v1 v2 v2", "done"), "b is offline"
-    await at_utc(chain, 11)
+    await chain.at_utc(11)
     for is_up in (True, False):
         chain.agents["b1"].line_is_up = chain.agents["b2"].line_is_up = is_up
         await chain.run(10)
@@ -159,18 +144,18 @@ async def test_each_site_restarts_in_its_own_night(chain):
         assert (row["sync"], rollout["state"]) == (("held", "running") if is_up else ("pending", "reached"))
         assert ("opens at 22:00 Europe/Berlin" if is_up else "was still waiting to start it") in row["reason"]
     assert chain.versions() == "v2 v2 v1 v1 v2 v2"
-    await at_utc(chain, 21)
+    await chain.at_utc(21)
     assert chain.versions() == NEW
 
 
 async def test_a_change_follows_one_that_waits_for_the_window(chain):
-    await at_utc(chain, 11)
-    await started(chain, document("v2"), 10, window="22:00-05:00")
-    await started(chain, document("v3"), 10, window="22:00-05:00")
+    await chain.at_utc(11)
+    await chain.change(document("v2"), 10, window="22:00-05:00")
+    await chain.change(document("v3"), 10, window="22:00-05:00")
     assert chain.versions() == OLD
-    response = await started(chain, document("v4"), dry_run=True)
+    response = await chain.change(document("v4"), dry_run=True)
     assert "the servers that are waiting for a window will restart now: a1, a2, b1" in response["plan_text"]
-    await at_utc(chain, 13)
+    await chain.at_utc(13)
     assert chain.versions() == "v1 v1 v1 v1 v3 v3"
     outcomes, back = await chain.outcomes()
     assert (outcomes[3], back) == ("superseded", 2)
@@ -179,13 +164,13 @@ async def test_a_change_follows_one_that_waits_for_the_window(chain):
 @pytest.mark.parametrize("has_ended", [True, False])
 async def test_a_failed_replica_keeps_the_other_one_from_restarting_until_it_is_skipped(chain, has_ended):
     branch = [chain.agents["a1"], chain.agents["a2"]]
-    await at_utc(chain, 11)
-    await started(chain, document("v2"), 10, window="22:00-05:00")
+    await chain.at_utc(11)
+    await chain.change(document("v2"), 10, window="22:00-05:00")
     for agent in branch:
         agent.line_is_up = not has_ended
-    await at_utc(chain, 13)
+    await chain.at_utc(13)
     branch[0].failing_roles = ("shopa1",)
-    await at_utc(chain, 21)
+    await chain.at_utc(21)
     assert chain.versions().startswith("v2 v1")
     for agent in branch:
         agent.line_is_up = True
@@ -208,28 +193,28 @@ async def test_a_failed_replica_keeps_the_other_one_from_restarting_until_it_is_
 
 async def test_a_server_that_the_coordinator_holds_back_can_be_skipped_by_name(chain):
     chain.start_s = (300.0, 300.0)
-    await at_utc(chain, 11)
-    await started(chain, document("v2"), 10, window="22:00-05:00")
+    await chain.at_utc(11)
+    await chain.change(document("v2"), 10, window="22:00-05:00")
     await chain.steer("resume", now=True)
     waiting = (await chain.ask(Verb.ROLLOUT, base.WaitRollout(rollout="active")))[1]["waiting_for_window"]
     await chain.run(80)
-    assert (waiting, chain.versions()) == (0, "v2 v1 v2 v1 v1 v2")
+    assert (waiting, chain.versions()) == (0, "v2 v1 v2 v1 v2 v1")
     assert (await chain.steer("skip", server="a2"))[0] == ""
     await chain.run(10)
-    assert chain.versions() == "v2 v2 v2 v1 v1 v2"
+    assert chain.versions() == "v2 v2 v2 v1 v2 v1"
 
 
 async def test_a_fix_that_waits_for_the_window_has_not_failed_and_reaches_a_branch_that_goes_offline(chain):
-    await at_utc(chain, 11)
+    await chain.at_utc(11)
     chain.agents["a2"].failing_roles = ("shopa2",)
-    await started(chain, document("v2"), 10, window="22:00-05:00")
+    await chain.change(document("v2"), 10, window="22:00-05:00")
     assert ((await chain.outcomes())[0][3], chain.target.window.hold.servers) == (
         "running",
         (chain.agents["a1"].id,),
     )
     for name in ("a1", "a2"):
         chain.agents[name].line_is_up = False
-    await at_utc(chain, 21)
+    await chain.at_utc(21)
     assert chain.versions().startswith("v1 v2")
     chain.agents["a2"].failing_roles = ()
     await chain.run(10)
@@ -238,19 +223,19 @@ async def test_a_fix_that_waits_for_the_window_has_not_failed_and_reaches_a_bran
 
 @pytest.mark.parametrize("cause", ["pause", "freeze", "failure"])
 async def test_waiting_servers_are_held_back(chain, cause):
-    await at_utc(chain, 11)
-    await started(chain, document(BROKEN if cause == "failure" else "v2"), 10, window="22:00-05:00")
+    await chain.at_utc(11)
+    await chain.change(document(BROKEN if cause == "failure" else "v2"), 10, window="22:00-05:00")
     if cause == "pause":
         await chain.steer("pause")
     elif cause == "freeze":
         await chain.ask(Verb.FREEZE, holds.Freeze(seconds=1e5, message="Christmas"))
     await chain.run(4)
-    await at_utc(chain, 13)
-    await at_utc(chain, 22)
+    await chain.at_utc(13)
+    await chain.at_utc(22)
     assert chain.versions() == ("v1 v1 v1 v1 v1 broken" if cause == "failure" else OLD)
     await chain.steer("abort")
     await chain.run(10)
-    assert (chain.versions(), chain.target.window) == (OLD, None)
+    assert (chain.versions(), pending.owing(chain.ctx)) == (OLD, {})
 
 
 @pytest.mark.parametrize(("active", "promoted"), [("a1", ()), ("a2", ("a2",))])
@@ -259,7 +244,7 @@ async def test_a_window_names_the_servers_on_which_a_standby_has_taken_over(chai
     expanded = expansion.expand(document(change=branches.with_standby))
     chain.ctx.state = msgspec.structs.replace(chain.ctx.state, expanded=expanded)
     chain.ctx.component(failover.Board).instances = {(active, f"shop{active}"): "active"}
-    await started(chain, document("v2"), 10, window="22:00-05:00")
+    await chain.change(document("v2"), 10, window="22:00-05:00")
     assert chain.target.window.promoted == promoted
 
 
@@ -275,7 +260,7 @@ async def test_in_a_window_a_role_moves_only_within_its_time_zone_and_without_tu
     def move(plain):
         plain["structure"][site][f"{site}2"].append(plain["structure"]["a"]["a2"].pop())
 
-    await at_utc(chain, 11)
+    await chain.at_utc(11)
     assert (await chain.apply(document(change=move), window="22:00-05:00"))[0] == code
     if not code:
         await chain.run(10)
@@ -284,7 +269,7 @@ async def test_in_a_window_a_role_moves_only_within_its_time_zone_and_without_tu
 
 
 async def test_by_default_each_branch_keeps_a_replica_up(chain):
-    await started(chain, document("v2"), stages=("1", "rest"), stage_s=2.0)
+    await chain.change(document("v2"), stages=("1", "rest"), stage_s=2.0)
     for _ in range(20):
         await chain.run(2)
         for site in branches.ZONES:
@@ -294,17 +279,15 @@ async def test_by_default_each_branch_keeps_a_replica_up(chain):
 
 @pytest.mark.parametrize("is_repeated", [False, True], ids=["resume", "apply"])
 async def test_now_overrides_the_window(chain, is_repeated):
-    await at_utc(chain, 11)
+    await chain.at_utc(11)
     nightly = document("v2", rollout={"window": "22:00-05:00"})
-    await started(chain, nightly, 10)
-    rehearsal = await started(chain, nightly, 4, at_once=True, dry_run=True)
+    await chain.change(nightly, 10)
+    rehearsal = await chain.change(nightly, 4, at_once=True, dry_run=True)
     assert ("restart now, in turn: a1, a2" in rehearsal["plan_text"], chain.versions()) == (True, OLD)
     await (chain.apply(nightly, at_once=True) if is_repeated else chain.steer("resume", now=True))
-    await chain.run(20)
-    assert chain.versions() == "v2 v1 v2 v1 v1 v2"
-    await chain.run(80, tick_s=5.0)
+    assert await chain.dark_sites(30) == set()
     assert (chain.versions(), chain.record.state) == (NEW, "done")
-    response = await started(chain, document("v3", rollout={"window": "22:00-05:00"}), at_once=True)
+    response = await chain.change(document("v3", rollout={"window": "22:00-05:00"}), at_once=True)
     assert (response["staged"], chain.ctx.state.version.revision) == (False, 4)
 
 
@@ -315,9 +298,9 @@ async def test_released_servers_can_read_a_document_with_the_new_settings(chain)
         "by": "site",
         "auto_revert": True,
     }
-    await started(chain, document("v2", rollout=settings), 60, at_once=True)
+    await chain.change(document("v2", rollout=settings), 60, at_once=True)
     assert document_keys.newer(chain.ctx.state.document, 1) == ()
-    await started(chain, document("v3", rollout=settings))
+    await chain.change(document("v3", rollout=settings))
     policy = chain.record.policy
     assert (policy.stages[0], policy.window, policy.by_site, policy.auto_revert) == (
         "label:ring=pilot",
@@ -350,9 +333,9 @@ async def test_validate_rejects_unusable_settings(change):
 
 
 async def test_an_urgent_change_replaces_a_paused_rollout(chain):
-    await started(chain, document("v2"), 40, stages=("site:a",), stage_s=2.0)
+    await chain.change(document("v2"), 40, stages=("site:a",), stage_s=2.0)
     assert (chain.record.state, (await chain.apply(document("v3")))[0]) == ("paused", "conflict")
-    await started(chain, document("v3"), 10, replace=True)
+    await chain.change(document("v3"), 20, replace=True)
     assert (chain.versions(), await chain.outcomes()) == (
         "v3 v3 v3 v3 v3 v3",
         ({1: "superseded", 2: "converged", 3: "aborted", 4: "converged"}, 2),
@@ -360,8 +343,8 @@ async def test_an_urgent_change_replaces_a_paused_rollout(chain):
 
 
 async def test_confirm_uses_the_stages_of_the_document(chain):
-    await started(
-        chain, document("v2", rollout={"stages": [1, "rest"], "stage_time": "20s"}), 10, confirm_s=300.0
+    await chain.change(
+        document("v2", rollout={"stages": [1, "rest"], "stage_time": "20s"}), 10, confirm_s=300.0
     )
     assert chain.versions().count("v2") == 1
     await chain.run(60)
@@ -373,7 +356,7 @@ async def test_confirm_uses_the_stages_of_the_document(chain):
 
 async def test_an_unconfirmed_migration_returns_to_its_start(chain):
     before = chain.ctx.state.document
-    await started(chain, document(hosts={"a2": 99}), 40, steps=-1, confirm_s=60.0)
+    await chain.change(document(hosts={"a2": 99}), 40, steps=-1, confirm_s=60.0)
     assert (chain.agents["a2"].shop[1], chain.waiting) == ("10.2.0.99", "confirmation")
     await chain.run(80)
     assert (chain.ctx.state.document, chain.record.state) == (before, "aborted")
@@ -381,7 +364,7 @@ async def test_an_unconfirmed_migration_returns_to_its_start(chain):
 
 async def test_the_rollout_commands_cover_a_plain_apply(chain):
     assert (await chain.steer("abort"))[0] == "conflict", "a converged revision is undone with rollback"
-    await started(chain, document(BROKEN), 10)
+    await chain.change(document(BROKEN), 10)
     view = await chain.view()
     assert (view["state"], view["outcome"], (await chain.steer("pause"))[0]) == (
         "stopped",
@@ -407,7 +390,7 @@ async def test_plan_takes_the_rollout_options(chain):
     [({"stages": ("1", "rest")}, ("running", "")), (PILOT, ("paused", rollout_summaries.NEEDS_UPGRADE))],
 )
 async def test_a_coordinator_of_0_2_0_sees_the_rollout_and_can_end_it(chain, options, summary):
-    await started(chain, document("v2"), 4, **options)
+    await chain.change(document("v2"), 4, **options)
     staged = records.STAGED.decode((await chain.world.store.get(keys.STAGED)).value)
     assert (staged.state, staged.reason) == summary
     await chain.fail_over()

@@ -128,3 +128,32 @@ def test_a_permit_for_an_earlier_schedule_is_ignored():
     machine.follow(replace(schedule, is_held=True), 1.0)
     machine.answered(number, "", 1.0)
     assert not machine.is_due
+
+
+@pytest.mark.parametrize(("arrives_s", "is_due"), [(30, True), (90, False)])
+def test_a_revision_starts_only_if_its_download_ends_within_the_window(arrives_s, is_due):
+    machine, last_minute = deferral.Deferral(), utc("2026-01-10 03:59")
+    machine.follow(replace(NIGHTLY, lacks="the artifact shop/2"), 0.0)
+    machine.read(last_minute, 0.0)
+    assert (machine.is_due, "download of the artifact shop/2" in machine.remark[1]) == (False, True)
+    machine.follow(NIGHTLY, arrives_s)
+    machine.read(last_minute + arrives_s, arrives_s)
+    assert machine.is_due is is_due
+
+
+def test_a_freeze_ends_by_the_clock_of_the_server():
+    frozen = replace(NIGHTLY, frozen_until=utc("2026-01-11 23:00"))
+    assert start_time(frozen, "2026-01-10 11:00") == "01-11 23:00"
+
+
+@pytest.mark.parametrize(("replicas_down", "start_s"), [("shop on a1", deferral.TURN_S), (None, 0)])
+def test_an_unconfirmed_revision_does_not_wait_long_for_other_replicas(replicas_down, start_s):
+    machine, permit = deferral.Deferral(), restart_permits.Request(4, "", 1, ())
+    machine.follow(deferral.Schedule(4, "", "UTC", permit=permit, is_overdue=True), 0.0)
+    for now in range(0, 100, 2):
+        machine.read(0.0, now)
+        if not machine.is_due and (due := machine.next_request(now)):
+            machine.answered(due[0], replicas_down, now)
+        if machine.is_due:
+            break
+    assert now == start_s

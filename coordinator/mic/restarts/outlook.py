@@ -1,0 +1,90 @@
+"""Explains when servers will restart, for plans, `status` and bundles."""
+
+import datetime as dt
+from collections.abc import Collection, Iterable, Iterator
+
+from coordinator import names
+from coordinator.config import maintenance_windows, rollout_settings
+from coordinator.mic.request import context
+from coordinator.mic.restarts import pending
+from coordinator.propagation.protocol import objects, restarts
+from coordinator.support import wording
+
+
+def of_server(ctx: context.RequestContext, server: names.ServerId) -> str:
+    """Describe the restart that a server owes, as in `will start revision 4 between 22:00 and 05:00, one replica at a
+    time`. Return an empty string if the server owes no restart with conditions.
+    """
+    return of_servers(ctx, (server,))
+
+
+def of_servers(ctx: context.RequestContext, servers: Iterable[names.ServerId]) -> str:
+    """Describe the restarts that the servers of one site owe. If they differ, each is preceded by its servers."""
+    asked, by_text = ctx.master.convergence.asked, dict[str, list[str]]()
+    for server in servers:
+        if (restart := pending.restart_of(ctx, server)) is not None:
+            by_text.setdefault(_describe(ctx, restart, asked[server].site), []).append(asked[server].name)
+    if len(by_text) == 1:
+        return next(iter(by_text))
+    return "; ".join(f"{wording.listing(sorted(listed))} {text}" for text, listed in sorted(by_text.items()))
+
+
+def _describe(ctx: context.RequestContext, restart: pending.Restart, site: names.SiteName) -> str:
+    owed, zone = restart.conditions, rollout_settings.zone_name(ctx.state.document, site)
+    text = f"will start revision {restart.revision}"
+    if until := frozen_until(ctx, owed, site):
+        text += f" after the freeze (until {dt.datetime.fromtimestamp(until, dt.UTC):%Y-%m-%d %H:%M:%SZ})"
+    if owed.period:
+        text += f" {maintenance_windows.Window.parse(owed.period)}"
+        text += "" if zone == rollout_settings.UTC else f" ({zone})"
+    elif not until:
+        text += " without waiting for a window"
+    window = None if ctx.state.content.target is None else ctx.state.content.target.content.window
+    if (
+        window is not None
+        and window.hold.everyone
+        and not (window.hold.for_replicas or restarts.passes(owed))
+    ):
+        text += ", once the rollout continues"
+    if owed.keep:
+        text += ", one replica at a time" if owed.keep == 1 else f", keeping {owed.keep} replicas up"
+    return text
+
+
+def frozen_until(ctx: context.RequestContext, owed: objects.Conditions, site: names.SiteName) -> float:
+    """Return the Unix time until which a freeze delays a pending restart at a site, or 0."""
+    target = ctx.state.content.target
+    window = None if target is None else target.content.window
+    return 0.0 if window is None else restarts.frozen_until(window, owed, site)
+
+
+def waiting_for_windows(ctx: context.RequestContext, digests: Collection[str] = ()) -> list[names.ServerId]:
+    """Return the servers, connected or not, that would restart if their windows opened now. A server that runs a
+    document with one of the `digests` is left out.
+    """
+    view = ctx.master.convergence
+    return [
+        server
+        for server, restart in pending.owing(ctx).items()
+        if restart.conditions.period
+        and not frozen_until(ctx, restart.conditions, view.asked[server].site)
+        and ((ack := view.facts[server].ack) is None or ack.digest not in digests)
+    ]
+
+
+def named(ctx: context.RequestContext, servers: Collection[names.ServerId]) -> str:
+    """Name all these servers, however many there are, with the offline ones last."""
+    view = ctx.master.convergence
+    online, offline = (
+        ", ".join(
+            sorted(view.asked[one].name for one in servers if bool(view.facts[one].links) is is_connected)
+        )
+        for is_connected in (True, False)
+    )
+    return "; ".join(filter(None, (online, offline and f"{offline} (offline, on reconnecting)")))
+
+
+def opening(ctx: context.RequestContext) -> Iterator[str]:
+    """Yield the line of a plan that lists the servers which `--now` restarts, if any server waits for a window."""
+    if waiting := waiting_for_windows(ctx):
+        yield f"with --now, the servers that wait for the maintenance window restart now, in turn: {named(ctx, waiting)}"

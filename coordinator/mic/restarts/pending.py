@@ -1,0 +1,237 @@
+"""Maintains the list of changes that servers still owe, with the conditions of their restarts. The signed target holds
+the list, and `protocol.restarts` interprets it.
+
+Invariants:
+
+- A server stays in the list until it has acknowledged the change, whether or not it is connected.
+- After an activation, the earlier changes of a server are combined into at most two entries, so the list does not grow
+  while a site stays offline.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+import msgspec
+
+from coordinator import limits, names
+from coordinator.config import maintenance_windows, model
+from coordinator.mic.request import context
+from coordinator.mic.state import state as mic_state
+from coordinator.propagation.protocol import effective, objects, restarts
+
+_ORDER = tuple[int, int]
+
+
+class Owed(msgspec.Struct, frozen=True):
+    """A pending change, with the servers that may not have started it."""
+
+    change: objects.Pending
+    servers: frozenset[names.ServerName]
+
+
+class _Decoded:
+    """Caches the decoded list of the most recent target, because every status request reads it."""
+
+    key: object = None
+    changes: tuple[Owed, ...] = ()
+    by_server: Mapping[names.ServerName, Sequence[objects.Pending]] = {}
+
+
+def _decoded(ctx: context.RequestContext, state: mic_state.State) -> _Decoded:
+    cache, signed = ctx.component(_Decoded), state.content.target
+    if cache.key is not signed:
+        cache.key, cache.changes = signed, () if signed is None else _decode(signed.content, state.document)
+        cache.by_server = _by_server(cache.changes)
+    return cache
+
+
+def _decode(target: objects.Target, document: model.Document) -> tuple[Owed, ...]:
+    window = target.window
+    if window is None:
+        return ()
+    if window.pending is None:  # release 0.3.0 applies its window to all servers
+        conditions = objects.Conditions(window.period, window.keep, window.keep_per)
+        pointers = filter(None, (target.active, target.prepared))
+        return tuple(
+            Owed(objects.Pending(one.revision, conditions), frozenset(document.servers)) for one in pointers
+        )
+    ordered = sorted(document.servers)
+    return tuple(
+        Owed(objects.Pending(one.revision, one.conditions, one.withdrawn), restarts.selected(one, ordered))
+        for one in window.pending
+    )
+
+
+def _by_server(changes: Iterable[Owed]) -> dict[names.ServerName, list[objects.Pending]]:
+    result: dict[names.ServerName, list[objects.Pending]] = {}
+    for owed in changes:
+        for server in owed.servers:
+            result.setdefault(server, []).append(owed.change)
+    return result
+
+
+def of(ctx: context.RequestContext, state: mic_state.State) -> tuple[Owed, ...]:
+    """Return the pending changes in the target of `state`."""
+    return _decoded(ctx, state).changes
+
+
+def encoded(changes: Iterable[Owed], document: model.Document) -> tuple[objects.Pending, ...]:
+    """Return the pending changes in the form for a target whose active revision has this document."""
+    listed = [owed for owed in changes if owed.servers]
+    ordered = sorted(document.servers) if listed else []
+    return tuple(restarts.selecting(owed.change, owed.servers, ordered) for owed in listed)
+
+
+def grouped(revision: int, conditions: Mapping[names.ServerName, objects.Conditions]) -> tuple[Owed, ...]:
+    """Return the entries for one change, with one entry for all servers that have the same conditions."""
+    groups: dict[objects.Conditions, set[names.ServerName]] = {}
+    for server, own in sorted(conditions.items()):
+        groups.setdefault(own, set()).add(server)
+    return tuple(Owed(objects.Pending(revision, own), frozenset(servers)) for own, servers in groups.items())
+
+
+def with_conditions(owed: Owed, **changes: object) -> Owed:
+    """Return a copy of an entry with some of its conditions replaced."""
+    conditions = msgspec.structs.replace(owed.change.conditions, **changes)
+    return Owed(msgspec.structs.replace(owed.change, conditions=conditions), owed.servers)
+
+
+# --- what one server owes ---------------------------------------------------------------------------------------------
+
+
+def runs(ctx: context.RequestContext, server: names.ServerId) -> int:
+    """Return the revision that a server last reported as running, or 0 if that is unknown."""
+    oldest = ctx.master.convergence.facts[server].oldest
+    return oldest.revision if oldest.generation == ctx.state.version.generation else 0
+
+
+class Restart(msgspec.Struct, frozen=True):
+    """The restart that a server owes."""
+
+    revision: int
+    """The revision that the server will start."""
+    conditions: objects.Conditions
+    """The combined conditions, with the text of the server's own maintenance window."""
+    changes: tuple[int, ...]
+    """The revisions of the changes that the server owes."""
+
+
+def restart_of(
+    ctx: context.RequestContext, server: names.ServerId, state: mic_state.State | None = None
+) -> Restart | None:
+    """Return the restart that a server owes under `state`, or None if the server owes no restart with conditions. The
+    default is the committed state.
+    """
+    state = state or ctx.state
+    entry, target = ctx.master.convergence.asked.get(server), state.content.target
+    listed = None if entry is None else _decoded(ctx, state).by_server.get(entry.name)
+    if not listed or entry is None or target is None:
+        return None
+    since, wanted = runs(ctx, server), effective.running(target.content, server, entry.site).revision
+    changes = [change for change in listed if restarts.applying(change, since, wanted)]
+    if (conditions := restarts.combined(change.conditions for change in changes)) is None:
+        return None
+    period = restarts.period(conditions, entry.site, state.document)
+    revisions = tuple(sorted({change.revision for change in changes}))
+    return Restart(wanted, msgspec.structs.replace(conditions, period=period), revisions)
+
+
+def owing(ctx: context.RequestContext, state: mic_state.State | None = None) -> dict[names.ServerId, Restart]:
+    """Return every server that owes a restart with conditions, whether or not the server is connected."""
+    listed = _decoded(ctx, state or ctx.state).by_server
+    servers = ctx.master.convergence.asked.items() if listed else ()
+    found = ((server, restart_of(ctx, server, state)) for server, entry in servers if entry.name in listed)
+    return {server: restart for server, restart in found if restart is not None}
+
+
+# --- an activation ----------------------------------------------------------------------------------------------------
+
+
+def outstanding(ctx: context.RequestContext, changes: Sequence[Owed]) -> tuple[Owed, ...]:
+    """Remove the servers that have started a change, or that have left the system."""
+    if not changes:
+        return ()
+    view = ctx.master.convergence
+    known = {
+        entry.name: (runs(ctx, server), view.facts[server].links) for server, entry in view.asked.items()
+    }
+
+    def owes(server: names.ServerName, change: objects.Pending) -> bool:
+        revision, links = known[server]
+        if change.withdrawn:  # an offline canary may have started the revision without reporting it
+            return revision == change.revision or (revision < change.revision and not links)
+        return revision < change.revision
+
+    remaining = (
+        Owed(
+            owed.change,
+            frozenset(server for server in owed.servers & known.keys() if owes(server, owed.change)),
+        )
+        for owed in changes
+    )
+    return tuple(owed for owed in remaining if owed.servers)
+
+
+def compacted(changes: Sequence[Owed]) -> tuple[Owed, ...]:
+    """Combine changes that can no longer be reverted. Each server keeps one entry for the changes up to the last one
+    that decides its window, and one entry for the later changes.
+
+    If that leaves too many entries, those with equal conditions are merged under the highest of their revisions. A
+    server that has started its own change without reporting it then applies the same conditions to its next restart.
+    """
+    ordered = sorted(
+        (owed for owed in changes if not owed.change.withdrawn), key=lambda owed: owed.change.revision
+    )
+    groups: dict[tuple[_ORDER, objects.Conditions], set[names.ServerName]] = {}
+    for server, own in _by_server(ordered).items():
+        for part, revision, conditions in _parts(own):
+            groups.setdefault(((part, revision), conditions), set()).add(server)
+    if len(groups) > limits.PENDING_CHANGES:
+        newest = {(part, conditions): revision for (part, revision), conditions in sorted(groups, key=_order)}
+        separate, groups = groups, {}
+        for ((part, _), conditions), servers in separate.items():
+            groups.setdefault(((part, newest[part, conditions]), conditions), set()).update(servers)
+    combined = (
+        Owed(objects.Pending(key[0][1], key[1]), frozenset(groups[key])) for key in sorted(groups, key=_order)
+    )
+    withdrawn = [owed for owed in changes if owed.change.withdrawn]
+    return (*withdrawn[-limits.PENDING_CHANGES :], *combined)
+
+
+def _order(key: tuple[_ORDER, objects.Conditions]) -> tuple[_ORDER, tuple[object, ...]]:
+    return key[0], msgspec.structs.astuple(key[1])
+
+
+def _parts(changes: Sequence[objects.Pending]) -> Iterator[tuple[int, int, objects.Conditions]]:
+    deciding = (
+        number for number, change in enumerate(changes, 1) if restarts.decides_window(change.conditions)
+    )
+    split = max(deciding, default=0)
+    for part, members in enumerate((changes[:split], changes[split:])):
+        if (conditions := restarts.combined(change.conditions for change in members)) is not None:
+            yield part, members[-1].revision, conditions
+
+
+def with_vanishing_windows(
+    ctx: context.RequestContext, changes: Sequence[Owed], old: model.Document, new: model.Document
+) -> tuple[Owed, ...]:
+    """Write a site's window into the entries that refer to the document, if the `new` document has no window for the
+    site or no longer contains the site.
+    """
+    sites = {entry.name: entry.site for entry in ctx.master.convergence.asked.values()} if changes else {}
+    vanishing = {
+        site: maintenance_windows.of_site(old, site)
+        for site in set(sites.values())
+        if site not in new.sites or not maintenance_windows.of_site(new, site)
+    }
+    result: list[Owed] = []
+    for owed in changes:
+        conditions = owed.change.conditions
+        if conditions.period != restarts.DOCUMENT:
+            result.append(owed)
+            continue
+        periods = {server: vanishing.get(sites[server], restarts.DOCUMENT) for server in owed.servers}
+        own = {
+            server: msgspec.structs.replace(conditions, period=period) for server, period in periods.items()
+        }
+        result += grouped(owed.change.revision, own)
+    return tuple(result)

@@ -1,0 +1,246 @@
+"""Chooses the conditions under which each server restarts for a change, and writes them into the window settings of
+the signed target. `pending` keeps the conditions of earlier changes.
+"""
+
+from collections.abc import Collection, Iterable, Sequence
+
+import msgspec
+
+from coordinator import features, names
+from coordinator.config import core_params, maintenance_windows, model, rollout_settings
+from coordinator.config.changes import change_summary, diff
+from coordinator.mic.config import known_versions
+from coordinator.mic.request import context
+from coordinator.mic.restarts import pending
+from coordinator.mic.rollout import windows
+from coordinator.mic.state import membership
+from coordinator.mic.state import state as mic_state
+from coordinator.mic.state.rollout_record import Policy
+from coordinator.propagation.protocol import objects, restarts
+
+
+class Change(msgspec.Struct, frozen=True):
+    """A revision that servers are about to receive, with the policy for their restarts."""
+
+    revision: int
+    document: model.Document
+    difference: diff.Difference
+    policy: Policy
+    together: bool = False
+    """Whether all servers restart at the same time in their window, because the change cannot be staged."""
+    is_opened: bool = False
+    """Whether an operator has overridden the window of the rollout."""
+
+
+def kind_of(policy: Policy) -> str:
+    """Return how a change with this policy treats the windows of earlier changes; see `protocol.restarts`."""
+    return policy.kind or (
+        restarts.PLANNED if policy.window or policy.respects_windows else restarts.IMMEDIATE
+    )
+
+
+def opens_all_windows(policy: Policy) -> bool:
+    """Return whether a change also starts the waiting changes of the servers that it does not affect."""
+    return not (policy.window or policy.respects_windows)
+
+
+def for_undo(ctx: context.RequestContext, document: model.Document, since: int) -> Policy:
+    """Return how many replicas stay up while `document` replaces the revisions after `since`. The numbers come from the
+    rollouts of those revisions, or else from the `rollout` section of either document.
+    """
+    undone = [entry for entry in ctx.state.rollouts.values() if entry.version.revision > since and entry.keep]
+    if strictest := max(undone, key=lambda entry: entry.keep, default=None):
+        return Policy(keep=strictest.keep, keep_per=strictest.keep_per)
+    for candidate in (ctx.state.document, document):
+        if (settings := rollout_settings.of(candidate)) != model.Rollout() or candidate.rollout is not None:
+            return Policy(
+                keep=settings.keep, keep_per=settings.keep_per or ("site" if settings.by == "site" else "")
+            )
+    return Policy()
+
+
+def prepared(ctx: context.RequestContext, state: mic_state.State, change: Change) -> objects.Window | None:
+    """Return the window settings for a target that distributes the revision of a staged rollout."""
+    earlier = [owed for owed in pending.of(ctx, state) if owed.change.revision != change.revision]
+    changes = (*earlier, *_entries(ctx, change, earlier, is_active=False))
+    return _for_change(ctx, state, change, changes, state.document)
+
+
+def activated(
+    ctx: context.RequestContext, state: mic_state.State, change: Change, *, undone: int = 0, staged: int = 0
+) -> objects.Window | None:
+    """Return the window settings for a target that activates a revision.
+
+    `undone` is a revision that the change reverts, whose conditions therefore end. `staged` is the revision of a staged
+    rollout that the change passes.
+    """
+    listed = [owed for owed in pending.of(ctx, state) if owed.change.revision != undone]
+    in_flight = (
+        index for index, owed in enumerate(listed) if owed.change.revision in {change.revision, staged}
+    )
+    split = next(
+        in_flight, len(listed)
+    )  # the entries after a staged rollout are urgent changes that passed it
+    earlier = pending.compacted(pending.outstanding(ctx, listed[:split]))
+    later = pending.outstanding(
+        ctx, [owed for owed in listed[split:] if owed.change.revision != change.revision]
+    )
+    if opens_all_windows(change.policy):
+        earlier = tuple(opened(earlier, forced=change.policy.forced))
+    earlier, later = (
+        pending.with_vanishing_windows(ctx, part, state.document, change.document)
+        for part in (earlier, later)
+    )
+    own = _entries(ctx, change, (*earlier, *later), is_active=True)
+    changes = (*earlier, *later, *own) if staged else (*earlier, *own, *later)
+    return _for_change(ctx, state, change, changes, change.document)
+
+
+def opened(changes: Iterable[pending.Owed], *, forced: bool) -> Iterable[pending.Owed]:
+    """Remove the maintenance windows from pending changes. The replicas still restart in turn."""
+    for owed in changes:
+        conditions = owed.change.conditions
+        is_forced = conditions.forced or (forced and conditions.kind != restarts.REVERT)
+        yield pending.with_conditions(owed, period="", forced=is_forced)
+
+
+def with_changes(state: mic_state.State, changes: Iterable[pending.Owed]) -> objects.Window | None:
+    """Return the window settings of `state` with another list of pending changes."""
+    assert state.content.target is not None
+    window, listed = state.content.target.content.window, pending.encoded(changes, state.document)
+    if not listed:
+        return None
+    window = msgspec.structs.replace(window or objects.Window(""), pending=listed)
+    has_window = any(change.conditions.period for change in listed)
+    return window if has_window or not window.period else msgspec.structs.replace(window, period="", keep=0)
+
+
+def _entries(
+    ctx: context.RequestContext, change: Change, earlier: Sequence[pending.Owed], *, is_active: bool
+) -> tuple[pending.Owed, ...]:
+    """Return the entries for the servers that a change affects. A server is left out if it has no conditions."""
+    policy, kind = change.policy, kind_of(change.policy)
+    if not (policy.window or policy.in_turn or earlier):
+        return ()
+    servers = _affected(ctx, change)
+    in_turn = _restarting_in_turn(ctx, change, servers, is_active=is_active)
+    simultaneous = _simultaneous(ctx, change.difference)
+    overriding = frozenset[names.ServerName]().union(*(owed.servers for owed in earlier))
+    result = {}
+    for server in servers:
+        entry = ctx.master.convergence.asked[server]
+        together = change.together or entry.name in simultaneous or (policy.forced and not policy.in_turn)
+        keep = policy.keep if server in in_turn and not together else 0
+        period = _period(ctx, change, entry.site, is_active=is_active)
+        if period or keep or (entry.name in overriding and kind != restarts.PLANNED):
+            forced = policy.forced or change.is_opened
+            result[entry.name] = objects.Conditions(period, keep, policy.keep_per, kind, together, forced)
+    return pending.grouped(change.revision, result)
+
+
+def _affected(ctx: context.RequestContext, change: Change) -> list[names.ServerId]:
+    """Return the enrolled servers that run a role, that the change affects, and that have not started the change."""
+    changed, running = changed_servers(change.difference), ctx.state.expanded.by_server
+    return [
+        server
+        for server, entry in ctx.master.convergence.asked.items()
+        if entry.name in changed
+        and membership.enrolled(server)
+        and (running.get(entry.name) or pending.restart_of(ctx, server))
+        and pending.runs(ctx, server) < change.revision
+    ]
+
+
+def changed_servers(difference: diff.Difference) -> set[names.ServerName]:
+    """Return the servers that a change affects."""
+    return {server for _, servers in change_summary.summary(difference).servers for server in servers}
+
+
+def _restarting_in_turn(
+    ctx: context.RequestContext, change: Change, servers: Sequence[names.ServerId], *, is_active: bool
+) -> Collection[names.ServerId]:
+    """Return the servers that must enforce `keep` themselves. In a staged rollout without a window, the coordinator
+    enforces it for the sites whose affected servers are all connected.
+    """
+    policy, view = change.policy, ctx.master.convergence
+    if policy.window or policy.kind:
+        return frozenset(servers)
+    if not (policy.in_turn and is_active):
+        return ()
+    offline = {view.asked[server].site for server in servers if not view.facts[server].links}
+    return frozenset(server for server in servers if view.asked[server].site in offline)
+
+
+def _simultaneous(ctx: context.RequestContext, difference: diff.Difference) -> set[names.ServerName]:
+    """Return the servers that must not wait for each other, because a role moves between them or because they run
+    coordinators that the change affects.
+    """
+    return {
+        spot.server
+        for change in difference.roles
+        if change.action is diff.Action.MOVE
+        or (change.placed or ctx.state.expanded.roles[change.role]).type == core_params.MIC
+        for spot in (change.old, change.new)
+        if spot is not None
+    }
+
+
+def _period(ctx: context.RequestContext, change: Change, site: names.SiteName, *, is_active: bool) -> str:
+    if change.is_opened or not change.policy.from_document:
+        return "" if change.is_opened else change.policy.window
+    window = window_of(ctx, change.policy, change.document, site)
+    return restarts.DOCUMENT if window and is_active and site in change.document.sites else window
+
+
+def window_of(
+    ctx: context.RequestContext, policy: Policy, document: model.Document, site: names.SiteName
+) -> str:
+    """Return the window in which a site restarts for a change to `document`. A site that the change removes keeps its
+    own window.
+    """
+    if not policy.from_document:
+        return policy.window
+    before = ctx.state.document.sites.get(site)
+    own = before is not None and site not in document.sites and before.labels.get(maintenance_windows.LABEL)
+    return own or maintenance_windows.of_site(document, site)
+
+
+def _for_change(
+    ctx: context.RequestContext,
+    state: mic_state.State,
+    change: Change,
+    changes: Sequence[pending.Owed],
+    active: model.Document,
+) -> objects.Window | None:
+    assert state.content.target is not None
+    before, listed = (
+        state.content.target.content.window or objects.Window(""),
+        pending.encoded(changes, active),
+    )
+    if not listed and not change.policy.window:
+        return None
+    is_new = all(owed.change.revision != change.revision for owed in pending.of(ctx, state))
+    period, keep, keep_per = _for_release_0_3(ctx, before, change, changes)
+    promoted, exempt = (windows.promoted(ctx), ()) if is_new else (before.promoted, before.exempt)
+    hold = before.hold if change.policy.window or change.policy.kind == restarts.URGENT else objects.Hold()
+    return objects.Window(
+        period, keep, keep_per, hold, promoted, exempt, listed, before.queued, before.frozen
+    )
+
+
+def _for_release_0_3(
+    ctx: context.RequestContext, before: objects.Window, change: Change, changes: Sequence[pending.Owed]
+) -> tuple[str, int, str]:
+    """Return the one window and `keep` that agents of release 0.3.0 apply to every restart. An earlier window stays in
+    force unless one of those agents must start this change immediately.
+    """
+    policy = change.policy
+    window = rollout_settings.of(change.document).window if policy.from_document else policy.window
+    if window and maintenance_windows.Window.parse(window).is_daily:
+        return "" if change.is_opened else window, 0 if change.together else policy.keep, policy.keep_per
+    if not before.period or not any(owed.change.conditions.period for owed in changes):
+        return "", 0, ""
+    affected = () if kind_of(policy) == restarts.PLANNED else changed_servers(change.difference)
+    if known_versions.lacking(ctx, features.PENDING_RESTARTS, affected):
+        return "", 0, ""
+    return before.period, before.keep, before.keep_per

@@ -1,0 +1,133 @@
+"""Works out the conditions under which a server may restart its roles, from the pending changes in the signed target.
+The coordinator and the server agents both use this logic, which does no I/O.
+
+A server runs one whole revision, so it starts all the changes that it owes in one restart. The conditions of those
+changes are therefore combined:
+
+- The newest change that sets or overrides a maintenance window decides the window.
+- The highest `keep` applies, unless a newer change restarts its servers together.
+"""
+
+import functools
+import re
+import zlib
+from collections.abc import Collection, Iterable, Sequence
+
+import msgspec
+
+from coordinator import names
+from coordinator.config import maintenance_windows, model
+from coordinator.propagation.protocol import messages, objects
+
+PLANNED, IMMEDIATE, URGENT, REVERT = "", "immediate", "urgent", "revert"
+"""The kinds of change (`Conditions.kind`):
+
+- A planned change waits for its own window or, if it has none, for the window of an earlier change.
+- An immediate change ignores the windows of earlier changes.
+- An urgent change or a rollback also passes a paused rollout, and replaces a failed replica without waiting.
+- An abort or an automatic revert is urgent on the servers that have started the reverted change. It passes a freeze too.
+"""
+DOCUMENT = "document"
+"""The value of `Conditions.period` that stands for the window which the document sets for the server's site."""
+
+
+def combined(changes: Iterable[objects.Conditions]) -> objects.Conditions | None:
+    """Return the conditions of a restart that starts all these changes, which are given oldest first. Return None if
+    there is no change.
+    """
+    listed = list(changes)
+    return functools.reduce(_followed_by, listed) if listed else None
+
+
+def _followed_by(older: objects.Conditions, newer: objects.Conditions) -> objects.Conditions:
+    strictest = newer if newer.together or newer.keep >= older.keep else older
+    return objects.Conditions(
+        newer.period if decides_window(newer) else older.period,
+        strictest.keep,
+        strictest.keep_per,
+        older.kind if newer.kind == REVERT else newer.kind,
+        newer.together or (older.together and not newer.keep),
+        newer.forced,
+    )
+
+
+def decides_window(change: objects.Conditions) -> bool:
+    """Return whether a change sets or overrides the maintenance window, instead of inheriting an earlier one."""
+    return bool(change.period) or change.kind not in {PLANNED, REVERT}
+
+
+def applying(change: objects.Pending, runs: int, wanted: int) -> bool:
+    """Return whether a pending change sets conditions for the switch from the revision `runs` to the revision `wanted`."""
+    return change.revision == runs if change.withdrawn else runs < change.revision <= wanted
+
+
+def conditions(
+    window: objects.Window, active: model.Document, server: names.ServerName, runs: int, wanted: int
+) -> objects.Conditions | None:
+    """Return the conditions under which a server may switch from the revision `runs` to the revision `wanted`, or None
+    if there are no conditions. `active` is the document of the target's active revision.
+    """
+    if window.pending is None:
+        return objects.Conditions(window.period, window.keep, window.keep_per) if wanted > runs else None
+    changes = [change for change in window.pending if applying(change, runs, wanted)]
+    if server not in active.servers:
+        return combined(change.conditions for change in changes if server in change.others)
+    index = sum(name < server for name in active.servers)
+    return combined(change.conditions for change in changes if _bits(change) >> index & 1)
+
+
+def overdue(unconfirmed: objects.Unconfirmed) -> objects.Conditions | None:
+    """Return the conditions under which a server leaves a revision that was not confirmed in time."""
+    revert = objects.Conditions("", unconfirmed.keep, unconfirmed.keep_per, REVERT, forced=True)
+    return revert if unconfirmed.keep else None
+
+
+def period(owed: objects.Conditions, site: names.SiteName, *documents: model.Document) -> str:
+    """Return the text of a restart's maintenance window, or an empty string. If the conditions refer to the document,
+    the first of `documents` that sets a window for the site decides.
+    """
+    if owed.period != DOCUMENT:
+        return owed.period
+    return next(filter(None, (maintenance_windows.of_site(document, site) for document in documents)), "")
+
+
+def passes(owed: objects.Conditions) -> bool:
+    """Return whether a restart goes ahead although a rollout is paused or has stopped."""
+    return owed.kind in {URGENT, REVERT} and not owed.period
+
+
+def frozen_until(window: objects.Window, owed: objects.Conditions, site: names.SiteName) -> float:
+    """Return the Unix time until which a freeze delays a restart at a site, or 0."""
+    freezes = () if owed.kind == REVERT else window.frozen
+    return max((freeze.until for freeze in freezes if not freeze.sites or site in freeze.sites), default=0.0)
+
+
+def awaited_revision(ack: messages.AckState) -> int:
+    """Return the revision that a server is waiting to start according to its ack, or 0. The ack itself describes the
+    running revision, so the number comes from the ack's detail.
+    """
+    numbers = re.findall(r"revision ([0-9]{1,18})", ack.detail) if ack.code in messages.DEFERRING else ()
+    return int(numbers[-1]) if numbers else 0
+
+
+def selecting(
+    change: objects.Pending, servers: Collection[names.ServerName], ordered: Sequence[names.ServerName]
+) -> objects.Pending:
+    """Return a copy of a pending change that selects `servers`. `ordered` lists the servers of the active document in
+    sorted order.
+    """
+    digits = "".join("1" if name in servers else "0" for name in reversed(ordered))
+    bitmap = int(digits or "0", 2).to_bytes(len(ordered) // 8 + 1, "little")
+    others = tuple(sorted(set(servers).difference(ordered)))
+    return msgspec.structs.replace(change, listed=zlib.compress(bitmap), others=others)
+
+
+def selected(change: objects.Pending, ordered: Sequence[names.ServerName]) -> frozenset[names.ServerName]:
+    """Return the servers that a pending change selects. This is the inverse of `selecting`."""
+    digits = reversed(f"{_bits(change):b}")
+    listed = (name for name, digit in zip(ordered, digits, strict=False) if digit == "1")
+    return frozenset((*listed, *change.others))
+
+
+def _bits(change: objects.Pending) -> int:
+    return int.from_bytes(zlib.decompress(change.listed), "little") if change.listed else 0

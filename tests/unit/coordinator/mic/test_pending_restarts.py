@@ -1,0 +1,145 @@
+"""The window and `keep` of a change stay in force until each of its servers has started the change."""
+
+import msgspec
+import pytest
+
+from coordinator import limits
+from coordinator.apitypes import base, bundles, holds
+from coordinator.mic.restarts import pending
+from coordinator.mic.rollout import transaction
+from coordinator.propagation.protocol import objects, restarts
+from tests.support import branches
+from tests.support.branches import BROKEN, document, with_shops
+
+pytestmark = pytest.mark.anyio
+Verb = base.Verb
+OLD, NEW = "v1 v1 v1 v1 v1 v1", "v2 v2 v2 v2 v2 v2"
+NIGHT = "22:00-05:00"
+
+
+@pytest.fixture
+async def chain():
+    opened = await branches.Chain().open()
+    await opened.at_utc(11, 0)  # noon in Berlin, 20:00 in Tokyo
+    return opened
+
+
+async def test_a_branch_that_returns_after_a_staged_rollout_keeps_a_replica_up(chain):
+    await chain.set_line("b", is_up=False)
+    await chain.change(document("v2"), 40, by="site", stage_s=1.0)
+    assert (chain.versions(), chain.record.state) == ("v2 v2 v1 v1 v2 v2", "done")
+    await chain.change(document("v2", change=with_shops(a="v3")), 10)
+    await chain.set_line("b", is_up=True)
+    assert (await chain.dark_sites(30), chain.versions()) == (set(), "v3 v3 v2 v2 v2 v2")
+
+
+async def test_a_revert_at_one_site_leaves_the_window_of_the_others_in_force(chain):
+    await chain.change(document("v2"), 10, window=NIGHT)
+    await chain.change(
+        document("v2", change=with_shops(a=BROKEN)), 30, window="11:00-13:00", auto_revert=True
+    )
+    assert (chain.record.state, chain.versions()) == ("aborted", "v2 v1 v1 v1 v1 v1")
+    await chain.at_utc(21, 200)
+    assert chain.versions() == "v2 v2 v2 v2 v1 v1"
+
+
+async def test_status_plan_and_bundle_say_what_an_offline_branch_owes(chain):
+    await chain.set_line("b", is_up=False)
+    await chain.change(document("v2"), 10, window=NIGHT)
+    await chain.fail_over()
+    owes = "will start revision 3 between 22:00 and 05:00 (Europe/Berlin), one replica at a time"
+    sites = (await chain.ask(Verb.STATUS, base.Status()))[1]["sites"]
+    assert {site["site"]: site["owes"] for site in sites if site["owes"]} == {"b": owes}
+    assert (await chain.ask(Verb.BUNDLE, bundles.CreateBundle("b")))[1]["owes"] == owes
+    rehearsal = await chain.change(document("v2", change=with_shops(a="v3")), dry_run=True)
+    assert "restart now: a1, a2, d1, d2; b1, b2 (offline" in rehearsal["plan_text"]
+
+
+@pytest.mark.parametrize("undo", ["rollback", "abort", "abort a stage", "no confirmation"])
+async def test_healthy_replicas_go_back_in_turn(chain, undo):
+    stages = {"abort a stage": ("site:a",)}.get(undo, ("1", "rest"))
+    confirm_s = {"abort": 600.0, "no confirmation": 50.0}.get(undo, 0.0)
+    await chain.change(document("v2"), 40, stages=stages, stage_s=1.0, confirm_s=confirm_s)
+    assert chain.versions().startswith("v2 v2")
+    if undo != "no confirmation":
+        response = await (
+            chain.ask(Verb.ROLLBACK, base.Rollback()) if undo == "rollback" else chain.steer("abort")
+        )
+        assert response[0] == ""
+    assert (await chain.dark_sites(40), chain.versions()) == (set(), OLD)
+
+
+@pytest.mark.parametrize(
+    ("version", "options"), [(BROKEN, {}), ("v2", {"at_once": True})], ids=["failed", "now"]
+)
+async def test_failed_replicas_go_back_immediately(chain, version, options):
+    await chain.change(document(version, rollout={"keep": 1}), 10)
+    assert (await chain.ask(Verb.ROLLBACK, base.Rollback(to=2, **options)))[0] == ""
+    await chain.run(2)
+    assert chain.versions() == OLD
+
+
+async def test_a_rollback_keeps_replicas_up_that_no_relay_can_compare(chain):
+    chain.start_s = (20.0, 20.0)
+    await chain.change(document("v2"), 24)
+    await chain.ask(Verb.ROLLBACK, base.Rollback(keep=5, keep_per="system"))
+    await chain.run(16)
+    assert chain.versions() == "v1 v2 v2 v2 v2 v2"
+    await chain.run(10)
+    assert chain.versions() == "v1 v1 v2 v2 v2 v2"
+
+
+async def test_a_rollback_takes_a_window(chain):
+    await chain.change(document("v2"), 10)
+    await chain.ask(Verb.ROLLBACK, base.Rollback(window=NIGHT))
+    await chain.run(10)
+    assert (chain.versions(), chain.waiting) == (NEW, "window")
+
+
+async def test_a_freeze_delays_a_branch_that_returns_after_the_rollout(chain):
+    await chain.set_line("b", is_up=False)
+    await chain.change(document("v2"), 40, by="site", stage_s=1.0)
+    await chain.ask(Verb.FREEZE, holds.Freeze(seconds=3000, site="b", message="stocktaking"))
+    await chain.run(2)
+    await chain.set_line("b", is_up=True)
+    await chain.run(10)
+    assert chain.versions() == "v2 v2 v1 v1 v2 v2"
+    await chain.at_utc(12, 20)
+    assert chain.versions() == NEW
+
+
+async def test_the_window_of_a_0_3_0_coordinator_is_taken_over(chain):
+    await chain.set_line("b", is_up=False)
+    await chain.change(document("v2"), 10, window=NIGHT)
+    txn = transaction.Transaction(chain.ctx, None)
+    txn.set_window(objects.Window(NIGHT, 1))
+    await txn.commit()
+    await chain.change(document("v2", change=with_shops(a="v3")), 10, window="11:00-13:00")
+    await chain.set_line("b", is_up=True)
+    await chain.run(10)
+    assert chain.versions() == "v3 v1 v1 v1 v1 v1"
+
+
+async def test_the_list_does_not_grow_while_a_branch_stays_offline(chain):
+    await chain.set_line("b", is_up=False)
+    for number in range(2, 8):
+        await chain.change(document(f"v{number}"), 6, window=f"22:0{number}-05:00")
+    assert [change.conditions.period for change in chain.target.window.pending] == [
+        "22:06-05:00",
+        "22:07-05:00",
+    ]
+
+
+def test_the_list_stays_small_with_a_thousand_sites():
+    sites = [[f"b{site:04}-{number}" for number in range(10)] for site in range(1000)]
+    ordered, nightly = [server for site in sites for server in site], objects.Conditions(NIGHT, 1)
+    release = pending.Owed(objects.Pending(1, nightly), frozenset(one for one in ordered if hash(one) % 3))
+    rotations = [
+        pending.Owed(objects.Pending(2 + n, nightly), frozenset(site[:2])) for n, site in enumerate(sites)
+    ]
+    changes = pending.compacted([release, *rotations])
+    listed = [restarts.selecting(owed.change, owed.servers, ordered) for owed in changes]
+    assert len(listed) <= limits.PENDING_CHANGES
+    assert len(msgspec.msgpack.encode(listed)) < 2000
+    owing = release.servers.union(*(owed.servers for owed in rotations))
+    assert frozenset().union(*(restarts.selected(change, ordered) for change in listed)) == owing
