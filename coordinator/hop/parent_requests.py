@@ -9,6 +9,8 @@ Invariants:
 import asyncio
 from collections.abc import Callable
 
+from coordinator.propagation.parent import requests
+
 Send = Callable[[int, str, bytes], None]
 """Makes the state machine send the request (number, verb, data). The resulting `Answered` must be passed to
 `Upward.answered`.
@@ -23,26 +25,34 @@ class Upward:
     def __init__(self, send: Send) -> None:
         self._send = send
         self._numbers = 0
-        self._waiting: dict[int, asyncio.Future[tuple[str, bytes]]] = {}
+        self._waiting: dict[int, tuple[asyncio.Future[tuple[str, bytes]], Callable[[], None]]] = {}
 
-    async def ask(self, verb: str, data: bytes) -> tuple[str, bytes]:
+    async def ask(
+        self, verb: str, data: bytes, on_done: Callable[[], None] = lambda: None
+    ) -> tuple[str, bytes]:
         """Send a request to the coordinator, and return the response as (code, data). The code is empty on success.
         If a site relay on the way cannot reach the coordinator, the response comes from that relay instead.
+
+        `on_done` is called when the request has finished, even if the caller has stopped waiting.
         """
         self._numbers += 1
         number = self._numbers
         answer: asyncio.Future[tuple[str, bytes]] = asyncio.get_running_loop().create_future()
-        self._waiting[number] = answer
-        try:
-            self._send(number, verb, data)
-            return await answer
-        finally:
-            del self._waiting[number]
+        self._waiting[number] = answer, on_done
+        self._send(number, verb, data)
+        return await answer
 
     def answered(self, number: int, code: str, data: bytes) -> None:
         """Deliver a response, which the state machine reported as `Answered`, to the caller that waits for request
         `number`.
         """
-        answer = self._waiting.get(number)
-        if answer is not None and not answer.done():
-            answer.set_result((code, data))
+        if number in self._waiting:
+            answer, on_done = self._waiting.pop(number)
+            on_done()
+            if not answer.done():
+                answer.set_result((code, data))
+
+    def abandon(self) -> None:
+        """Fail all pending requests, because their state machine has been discarded."""
+        for number in tuple(self._waiting):
+            self.answered(number, requests.LOST, b"")

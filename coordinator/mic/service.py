@@ -37,6 +37,7 @@ from coordinator.mic.servers import enroll, rotate_keys, ws_certificate
 from coordinator.mic.state import leadership
 from coordinator.mic.views import last_seen
 from coordinator.propagation import master, operations
+from coordinator.propagation.keys import messages as key_messages
 from coordinator.propagation.parent import children, requests
 from coordinator.propagation.protocol import events, join_messages, messages, objects
 from coordinator.support import redaction
@@ -145,6 +146,8 @@ class Mic:
         self._wake = anyio.Event()
         self._drained = anyio.Event()
         self._reception = authentication.Reception(ctx)
+        self.write_keys: Callable[[key_messages.Write], Awaitable[key_messages.Written]] | None = None
+        """Performs a write that a site relay has forwarded. It is None unless this coordinator serves the etcd API."""
         self.relays: frozenset[names.ServerId] = frozenset()
         """The servers whose site relays were connected when this coordinator stepped down."""
 
@@ -286,7 +289,9 @@ class Mic:
     async def _answer(self, request: requests.Asked) -> None:
         child = self.ctx.master.publisher.children.get(request.link)
         over = None if child is None else child.hello.kind
-        if request.verb in BY_LINK:
+        if request.verb == operations.KV_WRITE.name and over is messages.ChildKind.IC:
+            code, data = await self._handle_forwarded_write(request.data)
+        elif request.verb in BY_LINK:
             code, data = await self._handle_role_request(request.verb, child, request.data)
         else:
             code, data = await self.answered(request.verb, over, request.data, _entry(child))
@@ -295,6 +300,19 @@ class Mic:
         if request.verb == base.Verb.MIGRATION and request.link in self.ctx.master.publisher.children:
             ways_in.followed(self.ctx)
         self.ctx.publish_owed()
+
+    async def _handle_forwarded_write(self, data: bytes) -> tuple[str, bytes]:
+        """Respond to a write that a client has sent to the etcd port of a site relay."""
+        if self.write_keys is None:
+            return errors.RefusedError.code, b""
+        try:
+            written = await self.write_keys(operations.KV_WRITE.decode_request(data))
+        except errors.TiercastError as error:
+            return operations.failure(error)
+        except Exception:  # noqa: BLE001 one bad request must not end MIC
+            _LOG.crashed("request failed", verb=operations.KV_WRITE.name)
+            return errors.TiercastError.code, b""
+        return "", operations.KV_WRITE.encode_response(written)
 
     async def _handle_role_request(
         self, verb: str, child: children.Child | None, data: bytes

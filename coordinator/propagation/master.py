@@ -359,7 +359,12 @@ class Master:
         """Handle one part of a child's request. Web roles and domain centres get higher size and concurrency limits
         than other children, because they forward user requests, which may be large or long-polling.
         """
-        if self.publisher.children[link].hello.kind not in messages.PEOPLE:
+        kind = self.publisher.children[link].hello.kind
+        if kind is messages.ChildKind.IC:  # forwards writes
+            return self.asks.received(
+                link, ask, most_bytes=requests.DOWNWARD_BYTES + limits.KV_FORWARDED_BYTES
+            )
+        if kind not in messages.PEOPLE:
             return self.asks.received(link, ask)
         most = versions.requests_accepted(messages.PROTOCOL)
         return self.asks.received(link, ask, most_bytes=limits.ASK_BYTES, most=most)

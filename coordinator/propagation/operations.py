@@ -12,9 +12,10 @@ from typing import Any, Generic, TypeVar, cast
 
 import msgspec
 
-from coordinator import errors
+from coordinator import errors, limits
 from coordinator.propagation import bundles, holdings, stopwatch
 from coordinator.propagation.child import prepared_body
+from coordinator.propagation.keys import messages as key_messages
 from coordinator.propagation.parent import requests, restart_permits
 from coordinator.propagation.protocol import activity, join_messages, orders, port_messages, server_status
 from coordinator.support import job_messages, measurements, program_messages, redaction
@@ -73,6 +74,8 @@ class Operation(Generic[Request, Response]):
     """Whether the messages are MessagePack instead of JSON. A signed request is always MessagePack."""
     action: str = "respond to this request"
     """Completes the error message "the server runs Tiercast 0.1.0, which cannot ..."."""
+    timeout_s: float = requests.ASK_TIMEOUT_S
+    """How long a site relay waits for the response to its own request while the connection stays open."""
 
     def encode_request(self, request: Request, signer: signing.Signer | None = None) -> bytes:
         """Encode a request. A signed operation needs the `signer`."""
@@ -160,6 +163,8 @@ JOIN = Operation(join_messages.JOIN, bytes, bytes, _UPWARD, 3, _COORDINATOR)
 LEAVE = Operation(join_messages.LEAVE, bytes, bytes, (Sender.PEER, *_UPWARD), 3, _COORDINATOR)
 RENEW = Operation(requests.RENEW, bytes, bytes, _UPWARD, 3, _COORDINATOR)
 SECRET = Operation(requests.SECRET, bytes, bytes, (Sender.PEER, *_UPWARD), 4, _COORDINATOR)
+KV_WRITE = Operation("kv.write", key_messages.Write, key_messages.Written, (Sender.RELAY,), 5, _COORDINATOR,
+                     binary=True, timeout_s=limits.KV_FORWARDED_S)
 WS_CERTIFICATE = Operation("ws.certificate", bytes, bytes, (Sender.WEB_ROLE,), 1, _COORDINATOR)
 ROSTER = Operation("dc.roster", bytes, bytes, (Sender.DOMAIN_CENTRE,), 1, _COORDINATOR)
 # fmt: on

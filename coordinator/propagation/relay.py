@@ -83,6 +83,7 @@ class Relay:
         self.subscriber = subscriber.Subscriber(me, self.intake, boot=0)
         self.publisher = publisher.Publisher(me.cluster, me.server_id, content, shelf, self._authorize)
         self.asks = requests.Asks()
+        self.asks.timeouts_s = {name: row.timeout_s for name, row in operations.TABLE.items()}
         self.table = ack_table.Table()
         self.from_bundle: Callable[[str, bytes], bytes | None] = lambda _verb, _request: None
         """A callback that answers a request for the coordinator from an imported bundle, if the bundle contains the

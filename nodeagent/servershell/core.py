@@ -388,6 +388,7 @@ class Shell:
         outputs += self._route_outputs(self.peers.refer(placement.referrals(own, expanded)), now)
         if own is not None and expanded is not None:
             self.subscriber.freshness.interval_s = site_heartbeat.interval_s(expanded.document, own.site)
+        self.subscriber.use_streams_of(*placement.stream_parents(own, expanded))
         parents = placement.parents(own, expanded, self._joined)
         return outputs + self._route_outputs(
             self.subscriber.follow(parents, now, unplaced=not self.placed), now

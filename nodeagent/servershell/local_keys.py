@@ -178,17 +178,8 @@ class LocalKeys:
         if not self._published:
             self._follower.follow(None)
             return
-        relays, coordinators = (
-            topology.ics(expanded, own.content.name),
-            topology.coordinator_parents(expanded),
-        )
         self._follower.follow(
-            follower.Route(
-                own,
-                lambda: shell.content.trust.content,
-                [(parent.address, parent.port) for parent in relays],
-                [(parent.address, parent.port) for parent in coordinators],
-            )
+            follower.Route(own, lambda: shell.content.trust.content, shell.subscriber.stream_parents)
         )
 
     def granted(self, uid: int) -> tuple[bytes, ...]:

@@ -50,6 +50,19 @@ def parents(
     return tuple(dict.fromkeys(by_address[p.address, p.port] for p in candidates))
 
 
+def stream_parents(
+    own: objects.Admission | None, expanded: expansion.Expanded | None
+) -> tuple[tuple[events.Parent, ...], tuple[events.Parent, ...]]:
+    """Return the relays of this server's site, and the coordinators."""
+    if own is None or expanded is None:
+        return (), ()
+    relays, coordinators = (
+        tuple(events.Parent(p.server, p.address, p.port) for p in listed)
+        for listed in (topology.ics(expanded, own.name), topology.coordinator_parents(expanded))
+    )
+    return relays, coordinators
+
+
 def referrals(
     own: objects.Admission | None, expanded: expansion.Expanded | None
 ) -> tuple[objects.ParentAddress, ...]:

@@ -15,7 +15,7 @@ import msgspec
 
 from coordinator import errors, names
 from coordinator.artifacts import messages, retention, store
-from coordinator.config import artifact_references, expansion, model, topology
+from coordinator.config import artifact_references, expansion, model
 from coordinator.config.artifact_references import ByRole, Reference
 from coordinator.hop import driver
 from coordinator.hop.artifacts import depot, download
@@ -165,18 +165,8 @@ class Releases:
         self.notify()
 
     def _route(self) -> download.Route:
-        own, expanded = self._shell.content.admissions.get(self._shell.me.server_id), self._shell.expanded
-        if own is None or expanded is None:
-            return download.Route(b"", ())
-        relays, coordinators = (
-            topology.ics(expanded, own.content.name),
-            topology.coordinator_parents(expanded),
-        )
-        return download.Route(
-            own.raw,
-            [(parent.address, parent.port) for parent in relays],
-            [(parent.address, parent.port) for parent in coordinators],
-        )
+        own = self._shell.content.admissions.get(self._shell.me.server_id)
+        return download.Route(b"" if own is None else own.raw, *self._shell.subscriber.stream_parents())
 
     def _pending(self, roles: ByRole) -> dict[names.RoleName, events.Download]:
         """Return the download progress of each role that lacks an artifact. Only one download is reported per role,

@@ -135,6 +135,8 @@ _MSGPACK: dict[str, Any] = {
     "published keys hello": key_messages.Hello,
     "published keys update": key_messages.Update,
     "published keys ack": key_messages.Ack,
+    "forwarded write": key_messages.Write,
+    "forwarded write result": key_messages.Written,
     "published keys record": key_records.Record,
     "signed object": signing.Envelope,
     "trust": signing.TrustBody,

@@ -3,11 +3,14 @@
 The relay receives snapshots of the keys, and may skip some store revisions. A watch therefore delivers the
 differences between consecutive snapshots, rather than every single change. A read at an older revision works only
 if the relay still has a snapshot of that revision.
+
+A watch may resume at a revision that this relay has skipped, because the client was connected to another relay. If
+the client may have seen a key there that this relay never had, the watch ends as compacted.
 """
 
 import copy as copying
 import itertools
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Sequence
 from typing import Any
 
 import anyio
@@ -19,6 +22,7 @@ from coordinator import errors, limits
 from coordinator.api.etcd import ranges, refusals, service, spans, watches
 from coordinator.hop.keys import replica
 from coordinator.propagation.keys import grants, hash_tree, snapshot
+from coordinator.propagation.keys import history as key_history
 from coordinator.store import commands, port
 
 _HEALTH_PROBE = spans.span(b"health", b"")
@@ -112,6 +116,11 @@ class _Watch(msgspec.Struct):
     start: int
     seen: snapshot.Snapshot
 
+    @property
+    def revision(self) -> int:
+        """The revision up to which the client has all changes. This relay may not have reached it yet."""
+        return max(self.seen.revision, self.start - 1)
+
 
 class WatchStream:
     """The watches that one client has opened on a gRPC stream to a site relay. All watches advance together, so one
@@ -143,7 +152,7 @@ class WatchStream:
                 async with self._turn:
                     for number, watch in self._open.items():
                         if watch.request.progress_notify:
-                            await self._send(watch.seen.revision, watch_id=number)
+                            await self._send(watch.revision, watch_id=number)
 
     async def _handle(self, request: Any) -> None:
         match request.WhichOneof("request_union"):
@@ -154,7 +163,7 @@ class WatchStream:
                 await self._send(None, watch_id=request.cancel_request.watch_id, canceled=True)
             case "progress_request":
                 await self._catch_up()
-                reached = min((watch.seen.revision for watch in self._open.values()), default=None)
+                reached = min((watch.revision for watch in self._open.values()), default=None)
                 await self._send(reached, watch_id=watches.WHOLE_STREAM)
             case _:
                 pass
@@ -188,33 +197,57 @@ class WatchStream:
         return requested or next(number for number in self._numbers if number not in self._open)
 
     async def _catch_up(self) -> None:
+        history = self._reads.history
         for number, watch in tuple(self._open.items()):
             current = self._reads.copy.current
             if current is None or current.generation != watch.seen.generation:
-                del self._open[number]
-                await self._send(
-                    0, watch_id=number, canceled=True, compact_revision=self._reads.history.oldest
-                )
+                await self._compacted(number, history.oldest)
                 continue
-            differences = await self._reads.copy.between(watch.seen, current, *watch.wanted.bounds)
-            changes = sorted(
-                _events(watch, current, differences), key=lambda change: change.event.item.mod_revision
-            )
-            watch.seen = current
-            for part in watches.parts(changes):
-                revision = current.revision if part[-1] is changes[-1] else part[-1].event.item.mod_revision
-                await self._room(sum(change.size_bytes for change in part))
-                await self._send(
-                    revision, watch_id=number, events=[watches.encoded(change) for change in part]
-                )
+            if watch.seen.revision < watch.revision:
+                watch.seen = history.at_or_before(watch.revision) or watch.seen
+            if watch.seen.revision < watch.revision:
+                following = history.at_or_after(watch.revision)
+                if following is None:
+                    continue
+                if key_history.hides_keys(watch.seen, following):
+                    await self._compacted(number, following.revision + 1)
+                    continue
+                await self._advance(number, watch, following)
+            await self._advance(number, watch, current)
+
+    async def _compacted(self, number: int, revision: int) -> None:
+        del self._open[number]
+        await self._send(0, watch_id=number, canceled=True, compact_revision=revision)
+
+    async def _advance(self, number: int, watch: _Watch, new: snapshot.Snapshot) -> None:
+        """Send a watch the changes up to the snapshot `new`."""
+        differences = await self._reads.copy.between(watch.seen, new, *watch.wanted.bounds)
+        parts = _parts(watch, new, differences, deleted_at=new.revision)
+        if len(parts) > 1:  # a client that leaves after any part must not keep a deleted key
+            parts = _parts(watch, new, differences, deleted_at=watch.revision + 1)
+        watch.seen = new
+        for part in parts:
+            revision = new.revision if part is parts[-1] else part[-1].event.item.mod_revision
+            await self._room(sum(change.size_bytes for change in part))
+            await self._send(revision, watch_id=number, events=[watches.encoded(change) for change in part])
 
 
-def _events(
-    watch: _Watch, current: snapshot.Snapshot, differences: list[snapshot.Change]
-) -> Iterator[watches.Change]:
+def _parts(
+    watch: _Watch, new: snapshot.Snapshot, differences: list[snapshot.Change], deleted_at: int
+) -> list[Sequence[watches.Change]]:
+    """Return the events that the client lacks, split into messages. A snapshot does not record when a key was deleted,
+    so all deletions get the revision `deleted_at`.
+    """
+    changes = []
+    since = watch.start if watch.seen.revision < watch.revision else 0
     for key, entry in differences:
-        item = port.KeyValue(key, b"", 0, current.revision, 0) if entry is None else _stored(entry)
+        item = port.KeyValue(key, b"", 0, deleted_at, 0) if entry is None else _stored(entry)
         event = port.Event(item, deleted=entry is None)
-        if current.revision >= watch.start and watches.kind(event) not in watch.request.filters:
+        if (
+            new.revision >= watch.start
+            and item.mod_revision >= since
+            and watches.kind(event) not in watch.request.filters
+        ):
             before = watch.seen.get(key) if watch.request.prev_kv else None
-            yield watches.Change(event, None if before is None else _stored(before))
+            changes.append(watches.Change(event, None if before is None else _stored(before)))
+    return list(watches.parts(sorted(changes, key=lambda change: change.event.item.mod_revision)))

@@ -85,6 +85,9 @@ class Download:
         self._want = want
         self._stream: streams.Stream | None = None
         self._file: IO[bytes] | None = None
+        self._preferred: Sequence[Address] | None = None
+        self._first_source = 0
+        """The number of the attempt (`Dial.source`) at which the preferred sources last changed."""
         self._received_bytes = 0
         self._logged = ""
 
@@ -134,7 +137,7 @@ class Download:
             case _:
                 assert self._stream is not None
                 if output is None:
-                    return await receive(self._stream)
+                    return self._unless_parent_changed(await receive(self._stream))
                 await send(self._stream, output)
                 return None
 
@@ -145,7 +148,19 @@ class Download:
         addresses = [*route.preferred, *(route.fallback if dial.bypass or not route.preferred else ())]
         if not addresses:
             raise errors.UnreachableError("there is no other server from which to download the artifact")
-        self._stream = await connect(self._uplink, addresses[dial.source % len(addresses)])
+        if route.preferred != self._preferred or dial.source < self._first_source:
+            self._preferred, self._first_source = route.preferred, dial.source
+        source = dial.source - self._first_source
+        self._stream = await connect(self._uplink, addresses[source % len(addresses)])
+
+    def _unless_parent_changed(self, response: messages.Response) -> messages.Response:
+        """Return the response. Raises `UnreachableError` if the source is stalled and this process has moved to
+        another parent since it connected, as it does when a site relay has lost its line.
+        """
+        is_stalled = isinstance(response, messages.Waiting) and response.progress.problem
+        if is_stalled and self._uplink.route().preferred != self._preferred:
+            raise errors.UnreachableError("the download is moving to another parent")
+        return response
 
     def _open(self, offer: messages.Offer) -> int:
         self._store.create()

@@ -4,8 +4,7 @@ does the I/O, and `keys.receiver` applies and verifies the updates.
 
 import asyncio
 import contextlib
-import itertools
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable
 
 import anyio
 import msgspec
@@ -15,6 +14,7 @@ from coordinator.hop import driver, streams
 from coordinator.hop.keys import connection, replica
 from coordinator.host import logs
 from coordinator.propagation import mirror
+from coordinator.propagation.child import parent_search
 from coordinator.propagation.keys import messages, receiver
 from coordinator.support import backoff, redaction
 from coordinator.trust import signing
@@ -24,11 +24,12 @@ RETURN_FIRST_S = (
     1.0  # the first stay with the coordinator is short, because the relay is usually just restarting
 )
 RECONSIDER_S = 40.0
-"""The longest time that a child waits before it tries a better parent. This applies while the parent is the
-coordinator, or a site relay whose published keys are out of date.
+"""The longest time that a child waits before it tries a better parent. This applies while the parent is not the first
+choice, or has published keys that are out of date.
 
 The time exceeds the longest `heartbeat` interval that a site can have.
 """
+PARENT_CHECK_S = 1.0  # how soon the connection follows the configuration's connection to another parent
 
 _LOG = logs.Log("keys")
 _FAILURES = (errors.TiercastError, OSError, msgspec.DecodeError, UnicodeDecodeError)
@@ -43,8 +44,7 @@ class Route(msgspec.Struct, frozen=True):
 
     admission: mirror.SignedAdmission
     trust: Callable[[], signing.TrustBody]
-    preferred: Sequence[Address]
-    fallback: Sequence[Address] = ()
+    parents: Callable[[], parent_search.Order]
 
 
 class Follower:
@@ -55,12 +55,12 @@ class Follower:
         copy: replica.Replica,
         ground: driver.DriverEnv,
         cluster: names.ClusterId,
-        servers: Callable[[], Awaitable[Mapping[names.ServerName, messages.Stored]]] | None = None,
+        servers: Callable[[], Awaitable[messages.Ack]] | None = None,
     ) -> None:
         """Create a follower that keeps `copy`, the local replica of the published keys, up to date.
 
-        A site relay also passes the function `servers`. It returns the stored revision of each of the relay's
-        servers.
+        A site relay also passes the function `servers`. It reports which revision each of the relay's
+        children has stored.
         """
         self._copy, self._ground, self._cluster, self._servers = copy, ground, cluster, servers
         self._route: Route | None = None
@@ -70,7 +70,6 @@ class Follower:
         self._receiver = receiver.Receiver(None)
         self._failures = self._fallbacks = 0
         self._problem = ""
-        self.is_connected = False
 
     def follow(self, route: Route | None) -> None:
         """Set the parents from which to receive the published keys. If `route` is None, the document publishes no
@@ -122,14 +121,21 @@ class Follower:
         return True
 
     async def _search(self, route: Route) -> None:
-        for attempt in itertools.count():
-            first = attempt % max(1, len(route.preferred))
-            for address in (*route.preferred[first:], *route.preferred[:first], *route.fallback):
+        order, first = route.parents(), 0
+        while True:
+            preferred = (*order.preferred[first:], *order.preferred[:first])
+            for rank, address in enumerate((*preferred, *order.fallback)):
                 try:
-                    await self._session(address, route)
-                    break
+                    await self._session(address, route, order, is_fallback=rank > 0)
                 except _FAILURES as error:
                     self._report(error)
+                    if route.parents() == order:
+                        continue
+                else:
+                    first = first if rank else (first + 1) % len(preferred)
+                break
+            if route.parents() != order:
+                order, first, self._failures, self._fallbacks = route.parents(), 0, 0, 0
             delay_s = backoff.delay_s(self._failures, RETRY_FIRST_S, RETRY_LIMIT_S)
             self._failures += 1
             await anyio.sleep(self._ground.random.uniform(delay_s / 2, delay_s))
@@ -143,10 +149,10 @@ class Follower:
             _LOG.warning("cannot update the published keys", reason=reason)
             self._problem = reason
 
-    async def _session(self, address: Address, route: Route) -> None:
-        """Receive updates of the published keys from one parent, and return when it is time to try a preferable
-        parent.
-        """
+    async def _session(
+        self, address: Address, route: Route, order: parent_search.Order, *, is_fallback: bool
+    ) -> None:
+        """Receive updates of the published keys from one parent, and return when it is time to try another parent."""
         assert self._ground.own is not None
         assert self._route is not None
         clock, scope = self._ground.clock, self._scope
@@ -173,20 +179,20 @@ class Follower:
         try:
             hello = self._receiver.hello(self._route.admission.raw, is_relay=self._servers is not None)
             line.send(msgspec.msgpack.encode(hello))
-            reconsider_at = clock.monotonic() + self._stay_s(is_fallback=address not in route.preferred)
-            while True:
+            reconsider_at = clock.monotonic() + self._stay_s(is_fallback=is_fallback)
+            while _is_still_chosen(address, order, route.parents()):
                 update = await _next_ack_request(line, questions)
-                self.is_connected = True
+                if update is None:
+                    continue
                 line.send(msgspec.msgpack.encode(await self._ack(update)))
                 is_complete = bool(update.head) or not update.patches
                 if (
                     is_complete
                     and clock.monotonic() > reconsider_at
-                    and self._should_try_other_parent(address, route)
+                    and (is_fallback or (len(order.preferred) > 1 and self._is_stale))
                 ):
                     return
         finally:
-            self.is_connected = False
             line.transport.abort()
 
     def _take(self, message: bytes, route: Route) -> messages.Update:
@@ -215,8 +221,10 @@ class Follower:
         if (self._servers is None or update.wants_servers) and not self._copy.problem:
             with contextlib.suppress(OSError):  # the ack then reports the older revision
                 await self._copy.store()
-        servers = await self._servers() if update.wants_servers and self._servers else {}
-        return messages.Ack((0, 0) if self._copy.current is None else self._copy.current.stored, servers)
+        below = await self._servers() if update.wants_servers and self._servers else messages.Ack((0, 0))
+        return msgspec.structs.replace(
+            below, stored=(0, 0) if self._copy.current is None else self._copy.current.stored
+        )
 
     def _stay_s(self, *, is_fallback: bool) -> float:
         """Return how long to keep a new connection before trying a preferable parent.
@@ -231,33 +239,36 @@ class Follower:
             else RECONSIDER_S
         )
 
-    def _should_try_other_parent(self, address: Address, route: Route) -> bool:
-        if address not in route.preferred:
-            return bool(route.preferred)
+    @property
+    def _is_stale(self) -> bool:
         current = self._copy.verified
-        is_stale = current is None or current.age_s(self._ground.clock.monotonic()) > RECONSIDER_S
-        return is_stale and len(route.preferred) > 1
+        return current is None or current.age_s(self._ground.clock.monotonic()) > RECONSIDER_S
+
+
+def _is_still_chosen(address: Address, before: parent_search.Order, now: parent_search.Order) -> bool:
+    """Return whether a connection to `address`, which was chosen from the parents `before`, should stay open."""
+    return now == before or now.preferred[:1] == (address,)
 
 
 async def _next_ack_request(
     line: connection.Connection, questions: asyncio.Queue[messages.Update | Exception]
-) -> messages.Update:
-    """Wait for the next update in which the parent asks for an ack, and return that update. If the connection fails
-    first, raise the error that ended it.
+) -> messages.Update | None:
+    """Wait up to `PARENT_CHECK_S` for the next update in which the parent asks for an ack, and return that update or
+    None. If the connection fails first, raise the error that ended it.
     """
-    while (left_s := line.patience_s) > 0 or not questions.empty():
-        try:
-            async with asyncio.timeout(left_s):
-                question = await questions.get()
-        except TimeoutError:
-            continue
-        if isinstance(question, Exception):
-            raise question
-        return question
-    raise errors.UnreachableError(
-        "the connection for published keys was lost: the parent has stopped responding"
-    )
+    if line.patience_s <= 0 and questions.empty():
+        raise errors.UnreachableError(
+            "the connection for published keys was lost: the parent has stopped responding"
+        )
+    try:
+        async with asyncio.timeout(PARENT_CHECK_S):
+            question = await questions.get()
+    except TimeoutError:
+        return None
+    if isinstance(question, Exception):
+        raise question
+    return question
 
 
 def _route_key(route: Route | None) -> object:
-    return route and (route.admission.content.site, route.preferred, route.fallback)
+    return route and route.admission.content.site

@@ -13,7 +13,7 @@ import collections
 import contextlib
 import functools
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 
 import msgspec
 
@@ -69,6 +69,8 @@ class _Child:
         """The updates that still have to be sent to bring the child to the snapshot `target`."""
         self.target: snapshot.Snapshot | None = None
         self.window = flow.Window()
+        self.reported: tuple[Collection[names.ServerName], Collection[names.ServerName]] = (), ()
+        """For a site relay, the servers and the other relays on which it has last reported."""
         self.is_asked = False
         """Whether the next update must ask the child which revision of the published keys it has stored."""
         self.due = 0.0
@@ -91,6 +93,8 @@ class Service:
         self._timer: asyncio.TimerHandle | None = None
         self.stored: dict[names.ServerName, messages.Stored] = {}
         """The generation and revision that each server last confirmed as stored, directly or through its relay."""
+        self.stored_by_relay: dict[names.ServerName, messages.Stored] = {}
+        """The same for the copy that each site relay serves on its etcd port, by the relay's server."""
 
     def notify(self, site: names.SiteName) -> None:
         """Send the current snapshot of a site's published keys to the connected children of that site."""
@@ -277,22 +281,22 @@ class Service:
         if ack is None or not child.window.awaits_ack:
             child.line.transport.abort()
             return
-        if not child.is_relay:
-            self.stored[child.member.name] = ack.stored
-        elif ack.servers:
+        (self.stored_by_relay if child.is_relay else self.stored)[child.member.name] = ack.stored
+        if child.is_relay and (ack.servers or ack.relays):
             members = self._source.content().admissions.values()
             of_site = {member.content.name for member in members if member.content.site == child.member.site}
-            for name in of_site & ack.servers.keys():
-                self.stored[name] = ack.servers[name]
+            child.reported = of_site & ack.servers.keys(), of_site & ack.relays.keys()
+            self.stored |= {name: ack.servers[name] for name in child.reported[0]}
+            self.stored_by_relay |= {name: ack.relays[name] for name in child.reported[1]}
         child.window.acknowledge()
         child.due = self._clock.monotonic() + KEEPALIVE_S + self._source.pause_s(child.member.site)
         self._send_next(child)
 
-    async def report(self, site: names.SiteName) -> dict[names.ServerName, messages.Stored]:
-        """Ask the connected servers of a site which revision of the published keys they have stored, and return
-        each server's latest response.
+    async def report(self, site: names.SiteName) -> messages.Ack:
+        """Ask the connected children of a site which revision of the published keys they have stored, and return
+        each child's latest response.
 
-        If a server does not respond within `REPORT_S`, its previous response is returned.
+        If a child does not respond within `REPORT_S`, its previous response is returned.
         """
         children = self._children.get(site, {})
         idle = [child for child in children.values() if not child.window.awaits_ack]
@@ -300,8 +304,16 @@ class Service:
         deadline = self._clock.monotonic() + REPORT_S
         while any(child.window.awaits_ack for child in idle) and self._clock.monotonic() < deadline:  # noqa: ASYNC110 acks arrive through callbacks
             await asyncio.sleep(REPORT_CHECK_S)
-        servers = (child.member.name for child in children.values())
-        return {name: self.stored[name] for name in servers if name in self.stored}
+        servers, relays = set[names.ServerName](), set[names.ServerName]()
+        for child in children.values():
+            (relays if child.is_relay else servers).add(child.member.name)
+            servers.update(child.reported[0])
+            relays.update(child.reported[1])
+        return messages.Ack(
+            (0, 0),
+            {name: self.stored[name] for name in servers & self.stored.keys()},
+            {name: self.stored_by_relay[name] for name in relays & self.stored_by_relay.keys()},
+        )
 
 
 def _frame(update: messages.Update, *, wants_ack: bool = False, wants_servers: bool = False) -> bytes:

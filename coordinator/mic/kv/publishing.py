@@ -57,16 +57,28 @@ class Publisher:
         return self._sites
 
     def is_delivered(self, site: names.SiteName, server: names.ServerName, revision: int) -> bool:
-        """Return whether a server of the site is known to have stored the change at `revision`."""
+        """Return whether a server of the site is known to have stored the change at `revision`. If the server runs a
+        site relay with an etcd port, the relay must have stored the change too.
+        """
         if (
             self.origin is None
             or self._watch is None
             or max(self.origin.revision, self._watch.revision) < revision
         ):
             return False
-        generation, stored = self.service.stored.get(server, (0, 0))
-        return generation == self._ctx.state.version.generation and self.origin.includes(
-            site, stored, revision
+        copies = [self.service.stored.get(server, (0, 0))]
+        if self._serves_etcd(server):
+            copies.append(self.service.stored_by_relay.get(server, (0, 0)))
+        return all(
+            generation == self._ctx.state.version.generation and self.origin.includes(site, stored, revision)
+            for generation, stored in copies
+        )
+
+    def _serves_etcd(self, server: names.ServerName) -> bool:
+        roles = self._ctx.state.expanded.by_server.get(server, ())
+        return any(
+            placed.type == core_params.IC and placed.enabled and placed.params.get("etcd_port")
+            for placed in roles
         )
 
     def whole_update(self, site: names.SiteName) -> bytes | None:

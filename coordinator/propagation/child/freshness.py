@@ -10,7 +10,7 @@ effect.
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import errors, limits, names
 from coordinator.propagation import store_signs
 from coordinator.propagation.protocol import objects
 from coordinator.trust import signing
@@ -68,6 +68,18 @@ class Freshness(msgspec.Struct):
         self.spoken, self.wall = objects.Numbers(fresh.target, fresh.trust), fresh.wall
         self.recovered = fresh.recovered
         return True
+
+    def lead_of(self, raw: bytes, keyring: signing.Keyring) -> int:
+        """Compare another parent's newest coordinator heartbeat with this child's. Return 1 if the parent's is newer,
+        -1 if the parent lags behind, and otherwise 0. A missing or invalid heartbeat counts as lagging.
+        """
+        try:
+            fresh = objects.decode_fresh(keyring.verify(raw, objects.Kind.FRESH))
+        except (errors.SignatureError, msgspec.DecodeError, UnicodeDecodeError):
+            return -1 if self.raw else 0
+        if fresh.order >= self.order:
+            return int(fresh.order > self.order)
+        return 0 if self.interval_s and self.wall - fresh.wall <= self.interval_s else -1
 
     def ahead_s(self, wall: float, now: float) -> float:
         """Return by how many seconds the local time `wall` is ahead of the coordinator's clock. The result is

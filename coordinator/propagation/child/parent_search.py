@@ -1,5 +1,5 @@
 """Chooses which parent a child connects to next, either for its first connection or to replace its current parent
-with a preferable parent.
+with a preferable parent. The streams for artifacts and published keys follow that choice (`for_streams`).
 
 There are at most two connection attempts at a time. The *main* attempt becomes the connection in use, and a
 *candidate* attempt may replace that connection.
@@ -7,12 +7,16 @@ There are at most two connection attempts at a time. The *main* attempt becomes 
 Invariants:
 
 - The child never gives up connecting, and its attempts never delay other work.
+- A child that receives the coordinator's heartbeats never switches to a parent that does not.
 - While all parents fail, the back-off grows up to a limit. The limit is higher for a parent that has reported
   overload, because every attempt adds to that parent's load.
 """
 
 import enum
+import itertools
 import math
+from collections.abc import Container, Iterable, Sequence
+from typing import NamedTuple
 
 import msgspec
 
@@ -26,6 +30,41 @@ back-off, the attempt's timeouts and a margin.
 """
 _ROUNDS = 8  # after so many doublings the wait has reached its bound
 _ROUNDS_BEFORE_REFERRERS = 3  # a parent that only restarts is often back by then
+_LAGS_WHEN_CUT_OFF = 3  # a parent that has just restarted has a heartbeat before the third attempt
+
+Address = tuple[str, int]
+
+
+class Order(NamedTuple):
+    """The addresses from which a process gets its artifacts or published keys, best first."""
+
+    preferred: tuple[Address, ...]
+    fallback: tuple[Address, ...] = ()
+
+
+def for_streams(
+    usual: Sequence[events.Parent],
+    others: Sequence[events.Parent],
+    current: events.Parent | None,
+    cut_off: Container[events.Parent] = (),
+) -> Order:
+    """Return the order in which a process tries its parents for a stream.
+
+    For a server, the `usual` parents are the relays of its site, and the `others` are the coordinators. For a site
+    relay, it is the other way round. Within each group, the `current` parent of the configuration comes first.
+    The parents that are `cut_off` from the coordinator come last.
+    """
+
+    def addresses(parents: Iterable[events.Parent]) -> tuple[Address, ...]:
+        return tuple((one.address, one.port) for one in sorted(parents, key=lambda one: one != current))
+
+    groups = (
+        addresses(parent for parent in usual if parent not in cut_off),
+        addresses(others),
+        addresses(parent for parent in usual if parent in cut_off),
+    )
+    preferred, *rest = [group for group in groups if group] or [()]
+    return Order(preferred, tuple(itertools.chain(*rest)))
 
 
 class Phase(enum.Enum):
@@ -60,7 +99,7 @@ class Attempt(msgspec.Struct):
     shown: messages.AckState | None = None
     """The ack that this child sent in its hello."""
     newer_only: bool = False
-    """If true, the child switches to this parent only if the parent has a newer target."""
+    """If true, the child switches to this parent only if the parent has a newer target or coordinator heartbeat."""
     referrals_only: bool = False
     """If true, the attempt only asks for the addresses of other parents (referrals), and never becomes the
     connection in use.
@@ -75,6 +114,12 @@ class Search:
         """Start without parents. `longest_s` is the maximum back-off before a connection attempt."""
         self._longest_s = longest_s
         self.parents: tuple[events.Parent, ...] = ()
+        self.relays: tuple[events.Parent, ...] = ()
+        """The parents that are relays of the child's own site. Asking them costs the site's line nothing."""
+        self.latest: events.Parent | None = None
+        """The parent of the current connection, or of the last one."""
+        self._lags: dict[events.Parent, int] = {}
+        """The number of consecutive attempts in which each parent had an older coordinator heartbeat than the child."""
         self.main: Attempt | None = None
         self.candidate: Attempt | None = None
         self.hurry = True
@@ -115,6 +160,11 @@ class Search:
         main = self.main
         return main if main is not None and main.phase is Phase.LINKED else None
 
+    @property
+    def cut_off(self) -> frozenset[events.Parent]:
+        """Return the parents that respond, but no longer receive the heartbeats that this child receives."""
+        return frozenset(parent for parent, lags in self._lags.items() if lags >= _LAGS_WHEN_CUT_OFF)
+
     def follow(
         self, parents: tuple[events.Parent, ...], now: float, referrers: tuple[events.Parent, ...] = ()
     ) -> None:
@@ -139,19 +189,24 @@ class Search:
         """
         self.parents, self._round = parents, 0
 
-    def seek(self, now: float, *, stale: bool, quiet: bool = False) -> tuple[events.Dial, ...]:
+    def seek(
+        self, now: float, *, stale: bool, quiet: bool = False, relays_only: bool = False
+    ) -> tuple[events.Dial, ...]:
         """Start a connection attempt if the child has no connection yet, or if a preferable parent may be
         available.
 
         `stale` means that the current parent no longer forwards the coordinator's heartbeats or newest objects.
         `quiet` means that the heartbeats have stopped, but not yet for long enough to count as stale. If `quiet` is
-        set, other parents are asked whether they have a newer configuration.
+        set, other parents are asked whether they have a newer configuration or heartbeat. With `relays_only`, only the
+        site's relays are asked.
         """
         if not self.parents:
             return ()
         if not stale:
             self._stale_links = 0
-        if not (stale or quiet):
+        if stale or quiet:
+            self._lags.clear()
+        else:
             self._strays = 0
         if self.main is None:
             if now < self._not_before:
@@ -162,12 +217,23 @@ class Search:
             return (self._dial(self.main),)
         if self.candidate is not None or self.main.phase is not Phase.LINKED or now < self._candidate_at:
             return ()
-        better = self._preferred_parents(self.main, now, stale=stale)
+        return self._seek_candidate(self.main, now, stale=stale, quiet=quiet, relays_only=relays_only)
+
+    def _seek_candidate(
+        self, main: Attempt, now: float, *, stale: bool, quiet: bool, relays_only: bool
+    ) -> tuple[events.Dial, ...]:
+        better = self._preferred_parents(main, now, stale=stale)
         asking = quiet and not better
-        better = self._next_alternative(self.main) if asking else better
+        if asking and relays_only:
+            better = tuple(parent for parent in self.relays if parent != main.parent)
+        elif asking:
+            better = self._next_alternative(main)
         if not better:
             return ()
-        self._candidate_at = now + limits.PREFERRED_PARENT_RETRY_S
+        is_lasting = (asking and relays_only and self._tried >= len(better)) or self.cut_off.issuperset(
+            better
+        )
+        self._candidate_at = now + (limits.FRESH_S if is_lasting else limits.PREFERRED_PARENT_RETRY_S)
         self.candidate = self._attempt(better[self._tried % len(better)], now)
         self.candidate.newer_only = asking
         self._tried += 1
@@ -257,6 +323,10 @@ class Search:
             wait = min(max(retry_after_s, 0.0), limits.BACKOFF_CLAMP_MAX_S)
             self._not_before = now + (wait if len(self.parents) == 1 else 0.0)
 
+    def lagging(self, attempt: Attempt) -> None:
+        """Record that a parent has an older coordinator heartbeat than this child."""
+        self._lags[attempt.parent] = self._lags.get(attempt.parent, 0) + 1
+
     def welcomed(self, attempt: Attempt, now: float) -> Attempt | None:
         """Start using a connection that the parent has just accepted. If it replaces the connection in use, return
         the `Attempt` of the old connection. Otherwise return None.
@@ -264,7 +334,8 @@ class Search:
         old = self.main if attempt is self.candidate else None
         if old is not None:
             self.main, self.candidate = attempt, None
-        attempt.phase, attempt.since = Phase.LINKED, now
+        attempt.phase, attempt.since, self.latest = Phase.LINKED, now, attempt.parent
+        self._lags.pop(attempt.parent, None)
         self._stale_links += 1
         self._rejections.clear()
         self._round, self._tried = 0, 0

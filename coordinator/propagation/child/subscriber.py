@@ -12,9 +12,10 @@ The subscriber follows these rules:
   count as silence. If the parent has announced a longer heartbeat interval, that interval is added to the timeout.
 - If the parent forwards no new coordinator heartbeat for `limits.STALE_S`, the subscriber stays connected, reports
   itself as stale, and tries another parent.
-- A server that hosts a site relay tries other parents sooner, and switches to a parent that has a newer target. The
-  reason is that the relay may have missed a move of the coordinator. The other servers of the site do not try
-  early.
+- A server that hosts a site relay tries other parents sooner, and switches to a parent that has a newer target or
+  coordinator heartbeat. The reason is that the relay may have missed a move of the coordinator. The other servers
+  of the site try only the site's other relays that early.
+- A server returns to a preferable parent only if that parent receives the coordinator's heartbeats too.
 """
 
 import math
@@ -103,6 +104,8 @@ class Subscriber:
         self.boot = boot
         self.ack: messages.AckState | None = None
         self.acked = 0
+        self.protocol = 0
+        """The protocol version of the current connection, or of the last one."""
         self.turned_away = ""
         """Why the last parent denied the connection. It is cleared when the child connects."""
         self.freshness = freshness.Freshness()
@@ -114,6 +117,7 @@ class Subscriber:
             limits.BACKOFF_PEOPLE_S if forwards_user_requests else limits.BACKOFF_CLAMP_MIN_S
         )
         self._referrals = referrals.Referrals(())
+        self._coordinators: tuple[events.Parent, ...] = ()
         self._unplaced = False
         self._check_at = 0.0
         self._last_beat_at = -math.inf
@@ -152,6 +156,17 @@ class Subscriber:
         self._referrals, self._unplaced = referrals.Referrals(parents), unplaced
         self._search.follow(parents, now, self._referrals.referrers if unplaced else ())
         return self._seek(now)
+
+    def use_streams_of(
+        self, relays: tuple[events.Parent, ...], coordinators: tuple[events.Parent, ...]
+    ) -> None:
+        """Tell a server which of its parents are the relays of its site, and which are coordinators."""
+        self._search.relays, self._coordinators = relays, coordinators
+
+    def stream_parents(self) -> parent_search.Order:
+        """Return the parents from which a server gets its artifacts and published keys."""
+        search = self._search
+        return parent_search.for_streams(search.relays, self._coordinators, search.latest, search.cut_off)
 
     def redial(self, now: float) -> tuple[Output, ...]:
         """Reconnect after a certificate renewal, because a connection that was opened with an expired certificate
@@ -284,8 +299,8 @@ class Subscriber:
         catching_up = self.intake.busy and (stale or main.newer_only)
         if catching_up and now - main.since <= limits.STALE_S:
             return ()  # finish receiving first: the preferred parents may not have these objects
-        quiet = main.peer == self.me.server_id and self.freshness.is_quiet(now)
-        return self._search.seek(now, stale=stale, quiet=quiet)
+        quiet, hosts_parent = self.freshness.is_quiet(now), main.peer == self.me.server_id
+        return self._search.seek(now, stale=stale, quiet=quiet, relays_only=not hosts_parent)
 
     def _on_opened(self, event: events.Opened, now: float) -> tuple[Output, ...]:
         attempt = self._search.by_dial(event.dial)
@@ -400,21 +415,33 @@ class Subscriber:
                 *self._drop(attempt, "the connection was only needed for referrals", now),
                 *self._seek(now),
             )
-        if attempt is self._search.candidate:
-            if self._is_parent_behind(
-                frame.numbers
-            ):  # a preferred parent must catch up before the child switches to it
-                return self._drop(attempt, "the parent has an older target", now)
-            if attempt.newer_only and frame.numbers.target <= self.intake.content.numbers.target:
-                return self._drop(attempt, "the parent has no newer target", now)
-        return self._on_connected(attempt, frame, now)
+        if attempt is not self._search.candidate:
+            return self._on_connected(attempt, frame, now)
+        if objection := self._objection(attempt, frame, now):
+            return self._drop(attempt, objection, now)
+        freshened = self._on_coordinator_heartbeat(frame.fresh, now) if frame.fresh else ()
+        return (*self._on_connected(attempt, frame, now), *freshened)
+
+    def _objection(self, candidate: _Attempt, frame: messages.Welcome, now: float) -> str:
+        """Return why the child must not switch to the parent that has sent this welcome, or an empty string."""
+        if self._is_parent_behind(frame.numbers):
+            return "the parent has an older target"
+        if frame.numbers.target > self.intake.content.numbers.target:
+            return ""
+        lead = 0 if frame.fresh is None else self.freshness.lead_of(frame.fresh, self.intake.keyring)
+        if candidate.newer_only and lead <= 0:
+            return "the parent has no newer target"
+        if lead < 0 and not self.freshness.is_quiet(now) and self.stale_since(now) is None:
+            self._search.lagging(candidate)
+            return "the parent has an older coordinator heartbeat"
+        return ""
 
     def _on_connected(self, attempt: _Attempt, frame: messages.Welcome, now: float) -> tuple[Output, ...]:
         outputs = self._close_previous(self._search.welcomed(attempt, now))
-        self.turned_away = ""
+        self.turned_away, self.protocol = "", versions.agreed(frame.speaks)
         self._unreported_freshness = list(self.freshness.seen.raws)
         documents = self.me.kind in messages.PEOPLE
-        authenticated = events.Authenticated(attempt.link, documents, versions.agreed(frame.speaks))
+        authenticated = events.Authenticated(attempt.link, documents, self.protocol)
         outputs += [authenticated, Up(attempt.link, attempt.parent)]
         if frame.trust:
             outputs += self.intake.offered(attempt.link, messages.Offer((frame.trust,), None))

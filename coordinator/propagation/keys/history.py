@@ -16,6 +16,13 @@ def replaced_size(old: snapshot.Snapshot, changes: list[snapshot.Change]) -> int
     return sum(hash_tree.size_of(entry) for key, _ in changes if (entry := old.get(key)) is not None)
 
 
+def hides_keys(old: snapshot.Snapshot, new: snapshot.Snapshot) -> bool:
+    """Return whether a key may have been both created and deleted between two snapshots. The difference between the
+    snapshots does not show such a key, although a client may have seen the key elsewhere.
+    """
+    return new.head.deleted_until is None or new.head.deleted_until > old.revision
+
+
 class History:
     """The recent snapshots of a site's published keys, all from the same generation of the store. The snapshots
     share the memory of their unchanged keys.
@@ -54,6 +61,9 @@ class History:
         return next(
             (candidate for candidate, _ in reversed(self._recent) if candidate.revision <= revision), None
         )
+
+    def at_or_after(self, revision: int) -> snapshot.Snapshot | None:
+        return next((candidate for candidate, _ in self._recent if candidate.revision >= revision), None)
 
     @property
     def oldest(self) -> int:

@@ -54,6 +54,10 @@ class Head(msgspec.Struct, frozen=True, array_like=True):
     """The valid tokens among those that the site's relays list. The field is None if no relay of the site has an
     etcd port, or if the coordinator is older than version 0.4.0.
     """
+    deleted_until: int | None = None
+    """The highest revision at which any key was created that has been deleted since, or an upper limit for that
+    revision. See `history.hides_keys`. The field is None if the coordinator is older than version 0.4.0.
+    """
 
 
 class SignedHead(msgspec.Struct, frozen=True, array_like=True):
@@ -113,6 +117,29 @@ class Ack(msgspec.Struct, frozen=True, array_like=True):
     """From a site relay, the revision that each of its servers has stored. The relay fills in this field only if
     the update asked for it (`Update.wants_servers`).
     """
+    relays: Mapping[names.ServerName, Stored] = {}
+    """Like `servers`, but for the other relays of the site that get their keys through this relay, by server."""
+
+
+class Write(msgspec.Struct, frozen=True, array_like=True):
+    """A write that a site relay forwards from its etcd port to the coordinator, in the operation `kv.write`."""
+
+    method: str
+    request: bytes
+    """The client's request in etcd's encoding."""
+    token: str
+    source: str
+    """The client's address, for the audit log."""
+    within_s: Annotated[float, msgspec.Meta(ge=0)] | None = None
+    """The time until the client's deadline, if it has one."""
+
+
+class Written(msgspec.Struct, frozen=True, array_like=True):
+    """The result of a `Write`: either the response in etcd's encoding, or the name and message of a gRPC status."""
+
+    response: bytes = b""
+    status: str = ""
+    message: str = ""
 
 
 HEAD = msgspec.msgpack.Decoder(Head)

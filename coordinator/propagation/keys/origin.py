@@ -33,6 +33,8 @@ class Origin:
                 self._readers.setdefault(prefix, []).append(site)
         self._matcher = published_keys.Matcher(self._readers)
         self._trees = dict.fromkeys(self._readers, hash_tree.EMPTY)
+        self._deleted_until = dict.fromkeys(self._readers, revision)
+        """For each prefix, the value of `Head.deleted_until`. The deletions before `revision` are not known."""
         self._snapshots: dict[names.SiteName, snapshot.Snapshot] = {}
         self.revisions = dict.fromkeys(sites, revision)
         """The revision of each site's snapshot. A change to keys that are not published to the site does not
@@ -47,7 +49,12 @@ class Origin:
         by_prefix: dict[bytes, dict[bytes, hash_tree.Entry | None]] = {}
         for key, entry in changes:
             for prefix in self._matcher.of(key):
-                by_prefix.setdefault(prefix, {})[key] = entry
+                of_prefix = by_prefix.setdefault(prefix, {})
+                if entry is None and (
+                    deleted := of_prefix.get(key) or hash_tree.get(self._trees[prefix], key)
+                ):
+                    self._deleted_until[prefix] = max(self._deleted_until[prefix], deleted.create_revision)
+                of_prefix[key] = entry
         for prefix, of_prefix in by_prefix.items():
             self._trees[prefix] = hash_tree.changed(self._trees[prefix], of_prefix)
         self.revision = max(self.revision, revision)
@@ -93,7 +100,11 @@ class Origin:
     def _head(self, site: names.SiteName, signer: "Signer") -> messages.Head:
         digests = {prefix: self._trees[prefix].digest for prefix in self.sites[site]}
         return messages.Head(
-            signer.next_position(self.revisions[site]), site, digests, signer.grants.get(site)
+            signer.next_position(self.revisions[site]),
+            site,
+            digests,
+            signer.grants.get(site),
+            max(map(self._deleted_until.__getitem__, digests), default=0),
         )
 
 

@@ -300,7 +300,8 @@ class Publisher:
         newer = verdict.scope is not Scope.NODE and frame.numbers.trust < trust.content.serial
         newer_trust = trust.raw if newer else b""
         items = (self._cluster, known, due, admission, newer_trust, messages.PROTOCOL, program.VERSION)
-        welcome = messages.Welcome(messages.GREETING, *items, self._referrals)
+        fresh = self.fresh if verdict.scope is Scope.SERVER else None
+        welcome = messages.Welcome(messages.GREETING, *items, self._referrals, fresh)
         documents, protocol = frame.kind in messages.PEOPLE, versions.agreed(frame.speaks)
         authenticated = events.Authenticated(link, documents, protocol)
         outputs += [authenticated, events.Send((link,), welcome), ChildUp(link)]

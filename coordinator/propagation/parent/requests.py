@@ -11,6 +11,8 @@ Invariants:
   for its response.
 """
 
+from collections.abc import Mapping
+
 import msgspec
 
 from coordinator import limits, names
@@ -129,15 +131,16 @@ class Asks:
         self._incoming: dict[names.LinkId, dict[int, _Incoming]] = {}
         self._sent, self._open = _PendingRequests(), _PendingRequests()
         self._ids = 0
+        self._check_at = 0.0
         self.accepted = limits.ASKS_UNDER_WAY
         """The number of concurrent requests that the peer accepts."""
+        self.timeouts_s: Mapping[str, float] = {}
+        """The timeout of each operation that does not use `ASK_TIMEOUT_S`."""
 
     @property
     def deadline(self) -> float | None:
-        """Return when the next pending request times out, or None if no request is pending. All requests have the
-        same timeout, so the oldest request times out first.
-        """
-        return next(iter(self._pending.values())).expires if self._pending else None
+        """Return when to check for requests that have timed out, or None if no request is pending."""
+        return self._check_at if self._pending else None
 
     def ask(
         self, owner: Owner, link: names.LinkId | None, verb: str, server: str, data: bytes, now: float
@@ -151,7 +154,9 @@ class Asks:
         if not self._sent.begins(link, self._ids, self.accepted, large=len(data) > limits.ASK_WAITING_BYTES):
             return self._finish(owner, BUSY, b"")
         most_bytes = DOWNWARD_BYTES if server else limits.ASK_BYTES
-        self._pending[self._ids] = _Pending(owner, link, now + ASK_TIMEOUT_S, most_bytes, bytearray())
+        expires = now + self.timeouts_s.get(verb, ASK_TIMEOUT_S)
+        self._check_at = min(self._check_at, expires) if self._pending else expires
+        self._pending[self._ids] = _Pending(owner, link, expires, most_bytes, bytearray())
         return tuple(
             events.Send((link,), messages.Ask(self._ids, verb, server, last, part))
             for part, last in _parts(data)
@@ -225,6 +230,7 @@ class Asks:
         outputs: list[Output] = []
         for number in [n for n, p in self._pending.items() if p.expires <= now]:
             outputs += self._finish(self._pop_pending(number), TIMED_OUT, b"")
+        self._check_at = min((pending.expires for pending in self._pending.values()), default=now)
         return tuple(outputs)
 
     def _pop_pending(self, number: int) -> Owner:

@@ -257,6 +257,11 @@ class Welcome(Frame, frozen=True, tag=2):
     """The addresses of the coordinators and of the site's relays, for the child to try. A server agent sends these
     addresses because it cannot give the child its membership record: the agent has only its own record.
     """
+    fresh: bytes | None = None
+    """The newest coordinator heartbeat that the parent has, from which a server sees whether the parent still reaches
+    the coordinator. It is empty if the parent has none, and None if the parent uses a protocol before 5 or the child
+    is not an assigned server.
+    """
 
 
 class Chunk(Frame, frozen=True, tag=3):

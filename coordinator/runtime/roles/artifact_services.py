@@ -18,8 +18,9 @@ from coordinator.mic.artifacts import catalogue
 from coordinator.mic.backup import export
 from coordinator.mic.request import context as request_context
 from coordinator.propagation import holdings, mirror
+from coordinator.propagation.child import parent_search
 from coordinator.propagation.parent import authorization
-from coordinator.propagation.protocol import objects
+from coordinator.propagation.protocol import events, objects
 from coordinator.runtime import server_state
 from coordinator.runtime.store import copies
 from coordinator.store import port
@@ -64,9 +65,13 @@ class AtRelay:
     """
 
     def __init__(
-        self, context: role.Context, home: server_state.Home, content: Callable[[], mirror.Content]
+        self,
+        context: role.Context,
+        home: server_state.Home,
+        content: Callable[[], mirror.Content],
+        parent: Callable[[], events.Parent | None],
     ) -> None:
-        self._context, self._home, self._content = context, home, content
+        self._context, self._home, self._content, self._parent = context, home, content, parent
         self._depot = _depot(
             context, home, pathlib.Path(context.state_directory, store.RELAY_FOLDER), self._route
         )
@@ -78,8 +83,8 @@ class AtRelay:
 
     def _route(self) -> download.Route:
         coordinators = server_state.coordinators(self._home, self._context.view().body)
-        addresses = [(parent.address, parent.port) for parent in coordinators]
-        return download.Route(_admission(self._content(), self._home), addresses)
+        order = parent_search.for_streams(coordinators, (), self._parent())
+        return download.Route(_admission(self._content(), self._home), *order)
 
     async def digests(self) -> tuple[str, ...]:
         """Return the digests of the intact artifacts in the cache."""

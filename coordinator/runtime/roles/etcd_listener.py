@@ -5,6 +5,7 @@ from becoming active.
 """
 
 import contextlib
+import functools
 import importlib
 from typing import Protocol
 
@@ -32,7 +33,7 @@ def preload(params: core_params.MicParams) -> None:
     """
     if params.etcd_port is not None:
         with contextlib.suppress(ImportError):
-            importlib.import_module("coordinator.api.etcd.listener")
+            importlib.import_module("coordinator.api.etcd.forwarded_writes")
 
 
 async def listen(served: service.Mic, context: role.Context, params: core_params.MicParams) -> Closing | None:
@@ -43,7 +44,7 @@ async def listen(served: service.Mic, context: role.Context, params: core_params
     if params.etcd_port is None or served.recovery:
         return None
     try:
-        from coordinator.api.etcd import listener  # noqa: PLC0415 gRPC is an extra, and 11 MiB
+        from coordinator.api.etcd import forwarded_writes, listener  # noqa: PLC0415 gRPC is an extra, and 11 MiB
     except ImportError as missing:
         _LOG.error(
             "cannot serve the etcd API because its dependencies are not installed",
@@ -51,6 +52,7 @@ async def listen(served: service.Mic, context: role.Context, params: core_params
             hint="install tiercast[etcd-api]",
         )
         return None
+    served.write_keys = functools.partial(forwarded_writes.carry_out, served)
     issued: list[tuple[object, float, bytes, bytes]] = []
 
     def shown() -> listener.Tls:

@@ -80,9 +80,9 @@ class IcRole:
         except errors.TiercastError as problem:
             raise server_state.refused(problem, "") from problem
         self._keys = relay_keys.RelayKeys(
-            context, self._home, self._content, keeps_history=params.etcd_port is not None
+            context, self._home, self._content, self._parent, keeps_history=params.etcd_port is not None
         )
-        self._artifacts = artifact_services.AtRelay(context, self._home, self._content)
+        self._artifacts = artifact_services.AtRelay(context, self._home, self._content, self._parent)
         receiver = courier.Receiver(
             context.role, self._home.identity.server_id, lambda: self._machine.intake, self._on_import,
             self._rows, self._keys.follower.adopt,
@@ -92,7 +92,9 @@ class IcRole:
         context.background(self._watch)
         context.background(self._courier.run)
         if params.etcd_port is not None:
-            self._etcd = relay_etcd.RelayEtcd(context, self._home, self._content, lambda: self._params)
+            self._etcd = relay_etcd.RelayEtcd(
+                context, self._home, self._content, lambda: self._params, lambda: self._machine.subscriber
+            )
             context.background(functools.partial(self._etcd.run, self._keys, self._upward, params.etcd_port))
         layout = settings.Layout(context.server_directory)
         context.background(functools.partial(credentials.follow, self._home, layout, self._on_credentials))
@@ -122,6 +124,9 @@ class IcRole:
 
     def _content(self) -> mirror.Content:
         return self._home.content if self._relay is None else self._relay.content
+
+    def _parent(self) -> events.Parent | None:
+        return None if self._relay is None or self._without else self._relay.subscriber.parent
 
     @property
     def _machine(self) -> relay.Relay:
@@ -158,6 +163,7 @@ class IcRole:
             self._context.changed()
             self._artifacts.service.cut()
             await self._driver.close(f"this site relay cannot store revisions: {redaction.reason(problem)}")
+            self._upward.abandon()
             while not await anyio.to_thread.run_sync(_has_room, self._context.state_directory):  # noqa: ASYNC110 nothing tells when there is
                 await anyio.sleep(ROOM_S)
             self._former = former_addresses.FormerAddresses(self._listen_at)
@@ -203,6 +209,9 @@ class IcRole:
     def _ask(self, number: int, verb: str, data: bytes) -> None:
         assert self._driver is not None
         assert self._relay is not None
+        if self._without is not None:
+            self._upward.answered(number, requests.UNREACHABLE, b"")
+            return
         self._driver.act(self._relay.ask(number, verb, data, self._context.clock.monotonic()))
 
     async def _listen_later(self) -> None:

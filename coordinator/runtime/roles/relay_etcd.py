@@ -17,6 +17,7 @@ from coordinator.config import core_params
 from coordinator.hop import parent_requests, streams
 from coordinator.host import logs
 from coordinator.propagation import mirror
+from coordinator.propagation.child import subscriber
 from coordinator.propagation.keys import grants
 from coordinator.propagation.parent import authorization
 from coordinator.runtime import server_state
@@ -25,7 +26,7 @@ from coordinator.support import endpoints
 from coordinator.trust import peers, tokens
 
 if TYPE_CHECKING:
-    from coordinator.api.etcd import listener
+    from coordinator.api.etcd import forwarded_writes, listener
 
 RETRY_S = 1.0
 RENEWAL_CHECK_S = 5.0
@@ -42,7 +43,9 @@ class RelayEtcd:
         home: server_state.Home,
         content: Callable[[], mirror.Content],
         params: Callable[[], core_params.IcParams],
+        uplink: Callable[[], subscriber.Subscriber],
     ) -> None:
+        self._uplink = uplink
         self._context, self._home, self._content, self._params = context, home, content, params
         self._pair: ws_certificate.Pair | None = None
         self.trouble: role.Report | None = role.Report(
@@ -52,7 +55,7 @@ class RelayEtcd:
     async def run(self, keys: relay_keys.RelayKeys, upward: parent_requests.Upward, port: int) -> None:
         """Serve the relay's etcd port until cancelled."""
         try:
-            from coordinator.api.etcd import replica_port, replica_reads, service  # noqa: PLC0415 gRPC is an extra
+            from coordinator.api.etcd import forwarded_writes, replica_port, replica_reads, service  # noqa: PLC0415 gRPC is an extra
         except ImportError:
             self._report(
                 "etcd_unavailable",
@@ -70,10 +73,8 @@ class RelayEtcd:
         )
         surroundings = replica_port.Surroundings(
             functools.partial(self._authorize, keys),
-            self._coordinators,
-            lambda: keys.follower.is_connected,
+            forwarded_writes.Forwarder(upward, self._leader, functools.partial(self._tls, as_client=True)),
             functools.partial(self._tls, as_client=False),
-            functools.partial(self._tls, as_client=True),
         )
         server = replica_port.Port(reads, surroundings, endpoints.Endpoint(self._context.address, port))
         try:
@@ -118,10 +119,15 @@ class RelayEtcd:
         )
         return listener.Tls(*pair, b"".join(own.roots))
 
-    def _coordinators(self) -> list[endpoints.Endpoint]:
-        view = self._context.view()
+    def _leader(self) -> "forwarded_writes.Leader | None":
+        from coordinator.api.etcd import forwarded_writes  # noqa: PLC0415 gRPC is an extra
+
+        view, uplink = self._context.view(), self._uplink()
+        if uplink.parent is None:
+            return None
         expanded = authorization.Reader().read(view.digest, view.body or None)
-        return [] if expanded is None else list(etcd_relay.served(expanded).values())
+        served = {} if expanded is None else etcd_relay.served(expanded)
+        return forwarded_writes.Leader(uplink.protocol, served.get(uplink.parent.server))
 
     def _authorize(self, keys: relay_keys.RelayKeys, pem: bytes, token: str) -> grants.Prefixes:
         """Accept a client of the etcd port if it is a server of this site or has a valid token that `etcd_tokens`

@@ -1,17 +1,19 @@
 """Sets up the distribution of published keys on a site relay (the `ic` role). The relay replicates the keys from
-the coordinator and serves them to the servers of its site.
+the coordinator and serves them to the servers of its site. While the relay cannot reach the coordinator, it replicates
+the keys from the other relays of its site.
 """
 
 import pathlib
 from collections.abc import Callable
 
 from coordinator import errors, names, role
-from coordinator.config import published_keys
+from coordinator.config import published_keys, topology
 from coordinator.hop.keys import follower, replica, service
 from coordinator.propagation import mirror
+from coordinator.propagation.child import parent_search
 from coordinator.propagation.keys import snapshot
 from coordinator.propagation.parent import authorization
-from coordinator.propagation.protocol import objects
+from coordinator.propagation.protocol import events, objects
 from coordinator.propagation.transfer import encoding
 from coordinator.runtime import server_state
 from coordinator.support import redaction
@@ -28,10 +30,14 @@ class RelayKeys:
         context: role.Context,
         home: server_state.Home,
         content: Callable[[], mirror.Content],
+        parent: Callable[[], events.Parent | None],
         *,
         keeps_history: bool,
     ) -> None:
-        self._context, self._home, self._content = context, home, content
+        """Start replicating. `parent` returns the coordinator to which the relay is connected, if any."""
+        self._context, self._home, self._content, self._parent = context, home, content, parent
+        self._coordinators: tuple[events.Parent, ...] = ()
+        self._other_relays: tuple[events.Parent, ...] = ()
         self._site = names.SiteName("")
         self.copy = replica.Replica(
             pathlib.Path(context.state_directory, FOLDER),
@@ -78,11 +84,22 @@ class RelayKeys:
         if not published_keys.of_site(expanded.document, self._site):
             self.follower.follow(None)
             return
-        parents = [(parent.address, parent.port) for parent in server_state.coordinators(self._home, body)]
-        self.follower.follow(follower.Route(own, lambda: self._content().trust.content, parents))
+        self._coordinators = server_state.coordinators(self._home, body)
+        self._other_relays = tuple(
+            events.Parent(relay.server, relay.address, relay.port)
+            for relay in topology.ics(expanded, own.content.name)
+            if relay.server != own.content.name
+        )
+        self.follower.follow(follower.Route(own, lambda: self._content().trust.content, self._parents))
+
+    def _parents(self) -> parent_search.Order:
+        current = self._parent()
+        cut_off = self._coordinators if current is None else ()
+        return parent_search.for_streams(self._coordinators, self._other_relays, current, cut_off)
 
     def _accepts(self, member: objects.Admission, is_relay: bool) -> bool:
-        return member.site == self._site and not is_relay
+        is_other_relay = any(relay.server == member.name for relay in self._other_relays)
+        return member.site == self._site and (is_other_relay or not is_relay)
 
     def _current(self, site: names.SiteName) -> snapshot.Snapshot | None:
         newest = self.copy.verified

@@ -125,6 +125,72 @@ async def test_the_relay_pages_through_one_revision_and_resumes_watches(tmp_path
     assert (responses[-1].canceled, responses[-1].compact_revision) == (True, 2)
 
 
+def history_of(steps):
+    """Return the snapshot at each revision, for a list of keys that are created or, if they exist, deleted."""
+    store, live = Store(0), set()
+    snapshots = {1: store.snapshot()}
+    for revision, name in enumerate(steps, 2):
+        key = b"/kv/flags/" + name.encode()
+        live ^= {key}
+        entry = hash_tree.Entry(key, b"v", revision, revision, 1) if key in live else None
+        store.origin.apply([(key, entry)], revision)
+        snapshots[revision] = store.snapshot()
+    return snapshots
+
+
+async def resume(directory, snapshots, revision, before, after):
+    """Resume a watch after `revision` at a relay that has the snapshots `before`, and then receives those `after`.
+    Return the client's keys at the end, or None if the watch is compacted.
+    """
+    copy = replica.Replica(directory, clock.SystemClock(), keeps_history=True)
+    keys, responses = set(content(snapshots[revision].trees)), []
+
+    async def receive(revisions):
+        for number in revisions:
+            copy.offer(snapshots[number])
+            await copy.store()
+            if responses:
+                yield rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest())
+
+    async def requests():
+        assert [request async for request in receive(before)] == []
+        create = rpc_pb2.WatchCreateRequest(key=b"flags/", range_end=b"flags0", start_revision=revision + 1)
+        yield rpc_pb2.WatchRequest(create_request=create)
+        async for request in receive(after):
+            yield request
+        scope.cancel()
+
+    async def write(response):
+        responses.append(response)
+
+    with anyio.CancelScope() as scope:
+        await replica_reads.WatchStream(replica_reads.Reads(copy, 1, 1), write).serve(requests())
+    for event in (event for response in responses for event in response.events):
+        assert event.kv.mod_revision > revision
+        (keys.discard if event.type else keys.add)(b"/kv/" + event.kv.key)
+    return None if any(response.compact_revision for response in responses) else keys
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize(
+    ("steps", "revision", "before", "after", "is_compacted"),
+    [
+        ("aa", 2, [1, 3], [], True),
+        ("aa", 2, [1], [3], True),
+        ("aba", 2, [1, 3, 4], [], False),
+        ("aba", 2, [1], [3, 4], False),
+        ("aa", 2, [1, 2, 3], [], False),
+        ("abac", 3, [2, 5], [], False),
+    ],
+)
+async def test_a_watch_from_another_relay_loses_no_deletion(
+    tmp_path, steps, revision, before, after, is_compacted
+):
+    snapshots = history_of(steps)
+    expected = None if is_compacted else set(content(snapshots[max(snapshots)].trees))
+    assert await resume(tmp_path, snapshots, revision, before, after) == expected
+
+
 def test_a_copy_from_writes_that_the_store_has_lost_does_not_count_as_delivered():
     store = Store(1)
     revision = store.write(0, b"a").revision

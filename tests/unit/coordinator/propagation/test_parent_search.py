@@ -52,3 +52,18 @@ def test_stale_parents_are_passed_over_faster_than_the_first_was_left() -> None:
             found.append(dial.parent)
             search.welcomed(attempt, now)
     assert len(set(found) - {sites[0]}) >= 4
+
+
+def test_streams_follow_the_parent_and_avoid_a_relay_without_a_line():
+    first, second, coordinator = (events.Parent(name, name, 1) for name in ("first", "second", "coordinator"))
+
+    def order(*choice):
+        groups = parent_search.for_streams((first, second), (coordinator,), *choice)
+        return [[address for address, _port in group] for group in groups]
+
+    assert order(second) == [["second", "first"], ["coordinator"]]
+    assert order(coordinator) == [["first", "second"], ["coordinator"]], (
+        "a restarting relay is worth waiting for"
+    )
+    assert order(second, {first}) == [["second"], ["coordinator", "first"]]
+    assert order(coordinator, {first, second}) == [["coordinator"], ["first", "second"]]

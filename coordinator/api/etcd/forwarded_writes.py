@@ -1,0 +1,166 @@
+"""Carries a write from a site relay's etcd port to the coordinator. The write travels over the relay's own connection,
+so it reaches whichever coordinator is the leader, and fails as soon as that connection is lost.
+
+Invariants:
+
+- The coordinator checks the client's token, as its own etcd port would. The relay has no rights of its own.
+- However slow the line is, the writes in progress fit into the connection's buffers and leave half of its request
+  slots free. A write counts until the coordinator has responded, even if the client has stopped waiting.
+"""
+
+import contextlib
+from collections.abc import Callable
+from typing import Any
+
+import anyio
+import grpc
+import grpc.aio
+import msgspec
+from google.protobuf import message as protobuf
+
+from coordinator import errors, limits
+from coordinator.api.etcd import listener, refusals, service
+from coordinator.apitypes import base
+from coordinator.hop import parent_requests
+from coordinator.mic import service as mic_service
+from coordinator.propagation import operations
+from coordinator.propagation.keys import messages
+from coordinator.propagation.parent import requests
+from coordinator.support import endpoints
+
+METHODS = ("Put", "DeleteRange", "Txn")
+LARGE_AT_ONCE = 2  # of `limits.KV_FORWARDED_BYTES` each, which is below `limits.WRITE_BUFFER_BYTES`
+
+_CODE = grpc.StatusCode
+_OFFLINE = "tiercast: this site cannot reach the coordinator, so its keys are read-only; nothing was written"
+_NO_PORT = "tiercast: this site relay cannot forward writes, because the coordinator has no `etcd_port`"
+_NO_RESPONSE = "tiercast: the coordinator did not respond; the write may or may not have been made"
+_FAILURES = {
+    requests.UNREACHABLE: (_CODE.UNAVAILABLE, _OFFLINE),
+    requests.BUSY: (_CODE.RESOURCE_EXHAUSTED, "etcdserver: too many requests"),
+    errors.RefusedError.code: (_CODE.FAILED_PRECONDITION, _NO_PORT),
+}
+
+
+class Leader(msgspec.Struct, frozen=True):
+    """The coordinator to which a site relay is connected."""
+
+    protocol: int
+    etcd_endpoint: endpoints.Endpoint | None
+
+
+class Forwarder:
+    """Sends the writes of one site relay's etcd port to the coordinator."""
+
+    def __init__(
+        self,
+        upward: parent_requests.Upward,
+        leader: Callable[[], Leader | None],
+        tls: Callable[[], listener.Tls],
+    ) -> None:
+        """Create the forwarder. `leader` returns None while the relay is offline. `tls` returns the certificate for
+        the etcd port of an older coordinator.
+        """
+        self._upward, self._leader, self._tls = upward, leader, tls
+        self._slots = anyio.Semaphore(limits.ASKS_UNDER_WAY // 2)
+        self._large_slots = anyio.Semaphore(LARGE_AT_ONCE)
+
+    async def forward(self, row: service.Row, request: Any, context: Any) -> Any:
+        """Forward a write and return the response. The caller must cancel this call at the client's deadline. Raises
+        `EtcdError` if the write fails.
+        """
+        data, leader = request.SerializeToString(), self._leader()
+        if len(data) > limits.KV_FORWARDED_BYTES:
+            raise refusals.refused(_CODE.INVALID_ARGUMENT, refusals.TOO_LARGE)
+        if leader is not None and leader.protocol < operations.KV_WRITE.since:
+            return row.gives.FromString(await self._send_to_etcd_port(leader, row, data, context))
+        is_large = len(data) > limits.ASK_WAITING_BYTES // 2 or _returns_values(request)
+        with contextlib.ExitStack() as acquired:
+            for slots in (self._large_slots, self._slots) if is_large else (self._slots,):
+                await slots.acquire()
+                acquired.callback(slots.release)
+            write = messages.Write(row.method, data, context.token, context.peer(), context.time_remaining())
+            encoded = operations.KV_WRITE.encode_request(write)
+            code, response = await self._upward.ask(
+                operations.KV_WRITE.name, encoded, acquired.pop_all().close
+            )
+        if code:
+            raise refusals.refused(*_FAILURES.get(code, (_CODE.UNAVAILABLE, _NO_RESPONSE)))
+        result = operations.KV_WRITE.decode_response(response)
+        if result.status:
+            raise refusals.refused(_CODE.__members__.get(result.status, _CODE.UNKNOWN), result.message)
+        return row.gives.FromString(result.response)
+
+    async def _send_to_etcd_port(self, leader: Leader, row: service.Row, data: bytes, context: Any) -> bytes:
+        """Send a write to a coordinator of release 0.3.0 or older, which accepts writes only on its etcd port. Each
+        write has its own connection, so that no connection outlives the leader.
+        """
+        if leader.etcd_endpoint is None:
+            raise refusals.refused(_CODE.FAILED_PRECONDITION, _NO_PORT)
+        tls, options = self._tls(), (("grpc.enable_http_proxy", 0), ("grpc.max_receive_message_length", -1))
+        credentials = grpc.ssl_channel_credentials(tls.roots, tls.key, tls.cert)
+        metadata = [(service.TOKEN, context.token)] if context.token else []
+        async with (
+            self._slots,
+            grpc.aio.secure_channel(str(leader.etcd_endpoint), credentials, options) as channel,
+        ):
+            call = channel.unary_unary(f"/{row.service}/{row.method}")
+            try:
+                return bytes(
+                    await call(
+                        data, metadata=metadata, timeout=context.time_remaining() or requests.ASK_TIMEOUT_S
+                    )
+                )
+            except grpc.aio.AioRpcError as error:
+                details = error.details() or ""
+                if details.startswith(("etcdserver:", "tiercast:")):
+                    raise refusals.refused(error.code(), details) from error
+                raise refusals.refused(_CODE.UNAVAILABLE, _NO_RESPONSE) from error
+
+
+def _returns_values(request: Any) -> bool:
+    """Return whether the response to a write, or to one operation of a transaction, may contain values."""
+    if hasattr(request, "success"):
+        steps = (step for step in (*request.success, *request.failure) if step.WhichOneof("request"))
+        return any(_returns_values(getattr(step, step.WhichOneof("request"))) for step in steps)
+    return bool(getattr(request, "prev_kv", True))
+
+
+async def carry_out(served: mic_service.Mic, write: messages.Write) -> messages.Written:
+    """On the coordinator, authorize and perform a write that a site relay has forwarded."""
+    try:
+        with anyio.move_on_after(write.within_s):
+            return messages.Written(await _perform(served, write))
+        status, message = refusals.status_and_message(
+            errors.TimedOutError("the client's deadline has passed")
+        )
+    except errors.TiercastError as error:
+        status, message = refusals.status_and_message(error)
+    return messages.Written(status=status.name, message=message)
+
+
+async def _perform(served: mic_service.Mic, write: messages.Write) -> bytes:
+    row = next((row for row in listener.ROWS if row.method == write.method and row.method in METHODS), None)
+    if row is None or row.verb is None or (act := row.unary) is None:
+        raise refusals.unsupported(write.method[:64])
+    try:
+        request = row.takes.FromString(write.request)
+    except protobuf.DecodeError as error:
+        raise errors.UsageError("the forwarded request cannot be read") from error
+    call = base.Call(write.token, write.source[: limits.NAME_CHARACTERS], "", b"")
+    try:
+        response = await served.on_behalf(
+            call, row.verb, lambda ctx, caller: act(service.Call(ctx, caller, request))
+        )
+    except errors.UnauthenticatedError as error:
+        if write.token:
+            raise
+        raise refusals.refused(_CODE.INVALID_ARGUMENT, refusals.USER_EMPTY) from error
+    data: bytes = response.SerializeToString()
+    if len(data) > limits.KV_FORWARDED_BYTES:
+        raise refusals.refused(
+            _CODE.RESOURCE_EXHAUSTED,
+            "tiercast: the request was carried out, but its response is too large for a site relay: "
+            f"{len(data)} bytes (limit {limits.KV_FORWARDED_BYTES})",
+        )
+    return data
