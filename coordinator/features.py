@@ -16,6 +16,11 @@ RELEASES: Final = {1: "0.1.0", 2: "0.2.0", 3: "0.2.0", 4: "0.3.0", 5: "0.4.0"}
 """The first release that supports each protocol version."""
 
 
+def release(protocol: int) -> str:
+    """Return the first release that supports a protocol version, which a peer may have reported."""
+    return RELEASES[max(1, min(protocol, len(RELEASES)))]
+
+
 class Reader(enum.Flag):
     """The components that must support a feature."""
 
@@ -115,6 +120,7 @@ IN_DOCUMENTS: Final = (
 REFERENCES: Final = behaviour(2, "a reference to another role")
 STAGES: Final = behaviour(2, "a staged rollout")
 CONFIRMATION: Final = behaviour(2, "the automatic revert of an unconfirmed revision")
+SITE_LIMITS: Final = behaviour(4, "an account that is limited to sites", Reader.COORDINATOR)
 WINDOW: Final = behaviour(4, "a maintenance window")
 PENDING_RESTARTS: Final = behaviour(5, "a restart with its own conditions for each server")
 

@@ -369,6 +369,8 @@ class ServerView(msgspec.Struct, frozen=True):
     """The server's id. The field is set only for unassigned (`parked`) and revoked (`expelled`) servers."""
     program: str = ""
     """The version of the server agent, or an empty string for release 0.1.0, which does not report it."""
+    old_workers: Mapping[str, str] = {}
+    """The version of each worker process that is older than the server agent."""
     parent: str = ""
     """The site relay that the server is connected to. Empty if the server is offline or connected directly to the
     coordinator.
@@ -424,9 +426,12 @@ class StatusView(msgspec.Struct, frozen=True):
     next_revision: NextRevision | None = None
     """The progress of the revision that is being rolled out in stages."""
     compatibility: str = ""
-    """The earlier release whose behaviour the system has kept since an upgrade. The value is `0.1` while the
-    compatibility mode is on.
+    """The earlier release whose behaviour the system has kept since an upgrade. The value is `0.1` or `0.2`
+    while a compatibility mode is on.
     """
+    old_workers: tuple[str, ...] = ()
+    """The first servers on which a worker process is older than the server agent."""
+    old_workers_count: int = 0
     dependent_groups: Mapping[str, str] = {}
     """The standby groups whose active instance stops if it loses its connection to the coordinator, each with the
     reason.

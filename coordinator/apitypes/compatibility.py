@@ -1,8 +1,10 @@
-"""The request that switches the compatibility mode, and its response."""
+"""The requests that switch the compatibility mode and that check a downgrade, and their responses."""
 
 from typing import Literal
 
 import msgspec
+
+Release = Literal["0.1.0", "0.2.0", "0.3.0"]
 
 
 class SetCompatibility(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -21,3 +23,25 @@ class CompatibilitySet(msgspec.Struct, frozen=True):
     """The roles whose behaviour depends on the mode. Their worker processes restart when the mode changes."""
     mode: str = ""
     """The requested mode: `0.1`, `0.2`, or an empty string for none."""
+
+
+class CheckDowngrade(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    release: Release
+
+
+class Obstacle(msgspec.Struct, frozen=True):
+    """Something that must be resolved before a downgrade."""
+
+    code: str
+    """The kind of obstacle: `rollout`, `prepared`, `window`, `document`, `behind`, `store_level` or `site_limit`. Later
+    versions may add values.
+    """
+    message: str
+    hint: str
+
+
+class Downgrade(msgspec.Struct, frozen=True):
+    release: str
+    obstacles: tuple[Obstacle, ...]
+    warnings: tuple[str, ...] = ()
+    """What stops working after the downgrade, without preventing it."""

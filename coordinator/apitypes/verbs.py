@@ -27,6 +27,7 @@ class Verb(enum.StrEnum):
     FREEZE = "cfg.freeze"
     THAW = "cfg.thaw"
     COMPATIBILITY = "cfg.compatibility"
+    DOWNGRADE = "cfg.downgrade"
     STATUS = "cfg.status"
     DESCRIBE = "cfg.describe"
     ROLE = "cfg.role"

@@ -23,7 +23,7 @@ from coordinator.apitypes import base, programs, views
 from coordinator.cli import completion, exits, options, session
 from coordinator.client import api_client
 from coordinator.config import findings, model, selection
-from coordinator.host import durations
+from coordinator.host import durations, own_packages
 from coordinator.support import name_lists, wording
 
 PAGE = 1_000
@@ -156,7 +156,11 @@ def names_several(selector: selection.Selector) -> bool:
 
 
 def _is_candidate(row: views.RoleRow, role_type: str) -> bool:
-    return row.type == role_type if role_type else row.type not in model.CORE_TYPES
+    return (
+        row.type.removeprefix(own_packages.PREFIX) == role_type
+        if role_type
+        else row.type not in model.CORE_TYPES
+    )
 
 
 def nothing_selected(

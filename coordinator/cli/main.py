@@ -17,7 +17,7 @@ import msgspec
 from coordinator import errors
 from coordinator.cli import exits, session, streams
 from coordinator.client import api_client
-from coordinator.host import compatibility
+from coordinator.host import compatibility, own_packages
 from coordinator.support import redaction
 
 if TYPE_CHECKING:
@@ -126,6 +126,9 @@ COMMANDS: dict[str, Listed] = {
     ),
     "store": Listed("server", "", "Check, back up and recover the coordinator's store"),
     "compat": Listed("server", f"{_COMMANDS}.compat:compat", "Turn a compatibility mode off or on"),
+    "check-downgrade": Listed(
+        "server", f"{_COMMANDS}.check_downgrade:check_downgrade", "List what stands in the way of a downgrade"
+    ),
     "login": Listed(
         "people", f"{_COMMANDS}.login:login", "Log in and store the token in the current context"
     ),
@@ -147,6 +150,12 @@ COMMANDS: dict[str, Listed] = {
         "try", f"{_COMMANDS}.about:completion", "Print a completion script for bash, zsh or fish"
     ),
 }
+FIRST_RELEASE = frozenset({
+    "admin", "apply", "audit", "bench", "completion", "context", "demo", "describe", "diff", "domains", "events", "fmt",
+    "history", "kv", "login", "logout", "nodes", "plan", "roles", "rollback", "schema", "server", "servers", "show",
+    "sites", "status", "store", "token", "upload", "validate", "version", "watch", "whoami",
+})  # fmt: skip
+"""The commands that have always been built in. Another package can replace any other command."""
 ALIASES = {"unfreeze": "thaw", "user": "admin", "join-token": "token"}
 SECTIONS = {
     "daily": "Daily commands",
@@ -179,9 +188,12 @@ class Commands(click.Group):
         return _names()
 
     def get_command(self, context: click.Context, name: str) -> click.Command | None:  # noqa: ARG002 click's own signature
+        if (own := _own(name)) is not None:
+            return contributed(name, (own,))
+        name = name.removeprefix(own_packages.PREFIX)
         listed = COMMANDS.get(ALIASES.get(name, name))
         if listed is None or not listed.place:
-            return contributed(name, _entry_points())
+            return contributed(name, filter(own_packages.is_builtin, _entry_points()))
         module, _, attribute = listed.place.partition(":")
         command = getattr(importlib.import_module(module), attribute)
         assert isinstance(command, click.Command)
@@ -190,6 +202,9 @@ class Commands(click.Group):
     def resolve_command(
         self, context: click.Context, arguments: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
+        name = arguments[0]
+        if (name in COMMANDS or name in ALIASES) and not context.resilient_parsing and (own := _own(name)):
+            session.current().message(own_packages.warning("tiercast", own))
         try:
             return super().resolve_command(context, arguments)
         except click.NoSuchCommand:
@@ -205,33 +220,43 @@ class Commands(click.Group):
             raise click.exceptions.Exit(exits.Exit.NOBODY_READS) from None
 
     def format_commands(self, context: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002 click's own signature
+        names = _names()
+        entries = {name: _help_entry(name, is_own=own_packages.PREFIX + name in names) for name in names}
         for section, heading in SECTIONS.items():
-            rows = [(name, _summary(name)) for name in _names() if _listed(name).section == section]
+            rows = [(name, summary) for name, (listed_in, summary) in entries.items() if listed_in == section]
             if rows:
                 with formatter.section(heading):
                     formatter.write_dl(rows)
+
+
+def _own(name: str) -> "importlib.metadata.EntryPoint | None":
+    """Return the command that the user's own package provides under this name, if it may have that name."""
+    return None if name in FIRST_RELEASE else own_packages.find(_entry_points(), name, builtin=False)
 
 
 def _names() -> list[str]:
     """Return the names of all commands: first those in `COMMANDS`, in order, and then those that other packages
     add.
     """
-    entry_points = {entry.name for entry in _entry_points()}
+    points = list(_entry_points())
+    entry_points = {entry.name for entry in points}
     own = [name for name, listed in COMMANDS.items() if listed.place or name in entry_points]
-    return own + sorted(entry_points - COMMANDS.keys())
+    hidden = {entry.name for entry in points if not own_packages.is_builtin(entry)} - FIRST_RELEASE
+    own = [own_packages.PREFIX + name if name in hidden else name for name in own]
+    return own + sorted(hidden)
 
 
-def _summary(name: str) -> str:
+def _help_entry(name: str, *, is_own: bool) -> tuple[str, str]:
+    """Return the section and the summary of a command in `tiercast --help`."""
+    name = name.removeprefix(own_packages.PREFIX)
+    if is_own or name not in COMMANDS:
+        return "more", ""
     aliases = "".join(f" (alias: {alias})" for alias, command in ALIASES.items() if command == name)
-    return _listed(name).summary + aliases
-
-
-def _listed(name: str) -> Listed:
-    return COMMANDS.get(name, Listed("more", "", ""))
+    return COMMANDS[name].section, COMMANDS[name].summary + aliases
 
 
 def _entry_points() -> Iterable["importlib.metadata.EntryPoint"]:
-    import importlib.metadata  # noqa: PLC0415 25 ms that a command of our own does not need
+    import importlib.metadata  # noqa: PLC0415 25 ms that the most frequent commands do not need
 
     return importlib.metadata.entry_points(group=ENTRY_POINTS)
 

@@ -16,7 +16,7 @@ from coordinator import limits, names
 from coordinator.config import expansion, model
 
 PARAMETER: Final = "artifacts"
-TYPES: Final = frozenset({"process", "job"})
+TYPES: Final = frozenset({"process", "job", "builtin:job"})
 """The role types that have an `artifacts` parameter."""
 PINNED: Final = "@sha256:"
 NAME_FORM: Final = (

@@ -20,7 +20,8 @@ def newer(document: model.Document, protocol: int) -> tuple[str, ...]:
     """Return the keys in the document that a server with this protocol version does not know. Each key is listed
     once, in a form such as `servers.notes`.
     """
-    keys = tuple(dict.fromkeys(_used(document, "", protocol)))
+    lacks_keys = any(one.kind == "key" and one.since > protocol for one in features.IN_DOCUMENTS)
+    keys = tuple(dict.fromkeys(_used(document, "", protocol))) if lacks_keys else ()
     stage_time = document.rollout.stage_time if document.rollout else ""
     if protocol < units.PROTOCOL and stage_time and not _OLD_STAGE_TIME.fullmatch(stage_time):
         return (*keys, f"rollout.stage_time={stage_time}")
@@ -34,8 +35,10 @@ def _used(value: object, path: str, protocol: int) -> Iterator[str]:
     elif isinstance(value, msgspec.Struct):
         unknown = features.newer("key", type(value).__name__, protocol)
         written = msgspec.to_builtins(value) if unknown else {}
-        for name, feature in unknown:
-            if name in written and feature.is_used_by(written[name]):
-                yield f"{path}{name}"
+        used = {name for name, feature in unknown if name in written and feature.is_used_by(written[name])}
         for name in value.__struct_fields__:
-            yield from _used(getattr(value, name), f"{path}{name}.", protocol)
+            yield from (
+                (f"{path}{name}",)
+                if name in used
+                else _used(getattr(value, name), f"{path}{name}.", protocol)
+            )

@@ -8,7 +8,7 @@ never change for `tiercast/1` documents.
 
 import functools
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from typing import Any
 
 import msgspec
@@ -18,7 +18,10 @@ from coordinator.config import core_params
 
 PROCESS = names.RoleTypeName("process")
 JOB = names.RoleTypeName("job")
-PROGRAMS = (PROCESS, JOB)
+BUILTIN_JOB = names.RoleTypeName("builtin:job")
+"""The name of the built-in type `job` if the user's own package has a type of that name."""
+JOBS = (JOB, BUILTIN_JOB)
+PROGRAMS = (PROCESS, *JOBS)
 """The role types that run a program with the parameters of `process`."""
 COMMANDS = (
     *("command", "check", "applied", "pre_start", "post_stop"),
@@ -152,3 +155,8 @@ def _with(value: Any, path: Path, text: str) -> Any:  # noqa: ANN401 plain data 
     if isinstance(value, Mapping):
         return {**value, key: _with(value[key], tuple(below), text)}
     return [_with(item, tuple(below), text) if index == key else item for index, item in enumerate(value)]
+
+
+def job_type(catalogue: Container[names.RoleTypeName]) -> names.RoleTypeName:
+    """Return the name under which the installed role types include the built-in type `job`."""
+    return BUILTIN_JOB if BUILTIN_JOB in catalogue else JOB

@@ -6,8 +6,11 @@ import importlib.metadata
 from collections.abc import Callable, Iterable
 from typing import Any
 
+import msgspec
+
 from coordinator import names, role
-from coordinator.host import logs
+from coordinator.config import references
+from coordinator.host import logs, own_packages
 from coordinator.support import redaction
 
 _LOG = logs.Log("catalogue")
@@ -34,9 +37,13 @@ def load_from(
 ) -> role.Catalogue:
     """Load the role types from the given entry points, and return the usable types by name. The callback `tell`
     receives the name of each unusable type and the reason.
+
+    If the user's own package has a type `job`, that type keeps the name, and the built-in type is `builtin:job`.
     """
     result: dict[names.RoleTypeName, role.RoleType] = {}
-    for point in entry_points:
+    for point in sorted(
+        entry_points, key=lambda point: point.name == references.JOB and not own_packages.is_builtin(point)
+    ):
         value: Any = None
         try:
             value = point.load()
@@ -45,6 +52,27 @@ def load_from(
             reason = redaction.summary(error)
         if reason:
             tell(point.name, reason)
+        elif point.name == references.JOB and references.JOB in result:
+            result.setdefault(references.BUILTIN_JOB, result[references.JOB])
+            result[references.JOB] = _with_warning(value, point.module)
         else:
             result[names.RoleTypeName(point.name)] = value
     return result
+
+
+def for_servers(catalogue: role.Catalogue) -> role.Catalogue:
+    """Add `builtin:job`, which a server must be able to run even if it lacks the package that hides `job`."""
+    return (
+        {references.BUILTIN_JOB: catalogue[references.JOB], **catalogue}
+        if references.JOB in catalogue
+        else catalogue
+    )
+
+
+def _with_warning(own: role.RoleType, module: str) -> role.RoleType:
+    doubt = role.Doubt(
+        (),
+        f"the role type job comes from {module}",
+        f"for the built-in type, write `type: {references.BUILTIN_JOB}`",
+    )
+    return msgspec.structs.replace(own, doubts=lambda params: (*own.doubts(params), doubt))

@@ -92,9 +92,9 @@ class Facts:
         are equal, the known ack is replaced only if it may be incomplete. That can happen in two ways:
 
         - The known ack was loaded from the store, which omits the details.
-        - A peer with protocol 1 stored or relayed the known ack, and dropped the newer fields.
+        - A peer with an older protocol stored or relayed the known ack, and dropped the newer fields.
         """
         known = self.ack
         if known is None or ack.epoch != known.epoch:
             return known is None or ack.epoch > known.epoch
-        return not self.heard or ack.speaks > known.speaks
+        return not self.heard or ack.speaks > known.speaks or len(ack.workers) > len(known.workers)

@@ -12,7 +12,7 @@ from typing import Any
 
 import click
 
-from coordinator.host import command_group, settings
+from coordinator.host import command_group, own_packages, settings
 from nodeagent.main import join_commands, role_commands, service_commands
 
 GROUP = "tiercast.server"
@@ -34,10 +34,27 @@ class _Group(command_group.Group):
         return sorted(result.union(super().list_commands(ctx)))
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        for point in importlib.metadata.entry_points(group=GROUP, name=cmd_name):
-            command: click.Command = point.load()
-            return command
-        return super().get_command(ctx, cmd_name)
+        points = importlib.metadata.entry_points(group=GROUP)
+        name = cmd_name.removeprefix(own_packages.PREFIX)
+        point = own_packages.find(points, cmd_name, builtin=False) or own_packages.find(
+            points, name, builtin=True
+        )
+        if point is None:
+            return super().get_command(ctx, name)
+        command: click.Command = point.load()
+        return command
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        own = own_packages.find(importlib.metadata.entry_points(group=GROUP), args[0], builtin=False)
+        if (
+            own is not None
+            and not ctx.resilient_parsing
+            and self.get_command(ctx, own_packages.PREFIX + own.name)
+        ):
+            click.echo(own_packages.warning("tiercast server", own), err=True)
+        return super().resolve_command(ctx, args)
 
 
 @click.group(cls=_Group)

@@ -68,7 +68,7 @@ class Node:
         """An event that is set while any role of this worker process refers to a program with standbys."""
         self._secrets = secret_cache.Cache(given.server_directory)
         self._host = host.Host(
-            role_types.load_from(role_entry_points()),
+            role_types.for_servers(role_types.load_from(role_entry_points())),
             self._context,
             self._on_ack,
             self._clock,

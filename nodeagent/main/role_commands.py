@@ -174,7 +174,7 @@ def run_job(directory: str | None, role: str) -> int:
 
     server = _Server(directory)
     state = server.find(role)[1]
-    if state.type != references.JOB:
+    if state.type not in references.JOBS:
         raise errors.RefusedError(f"{role} is a role of type {state.type}, and only jobs can be run")
     folder = job_folder.Folder(server.layout.root, role)
     request = job_folder.Request(

@@ -172,7 +172,12 @@ class Shell:
         if hello.kind is messages.ChildKind.LOCAL:
             return publisher.Admit(publisher.Scope.NOTHING, server)
         if hello.kind is messages.ChildKind.NODE and hello.name in self.nodes:
-            return publisher.Admit(publisher.Scope.NODE, server)
+            item, digest = self.nodes[names.NodeName(hello.name)], self.below.content.digest
+            is_older = hello.speaks < messages.PROTOCOL
+            item.greeted(
+                hello.speaks, self.reader.read(digest, self.intake.shelf.get(digest)) if is_older else None
+            )
+            return publisher.Admit(publisher.Scope.NODE, server, withheld=bool(item.unreadable))
         return publisher.Refuse(f"this server has no worker process named {hello.name[:64]}")
 
     # --- inputs ----------------------------------------------------------------------------------------------------
@@ -641,7 +646,12 @@ class Shell:
         elif refused is None and (wait := self.running.deferral.remark)[0]:
             code, detail = wait[0], "; ".join(filter(None, (detail, wait[1])))[: limits.DETAIL_CHARACTERS]
         return msgspec.structs.replace(
-            verdict, code=code, detail=detail, holds=content.numbers, issuer=self._papers.issuer
+            verdict,
+            code=code,
+            detail=detail,
+            holds=content.numbers,
+            issuer=self._papers.issuer,
+            workers=acks.old_workers(self.nodes),
         )
 
     def _report_ack(self) -> tuple[Output, ...]:

@@ -44,7 +44,7 @@ class JobRequests:
             placed.name: job_folder.Folder(self._directory, placed.name)
             for node in planned
             for placed in node.roles
-            if placed.type == references.JOB
+            if placed.type in references.JOBS
         }
 
     def _report(self, folders: dict[str, job_folder.Folder]) -> job_messages.Report:

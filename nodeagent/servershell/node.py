@@ -6,7 +6,7 @@ sent it exits.
 """
 
 from coordinator import features, limits, names
-from coordinator.config import topology
+from coordinator.config import document_keys, expansion, topology
 from coordinator.propagation.protocol import effective, messages
 from nodeagent.supervision import machine
 
@@ -47,6 +47,12 @@ class Node:
         """
         self.outdated = False
         """Whether the worker process runs an older release that does not support its roles, and must be restarted."""
+        self.speaks = messages.PROTOCOL
+        """The newest protocol version of the running process."""
+        self.unreadable: tuple[str, ...] = ()
+        """The keys of the server's document that the running process does not know. Such a process would crash on
+        the document, so it keeps its earlier revision until it is restarted.
+        """
         self._unheard_since: float | None = None
 
     @property
@@ -81,6 +87,13 @@ class Node:
                 self.silent = f"sent no heartbeat for {limits.READY_TIMEOUT_S:g} s and was killed"
                 return (machine.Frozen(), machine.Tick())
         return (machine.Tick(),)
+
+    def greeted(self, speaks: int, offered: expansion.Expanded | None) -> None:
+        """Record the protocol version of the running process, and check whether it can read the document that it is
+        about to be offered.
+        """
+        self.speaks = speaks
+        self.unreadable = () if offered is None else document_keys.newer(offered.document, speaks)
 
     def linked(self, link: names.LinkId, ack: messages.AckState | None) -> None:
         """Record that the worker process has connected to the server agent, and store the acknowledgement that it
@@ -139,6 +152,7 @@ class Node:
                 case machine.ReportDown(wanted, detail):
                     self.adopted = False
                     self.ack, self.link = None, None
+                    self.greeted(messages.PROTOCOL, None)
                     self.trouble = "" if wanted else detail
                     self.restarts += not wanted
                 case machine.CrashLooping(crashes, detail):

@@ -344,7 +344,7 @@ class ServerShell:
 
     @functools.cached_property
     def _catalogue(self) -> role.Catalogue:
-        return role_types.load()
+        return role_types.for_servers(role_types.load())
 
     def stop(self) -> None:
         """Stop every worker process, and then this process."""

@@ -58,6 +58,7 @@ EXPECTED: dict[Verb, Who] = {
     Verb.ARTIFACT_DOWNLOAD: Who(O, True, False),
     Verb.ARTIFACT_REMOVE: Who(A, True, True),
     Verb.COMPATIBILITY: Who(A, True, True),
+    Verb.DOWNGRADE: Who(A, True, False),
     Verb.DRAFTS: Who(V, True, False),
     Verb.ROLLOUT: Who(V, True, False),
     Verb.TRACE: Who(V, True, False),

@@ -73,6 +73,7 @@ API_MATRIX: dict[tuple[str, str], routes.Permission] = {
     ("GET", "/api/admin/v1/artifacts/content"): Permission.OPERATOR,
     ("POST", "/api/admin/v1/artifacts/remove"): Permission.ADMINISTRATOR,
     ("POST", "/api/admin/v1/cfg/compatibility"): Permission.ADMINISTRATOR,
+    ("GET", "/api/admin/v1/cfg/downgrade"): Permission.ADMINISTRATOR,
     ("GET", "/api/admin/v1/cfg/migration"): Permission.VIEWER,
     ("POST", "/api/admin/v1/cfg/migration/{act}"): Permission.ADMINISTRATOR,
     ("GET", "/api/admin/v1/kv/keys"): Permission.VIEWER,

@@ -158,6 +158,9 @@ GOOD: dict[str, Any] = {
     **fake_mic_artifacts.GOOD,
     **fake_mic_backups.GOOD,
     base.Verb.COMPATIBILITY: compatibility.CompatibilitySet(False, True, ("web1",)),
+    base.Verb.DOWNGRADE: compatibility.Downgrade(
+        "0.2.0", (compatibility.Obstacle("prepared", "revision 43 is prepared", "withdraw it"),)
+    ),
     **fake_mic_migration.GOOD,
     **fake_mic_views.GOOD,
     base.Verb.LINE_CREATE: servers.LineMade(

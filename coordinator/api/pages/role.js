@@ -37,7 +37,7 @@ function summary(role, restart) {
   const trail = [["Roles", "#/roles"], role.server && [role.site, `#/site/${encodeURIComponent(role.site)}`], role.server && [role.server, `#/server/${encodeURIComponent(role.server)}`]].filter(Boolean);
   const restarts = sum(Object.values(role.restarts));
   return [
-    heading(role.role, { trail, state: badge(health), actions: [role.type === "job" && linkButton("Results", `#/jobs?text=${encodeURIComponent(role.role)}`), restart], about: [
+    heading(role.role, { trail, state: badge(health), actions: [["job", "builtin:job"].includes(role.type) && linkButton("Results", `#/jobs?text=${encodeURIComponent(role.role)}`), restart], about: [
       `Type ${role.type}`, role.state?.revision && ` · ${role.state.revision}`, role.began > 0 && [" · running since ", time(role.began)],
       restarts > 0 && ` · restarts: ${Object.entries(role.restarts).map(([cause, number]) => `${number} ${cause}`).join(", ")}`,
     ] }),

@@ -8,6 +8,7 @@ import click
 from coordinator import errors
 from coordinator.apitypes import base, programs
 from coordinator.cli import completion, exits, fleet, options, session
+from coordinator.cli.commands import status
 from coordinator.cli.output import printing, role_text
 from coordinator.client import api_client
 from coordinator.config import findings, selection
@@ -70,7 +71,7 @@ def _server_lines(console: session.Session, view: base.Described) -> Iterator[st
         "address": view.address or "-",
         "online": "yes" if server.linked else "no",
         "revision": f"{server.revision} ({server.level})" if server.revision else "none yet",
-        "version": server.program,
+        "version": status.versions(server),
     }
     if not view.reason:
         if view.accepted and view.accepted != server.revision:

@@ -62,7 +62,7 @@ def servers(selector: selection.Selector, form: str, *, not_converged: bool) -> 
     else:
         wide = form == "wide"
         rows = [
-            (*status.server_row(item), *((", ".join(item.roles), item.program) if wide else ()))
+            (*status.server_row(item), *((", ".join(item.roles), status.versions(item)) if wide else ()))
             for item in result
         ]
         head = (*status.SERVER_HEAD, *(("ROLES", "VERSION") if wide else ()))

@@ -74,7 +74,12 @@ def _without_unnamed_jobs(targets: Sequence[fleet.Target], words: Sequence[str])
     """Remove the jobs from `targets`, except those that the user has named exactly in `words`. A pattern must not
     restart a job, because the restart would interrupt the job's current run.
     """
-    remaining = [target for target in targets if target.type != references.JOB or target.role in words]
+    has_jobs = any(target.type in references.JOBS for target in targets)
+    job_types = {
+        references.BUILTIN_JOB,
+        references.job_type(session.current().catalogue() if has_jobs else ()),
+    }
+    remaining = [target for target in targets if target.type not in job_types or target.role in words]
     if not remaining:
         raise errors.NotFoundError(
             "the selection contains only jobs; to restart a job, you must give its exact name",

@@ -234,6 +234,12 @@ def _servers(console: session.Session, view: base.StatusView) -> list[str]:
     return ["", *printing.painted(console, printing.table(SERVER_HEAD, rows), 1)] if rows else []
 
 
+def versions(server: base.ServerView) -> str:
+    """Format the version of a server's agent, and those of its older worker processes."""
+    older = ", ".join(sorted(set(server.old_workers.values())))
+    return f"{server.program} (workers {older})" if older else server.program
+
+
 def server_row(server: base.ServerView) -> tuple[str, ...]:
     reason = f"{server.reason} (id {server.id})" if server.id else server.reason
     span = "" if server.since_s is None else durations.written(server.since_s)

@@ -204,6 +204,12 @@ _LEAVING_0_2 = "after adapting your scripts (see docs/compatibility.md), run `ti
 
 
 def _compatibility(view: base.StatusView) -> Iterator[str]:
+    if view.old_workers:
+        servers = wording.count(view.old_workers_count, "server")
+        named = (
+            wording.listing(view.old_workers) if view.old_workers_count == len(view.old_workers) else servers
+        )
+        yield f"worker processes of an older version run on {named}; `tiercast server refresh --all` restarts them with their programs"
     if view.compatibility:
         yield f"compatibility mode {view.compatibility} is on; {_LEAVING_0_1 if view.compatibility == '0.1' else _LEAVING_0_2}"
 

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from coordinator import limits
-from coordinator.config import findings
+from coordinator.config import findings, references
 from coordinator.config.compiler import layout, parameters, placeholders, source
 
 Path = findings.Path
@@ -271,7 +271,7 @@ class Context:
 
     def _only_on_server(self, slot: placeholders.Slot) -> str:
         if self._kind and self._kind not in parameters.PROGRAM_TYPES:
-            types = " or ".join(sorted(parameters.PROGRAM_TYPES))
+            types = " or ".join(sorted(parameters.PROGRAM_TYPES - {references.BUILTIN_JOB}))
             message = f"{slot.word} can be used only in a role of type {types}, but this role has the type {self._kind!r}"
             hint = findings.near(self._kind, parameters.PROGRAM_TYPES, _ESCAPE.format(slot.word[1:-1]))
             return self.error(slot.word, message, hint)

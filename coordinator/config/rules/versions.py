@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 import msgspec
 
 from coordinator import features, names, role
-from coordinator.config import core_params, document_keys, expansion, topology
+from coordinator.config import core_params, document_keys, expansion, references, topology
 from coordinator.config.rules import change_rules
 from coordinator.support import wording
 
@@ -43,8 +43,11 @@ def uses(expanded: expansion.Expanded, catalogue: role.Catalogue, protocol: int)
     """Yield everything in a document that is newer than `protocol`."""
     for key in document_keys.newer(expanded.document, protocol):
         yield Use(key, f"the key {key}", features.Feature(protocol + 1, "key", key, features.Reader.EVERY))
+    owners = {references.JOB: "", references.job_type(catalogue): references.JOB}
     for placed in (one for roles in expanded.by_server.values() for one in roles if one.enabled):
-        listed = dict(features.newer_parameters(placed.type, placed.params, protocol))
+        listed = dict(
+            features.newer_parameters(owners.get(placed.type, placed.type), placed.params, protocol)
+        )
         role_type = catalogue.get(placed.type)
         for path in () if role_type is None else role_type.newer(placed.params, protocol):
             listed.setdefault(path, *features.parameters(protocol + 1, placed.type, path))
@@ -179,9 +182,7 @@ def listed(servers: Iterable[names.ServerName], older: Older) -> str:
 def _described(server: names.ServerName, installed: Installed) -> str:
     oldest = min((installed.agent, *installed.workers.values()))
     where = "worker process of " if oldest < installed.agent else ""
-    return (
-        f"{server} ({where}{features.RELEASES[max(1, oldest)]}{'' if installed.connected else ', offline'})"
-    )
+    return f"{server} ({where}{features.release(oldest)}{'' if installed.connected else ', offline'})"
 
 
 def upgrade_step(servers: Iterable[names.ServerName], older: Older) -> str:

@@ -77,7 +77,7 @@ def _jobs(ctx: context.RequestContext, caller: context.Caller, names: Iterable[s
     selected = servers.placed(ctx, roles)
     runnable = {job.role for job in selected}
     for role in roles:
-        if role.type != references.JOB:
+        if role.type != references.job_type(ctx.catalogue):
             raise errors.RefusedError(
                 f"{role.name} is a role of type {role.type}, and only jobs can be run",
                 hint="run `tiercast jobs` to see the existing jobs",

@@ -26,8 +26,9 @@ class Job(msgspec.Struct, frozen=True):
 
 def placed(ctx: context.RequestContext, roles: Iterable[expansion.PlacedRole] | None = None) -> list[Job]:
     """Return the roles that are enabled jobs and are placed on a server. By default, all roles are considered."""
-    roles = ctx.state.expanded.by_type.get(references.JOB, ()) if roles is None else roles
-    jobs = [role for role in roles if role.type == references.JOB and role.enabled]
+    job_type = references.job_type(ctx.catalogue)
+    roles = ctx.state.expanded.by_type.get(job_type, ()) if roles is None else roles
+    jobs = [role for role in roles if role.type == job_type and role.enabled]
     ids = (
         {server.name: server_id for server_id, server in ctx.master.convergence.asked.items()} if jobs else {}
     )

@@ -71,7 +71,9 @@ class Table:
 
     def failed(self, expanded: expansion.Expanded, sites: Collection[str]) -> list[str]:
         """Return the names of the enabled jobs at these sites whose last run did not succeed."""
-        jobs = (job for job in expanded.by_type.get(references.JOB, ()) if job.enabled and job.site in sites)
+        jobs = (
+            job for kind in references.JOBS for job in expanded.by_type.get(kind, ()) if job.site in sites
+        )
         return sorted(
             job.name for job in jobs if (status := self.status(job.server, job.name)) and status.has_failed
         )

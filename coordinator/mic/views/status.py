@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
-from coordinator import errors, names
+from coordinator import errors, features, names
 from coordinator.apitypes import base, stages
 from coordinator.config import expansion, findings, topology
 from coordinator.mic.artifacts import usage
@@ -235,10 +235,7 @@ async def status(
     if only is not None:
         sites = {site: servers for site, servers in sites.items() if site in only}
     wanted = sorted(name_lists.split(request.site) or sites)
-    for site in wanted:
-        if site not in sites:
-            hint = findings.near(site[:64], list(sites), "run `tiercast sites` to see the existing sites")
-            raise errors.NotFoundError(f"there is no site {site[:64]}", hint=hint)
+    _require_sites(wanted, sites)
     entry = current.rollouts.get(current.rollout)
     budget = _ListingBudget(DETAILED if request.details or request.not_converged else 0)
     site_views = tuple(_site(ctx, names.SiteName(site), sites, (request, budget)) for site in wanted)
@@ -247,6 +244,7 @@ async def status(
     remarked, following = _servers_with_warnings(ctx, frozenset(wanted)), _next_revision(ctx)
     record = ctx.state.latest_rollout.in_progress
     failed_jobs = ctx.component(job_table.Table).failed(current.expanded, frozenset(wanted))
+    old_workers = _with_old_workers(ctx, wanted, sites)
     return base.StatusView(
         version=current.version,
         digest=current.content.digest,
@@ -273,10 +271,28 @@ async def status(
             wanted if only is not None or request.site else None
         ),
         compatibility=ctx.mode(),
+        old_workers=tuple(old_workers[:NAMED]),
+        old_workers_count=len(old_workers),
         staged=0 if following is None else following.version.revision,
         next_revision=following,
         migration=record.id if record is not None and record.migration is not None else "",
     )
+
+
+def _require_sites(wanted: Iterable[str], sites: dict[names.SiteName, list[names.ServerId]]) -> None:
+    for site in wanted:
+        if site not in sites:
+            hint = findings.near(site[:64], list(sites), "run `tiercast sites` to see the existing sites")
+            raise errors.NotFoundError(f"there is no site {site[:64]}", hint=hint)
+
+
+def _with_old_workers(
+    ctx: context.RequestContext, wanted: Iterable[str], sites: dict[names.SiteName, list[names.ServerId]]
+) -> list[str]:
+    """Return the servers of these sites that last reported a worker process of an older version."""
+    view = ctx.master.convergence
+    servers = (server for site in wanted for server in sites[names.SiteName(site)])
+    return sorted(view.asked[one].name for one in servers if (ack := view.facts[one].ack) and ack.workers)
 
 
 def _programs(
@@ -387,6 +403,7 @@ def server_view(ctx: context.RequestContext, server: names.ServerId) -> base.Ser
         since_s=None if linked and facts.sync is convergence.Sync.CONVERGED else since_s(ctx, server),
         roles=tuple(sorted(role.name for role in roles if role.enabled)),
         program="" if ack is None else ack.program,
+        old_workers={one.node: features.release(one.speaks) for one in (ack.workers if ack else ())},
         parent=_parent(ctx, facts.links),
     )
 

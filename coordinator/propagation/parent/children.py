@@ -30,6 +30,8 @@ class Admit(msgspec.Struct, frozen=True):
     """Whether the child's certificate has expired. If so, the child may only receive signed objects, send acks and
     renew its certificate.
     """
+    withheld: bool = False
+    """Whether the child is offered nothing at present, because its version cannot read the document."""
 
 
 class Refuse(msgspec.Struct, frozen=True):

@@ -342,6 +342,7 @@ class Publisher:
     def _offer(self, recipients: tuple[Child, ...], *, same_admissions: bool = False) -> tuple[Output, ...]:
         """Offer each child the signed objects that it lacks. Each distinct frame is built and encoded only once."""
         outputs: list[Output] = []
+        recipients = tuple([child for child in recipients if not child.admit.withheld])
         groups = missing_objects.grouped(self.content, recipients, same_admissions=same_admissions)
         for lack, links in groups.items():
             body = self._body_cache.inline(lack.wants, lack.base, local=lack.local) if lack.wants else None

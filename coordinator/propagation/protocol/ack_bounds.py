@@ -34,7 +34,7 @@ def fitting(state: messages.AckState) -> messages.AckState | None:
     if not 0 <= epoch.boot <= limits.BOOTS or not 0 <= epoch.seq <= LARGEST:
         return None
     if (  # as most acks of healthy servers
-        not (state.code or state.detail or state.roles)
+        not (state.code or state.detail or state.roles or state.workers)
         and len(state.digest) <= DIGEST_CHARACTERS
         and len(state.issuer) <= CODE_CHARACTERS
         and len(state.program) <= program.VERSION_CHARACTERS
@@ -82,6 +82,7 @@ def _truncate(state: messages.AckState, roles: int) -> messages.AckState:
         and len(state.detail) <= limits.DETAIL_CHARACTERS
         and len(state.roles) <= roles
         and _issuer_and_version_fit(state)
+        and (not state.workers or state.workers == _truncate_workers(state.workers))
         and (not state.roles or all(_fits(role) for role in state.roles))
     ):
         return state
@@ -93,6 +94,14 @@ def _truncate(state: messages.AckState, roles: int) -> messages.AckState:
         roles=tuple(_truncate_role(role) for role in state.roles[:roles]),
         issuer=state.issuer[:CODE_CHARACTERS],
         program=state.program[: program.VERSION_CHARACTERS],
+        workers=_truncate_workers(state.workers),
+    )
+
+
+def _truncate_workers(workers: tuple[messages.OldWorker, ...]) -> tuple[messages.OldWorker, ...]:
+    return tuple(
+        messages.OldWorker(names.NodeName(worker.node[: limits.NODE_NAME_CHARACTERS]), worker.speaks)
+        for worker in workers[: limits.ACK_ROLES]
     )
 
 

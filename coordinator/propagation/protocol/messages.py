@@ -145,6 +145,13 @@ class RoleAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """
 
 
+class OldWorker(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A worker process that runs an older version than its server agent."""
+
+    node: names.NodeName
+    speaks: int
+
+
 class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The content of a server's acknowledgement (ack): the server's complete state for one revision. An ack
     describes a state, not an event, so it replaces every ack with a lower `epoch`.
@@ -175,6 +182,8 @@ class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The newest protocol version that the sender supports. The version also determines which keys of the
     configuration document the sender can read.
     """
+    workers: tuple[OldWorker, ...] = ()
+    """The worker processes with an older protocol, oldest first, and at most `limits.ACK_ROLES` of them."""
 
 
 class Row(msgspec.Struct, frozen=True, array_like=True, gc=False):

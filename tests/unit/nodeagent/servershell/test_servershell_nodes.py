@@ -7,6 +7,7 @@ import msgspec
 import pytest
 
 from coordinator import effects, limits, names
+from coordinator.config import model
 from coordinator.propagation import operations
 from coordinator.propagation.child import subscriber
 from coordinator.propagation.parent import requests
@@ -44,6 +45,23 @@ def test_its_heartbeats_cost_no_look_at_all_nodes(
     shell = with_node(made)
     monkeypatch.delattr(acks, "roll_up")
     assert cluster.hear(shell, LINK, messages.Heartbeat(b"", made.content.numbers, 0)) == ()
+
+
+@pytest.mark.parametrize(("speaks", "is_offered"), [(3, False), (4, True)])
+def test_a_worker_process_is_not_offered_a_document_that_it_cannot_read(made, speaks, is_offered):
+    body = model.canonical(msgspec.structs.replace(cluster.document(), keys=model.Keys(publish=("flags/",))))
+    record, target = made.pair(2, model.digest(body), len(body))
+    shell = made.shell()
+    shell.handle(shell_events.NodeStarted(cluster.NODE, PROCESS), 1.0)
+    cluster.come(shell, LINK, "process 100", made.hello(cluster.KINDS.NODE, cluster.NODE, speaks=speaks), 1.0)
+    shell.intake.shelf.add(model.digest(body), body)
+    shell.intake.content = shell.content.take_all((record, target))
+    outputs = (*shell._changed(2.0), *shell.handle(events.Tick(), 2.0))
+    verdict = shell._verdict()
+    assert bool(cluster.said(outputs, messages.Offer)) is is_offered
+    assert verdict.code == ("" if is_offered else "old_worker")
+    assert verdict.workers == (messages.OldWorker(cluster.NODE, speaks),)
+    assert signals(list(outputs)) == []
 
 
 # --- retry ----------------------------------------------------------------------------------------------------------

@@ -1,0 +1,34 @@
+"""Defines `tiercast check-downgrade`, which lists what stands in the way of a downgrade."""
+
+import typing
+
+import click
+
+from coordinator.apitypes import compatibility
+from coordinator.cli import exits, options, session
+from coordinator.cli.output import printing
+from coordinator.client import api_client
+
+_RELEASES = typing.get_args(compatibility.Release)
+
+
+@click.command("check-downgrade", epilog=options.examples("tiercast check-downgrade 0.2.0"))
+@click.argument("release", type=click.Choice(_RELEASES))
+@options.system
+@printing.output("table", "json", "yaml")
+def check_downgrade(release: str, form: str) -> int:
+    """List what stands in the way of a downgrade to an earlier release.
+
+    The command changes nothing. It exits with code 4 if there is an obstacle.
+    """
+    console = session.current()
+    response = console.client().call(api_client.Ask(path=f"{api_client.CFG}/downgrade?release={release}"))
+    result = response.as_(compatibility.Downgrade)
+    if not printing.say_structured(console, form, response.body):
+        for obstacle in result.obstacles:
+            console.say(f"{obstacle.message}\n  hint: {obstacle.hint}")
+        for warning in result.warnings:
+            console.message(f"warning: {warning}")
+        if not result.obstacles:
+            console.say(f"nothing stands in the way of a downgrade to {release}")
+    return exits.Exit.CONFLICT if result.obstacles else exits.Exit.OK

@@ -1,0 +1,98 @@
+"""Lists what stands in the way of a downgrade to an earlier release. The check changes nothing."""
+
+from collections.abc import AsyncIterator, Iterator
+
+import anyio.to_thread
+
+from coordinator import features, names
+from coordinator.apitypes import compatibility
+from coordinator.config import bandwidth, expansion, rollout_settings
+from coordinator.config.rules import versions
+from coordinator.domains import accounts
+from coordinator.mic.config import kept_source, plan
+from coordinator.mic.request import context
+from coordinator.mic.rollout import guards
+from coordinator.propagation import convergence
+from coordinator.store import commands
+from coordinator.support import wording
+
+Obstacle = compatibility.Obstacle
+
+
+async def check(
+    ctx: context.RequestContext, _caller: context.Caller, request: compatibility.CheckDowngrade
+) -> compatibility.Downgrade:
+    """Return the obstacles to a downgrade, and what would merely stop working."""
+    protocol = max(number for number, release in features.RELEASES.items() if release == request.release)
+    obstacles = [*_unfinished(ctx), *[obstacle async for obstacle in _documents(ctx, protocol)]]
+    if ctx.store.level > commands.RELEASED:
+        message = f"the store has feature level {ctx.store.level}, which {request.release} cannot open"
+        obstacles.append(Obstacle("store_level", message, "restore a backup from before the upgrade"))
+    people = await accounts.known(ctx.store) if protocol < features.SITE_LIMITS.since else ()
+    if limited := [person.name for person in people if person.sites is not None]:
+        message = f"these accounts are limited to sites, and would get access to every site: {wording.listing(limited)}"
+        obstacles.append(Obstacle("site_limit", message, "remove the accounts with `tiercast admin remove`"))
+    warnings = [warning async for warning in _ignored(ctx, protocol)]
+    return compatibility.Downgrade(request.release, tuple(obstacles), tuple(warnings))
+
+
+def _unfinished(ctx: context.RequestContext) -> Iterator[Obstacle]:
+    state, view = ctx.state, ctx.master.convergence
+    if (record := state.latest_rollout.in_progress) is not None:
+        hint = "let it finish, or run `tiercast rollout abort --any-kind`"
+        yield Obstacle("rollout", f"{guards.describe(record)} is in progress", hint)
+    elif state.prepared is not None:
+        hint = "run `tiercast apply --prepared` or `tiercast apply --withdraw`"
+        yield Obstacle("prepared", f"revision {state.prepared.record.revision} is prepared", hint)
+    held = sorted(
+        one.name for server, one in view.asked.items() if view.facts[server].sync is convergence.Sync.HELD
+    )
+    if held:
+        message = f"these servers are waiting to start the active revision: {wording.listing(held)}"
+        yield Obstacle(
+            "window", message, "wait for their maintenance window, or run `tiercast rollout resume --now`"
+        )
+
+
+async def _documents(ctx: context.RequestContext, protocol: int) -> AsyncIterator[Obstacle]:
+    """Yield what the release cannot read in the active document, and in the documents that servers may still run."""
+    active = await anyio.to_thread.run_sync(_unreadable, ctx, ctx.state.expanded, protocol)
+    for description, roles in active.items():
+        where = f" in {wording.listing(roles)}" if roles else ""
+        yield Obstacle(
+            "document", f"the active document uses {description}{where}", "remove it, and apply the document"
+        )
+    behind: set[names.ServerName] = set()
+    newest = ctx.state.version.revision
+    for oldest, servers in () if active else plan.ranges(ctx).items():
+        for revision in (number for number in ctx.state.records if oldest <= number < newest):
+            if (document := await ctx.document(revision)) is None:
+                continue
+            expanded = await anyio.to_thread.run_sync(expansion.expand, document)
+            if await anyio.to_thread.run_sync(_unreadable, ctx, expanded, protocol):
+                behind |= servers
+                break
+    if behind:
+        message = f"these servers may still run an earlier revision that the release cannot read: {wording.listing(sorted(behind))}"
+        yield Obstacle("behind", message, "wait until they run the active revision, or expel them")
+
+
+def _unreadable(
+    ctx: context.RequestContext, expanded: expansion.Expanded, protocol: int
+) -> dict[str, list[names.RoleName]]:
+    result: dict[str, list[names.RoleName]] = {}
+    for use in versions.uses(expanded, ctx.catalogue, protocol):
+        result.setdefault(use.description, []).extend([use.role.name] if use.role else [])
+    return result
+
+
+async def _ignored(ctx: context.RequestContext, protocol: int) -> AsyncIterator[str]:
+    if protocol >= features.WINDOW.since:
+        return
+    labels = {label for site in ctx.state.document.sites.values() for label in site.labels}
+    if rollout_settings.ROLLOUT_LABEL in labels:
+        yield "the release ignores the document's `rollout` section, so changes restart programs immediately"
+    if bandwidth.LABEL in labels:
+        yield "the release ignores the `bandwidth` of the sites"
+    if await kept_source.last_source_revision(ctx):
+        yield "the release cannot read a `tiercast/2` document; keep the output of `tiercast compile` for later changes"

@@ -1,0 +1,49 @@
+"""The coordinator lists the obstacles to a downgrade, and judges the options of a rollout by the last known versions."""
+
+import pytest
+
+from coordinator.apitypes import base, compatibility
+from tests.support import branches
+
+pytestmark = pytest.mark.anyio
+
+
+async def obstacles(chain, release):
+    code, response = await chain.ask(base.Verb.DOWNGRADE, compatibility.CheckDowngrade(release=release))
+    assert code == "", response
+    return [obstacle["code"] for obstacle in response["obstacles"]]
+
+
+def with_keys(plain):
+    plain.update(schema="tiercast/2", keys={"publish": ["flags/"]})
+
+
+async def test_a_new_key_is_an_obstacle_until_no_server_can_have_it_any_more():
+    chain = await branches.Chain().open()
+    assert await obstacles(chain, "0.2.0") == []
+    assert (await chain.apply(branches.document(change=with_keys)))[0] == ""
+    await chain.run(10)
+    assert (await obstacles(chain, "0.2.0"), await obstacles(chain, "0.3.0")) == (["document"], [])
+    chain.agents["b2"].line_is_up = False
+    await chain.apply(branches.document())
+    await chain.run(10)
+    assert await obstacles(chain, "0.2.0") == ["behind"]
+    chain.agents["b2"].line_is_up = True
+    await chain.run(10)
+    assert await obstacles(chain, "0.2.0") == []
+
+
+async def test_a_rollout_in_progress_is_an_obstacle():
+    chain = await branches.Chain().open()
+    await chain.apply(branches.document("v2"), stages=("1", "rest"))
+    assert await obstacles(chain, "0.3.0") == ["rollout"]
+
+
+async def test_an_offline_server_that_is_too_old_for_a_window_causes_only_a_warning():
+    chain = await branches.Chain().open()
+    chain.agents["b2"].speaks = 3
+    await chain.run(2)
+    chain.agents["b2"].line_is_up = False
+    await chain.run(2)
+    code, response = await chain.apply(branches.document("v2"), window="22:00-05:00")
+    assert (code, any("b2 (0.2.0, offline)" in warning for warning in response["warnings"])) == ("", True)
