@@ -2,6 +2,12 @@
 
 # The document (rule S19). These limits are three times what a system of 10,000 servers needs.
 DOCUMENT_BYTES = 32 * 1024 * 1024
+COMPILE_CPU_S = 60  # several times what the most template steps of a document need
+COMPILE_BYTES_PER_S = (
+    100 * 1024
+)  # each such part of a source adds a second; YAML is read several times faster
+COMPILE_MEMORY_BYTES = 2 * 1024**3  # a small source may expand to the largest document
+COMPILE_MEMORY_PER_BYTE = 200  # parsed YAML with its positions, for each byte of a source
 DOCUMENT_WARN_BYTES = 8 * 1024 * 1024
 SITES = 1_000
 SERVERS = 10_000

@@ -398,6 +398,8 @@ may use the same name for something else.
 
 ATTRIBUTES: dict[str, str] = {
     "coordinator.hop.voter_links:Connection": "coordinator.hop.streams:Stream",
+    "coordinator.mic.config.document_source:judged": "coordinator.mic.config.compiling:judged",
+    "coordinator.mic.config.document_source:INLINE_BYTES": "coordinator.mic.config.compiling:INLINE_BYTES",
     "coordinator.config.compiler.sandbox:Value": "coordinator.config.compiler.template_values:Value",
     "coordinator.runtime.store.recovery:adopt": "coordinator.runtime.store.adoption:adopt",
     "coordinator.runtime.store.recovery:summary": "coordinator.runtime.store.recovery_summary:summary",

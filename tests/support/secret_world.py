@@ -7,10 +7,11 @@ import msgspec
 from coordinator import names
 from coordinator.apitypes import base, secrets
 from coordinator.config import model, secret_references
+from coordinator.host import role_types
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import join_messages, messages
 from coordinator.trust import authority, certificates, secret_transfer, secret_values
-from tests.support import mic_world, people_world, shops, source_documents
+from tests.support import mic_world, people_world, shops
 
 NAME = "db/north"
 
@@ -20,7 +21,7 @@ class World(people_world.World):
 
     @property
     def means(self):
-        return msgspec.structs.replace(super().means, catalogues=lambda: source_documents.CATALOGUE)
+        return msgspec.structs.replace(super().means, catalogues=role_types.load)
 
 
 def document(users=("n1", "n2"), port=80, **entry):

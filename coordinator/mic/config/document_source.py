@@ -1,17 +1,13 @@
-"""Reads and validates the document that a request refers to: uploaded files, a draft or a revision.
-
-Large documents are parsed in a child process, because a megabyte of YAML takes seconds and would delay
-heartbeats.
-"""
+"""Reads and validates the document that a request refers to: uploaded files, a draft or a revision."""
 
 import collections
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 import anyio.to_process
 import anyio.to_thread
 import msgspec
 
-from coordinator import errors, names, role
+from coordinator import errors, names
 from coordinator.apitypes import base
 from coordinator.config import (
     artifact_references,
@@ -25,14 +21,13 @@ from coordinator.config import (
 )
 from coordinator.config.changes import rendering
 from coordinator.host import compatibility
-from coordinator.mic.config import kept_source
+from coordinator.mic.config import compiling, kept_source, recompiled
 from coordinator.mic.request import context, rollout
 from coordinator.mic.state import chunks, keys, records
 from coordinator.support import wording
 
 FILES = 1_000  # one per site
 NAME_CHARACTERS = 1_024  # a path, as the command line sends it
-INLINE_BYTES = 64 * 1024  # about 50 ms of YAML; starting a child process takes longer
 
 
 class FoundError(errors.TiercastError):
@@ -88,20 +83,13 @@ def _fault(finding: findings.Finding, text: str) -> base.Fault:
     )
 
 
-def judged(files: Sequence[tuple[str, bytes]], catalogues: Callable[[], role.Catalogue]) -> reading.Reading:
-    """Read and validate the files of a document. The function can run in this process or in a child process."""
-    return reading.check([reading.Source(name, data) for name, data in files], catalogues())
-
-
 async def read(ctx: context.RequestContext, files: Sequence[base.File]) -> reading.Reading:
     """Parse the files of a document and validate the document. Raises `UsageError` if the file names are not unique
     or not printable.
     """
     _check_names([file.name for file in files])
     data = tuple((file.name, file.text.encode(errors="surrogatepass")) for file in files)
-    if sum(len(item) for _, item in data) < INLINE_BYTES:
-        return judged(data, lambda: ctx.catalogue)
-    return await anyio.to_process.run_sync(judged, data, ctx.deps.catalogues, cancellable=True)
+    return await compiling.checked(data, ctx.deps.catalogues)
 
 
 def _check_names(file_names: Sequence[str]) -> None:
@@ -136,7 +124,7 @@ async def prepared(ctx: context.RequestContext, source: base.Source) -> Prepared
         kind.may_be_in(ready.body) for kind in (artifact_references, secret_references)
     ):
         ready = await anyio.to_thread.run_sync(_with_active_pins, ctx, ready)
-    if len(ready.body) < INLINE_BYTES:
+    if len(ready.body) < compiling.INLINE_BYTES:
         ready = as_written_now(ctx, ready)
     else:
         ready = await anyio.to_thread.run_sync(as_written_now, ctx, ready)
@@ -166,6 +154,9 @@ async def _compare_with_source(
             f"this flat document replaces the {model.SOURCE_SCHEMA} source of revision {replaced}",
             f"to keep the templates and variables of that source, edit the output of `tiercast show {replaced} --document` instead",
         )
+    if is_source and not is_revision and ready.digest != ctx.state.content.digest:
+        explained = await recompiled.warnings(ctx, ready.document, ready.digest)
+        return msgspec.structs.replace(ready, warnings=(*ready.warnings, *faults(explained)))
     may_replace = is_source or (replaced and is_revision and ready.texts)
     if (
         not may_replace

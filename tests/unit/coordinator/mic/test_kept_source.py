@@ -17,7 +17,8 @@ FLAT = builders.bent(lambda plain: None)
 def source(address="10.2.0.11", note="", greeting="", **server):
     """The flat document as a source in which the address of n1 is a variable."""
     plain = msgspec.json.decode(model.canonical(FLAT))
-    plain |= {"schema": "tiercast/2", "variables": {"n1": address, "note": note}}
+    plain |= {"schema": "tiercast/2", "variables": {"n1": address}}
+    plain["variables"] |= {"note": note} if note else {}
     plain["servers"]["n1"]["interfaces"]["lan"] = "{var:n1}"
     plain["servers"]["n1"] |= server
     if greeting:
