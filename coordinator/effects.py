@@ -74,6 +74,8 @@ class Bounds(msgspec.Struct, frozen=True):
     data_bytes: int = 0
     control_group: str = ""
     """The directory of the cgroup v2 in which the program starts."""
+    read_only: str = ""
+    """A directory that even a program running as root cannot write to, if the server is permitted to mount."""
 
 
 class Command(msgspec.Struct, frozen=True):

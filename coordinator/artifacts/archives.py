@@ -4,79 +4,116 @@ No path from an archive is ever opened. The content of each member goes into a s
 digest, and the paths exist only in the manifest, which `manifest.check` validates.
 """
 
-import bz2
 import gzip
 import hashlib
 import lzma
 import os
 import pathlib
 import stat
+import struct
 import tarfile
+import tempfile
 import zipfile
 import zlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator
 from typing import IO, Any
 
 import msgspec
 
 from coordinator import errors, limits
-from coordinator.artifacts import manifest, sources
+from coordinator.artifacts import decompression, manifest, sources
 from coordinator.artifacts.manifest import Entry, Kind
 from coordinator.support import units, zstd
 
 _READ_BYTES = 1024 * 1024
 _TAR_HEADER_BYTES = 2 * 1024 * 1024  # tarfile holds the extended headers of a member in memory
-_DECOMPRESSORS: Mapping[bytes, Callable[[IO[bytes]], Any]] = {
-    b"\x1f\x8b": gzip.open,
-    b"BZh": bz2.open,
-    b"\xfd7zXZ\0": lzma.open,
-    b"\x28\xb5\x2f\xfd": zstd.ZstdFile,
-}
 _ZIP_MAGIC = (b"PK\x03\x04", b"PK\x05\x06")
+_BEFORE_ZIP = (
+    b"#!",
+    b"MZ",
+    b"\x7fELF",
+    b"PK",
+)  # a script or program that runs the zip, or a marker of splitting
+_ZIP_METHODS = {1: "shrink", 6: "implode", 9: "Deflate64", 93: "zstd", 95: "xz", 98: "PPMd"}
+"""The compression methods that not every supported Python can read."""
+_ZIP_UNICODE_PATH, _ZIP_TIMES = 0x7075, 0x5455  # types of extra fields
+_TAR_LABEL, _TAR_CONTINUED, _TAR_DUMPED_FOLDER = b"V", b"M", b"D"  # member types of GNU tar
 _ZIP_UNIX, _ZIP_ENCRYPTED, _ZIP_UTF8 = 3, 0x1, 0x800
 _DAMAGE = (
     *(tarfile.TarError, zipfile.BadZipFile, gzip.BadGzipFile, zlib.error, lzma.LZMAError, zstd.ZstdError),
-    *(EOFError, ValueError, RuntimeError),  # zipfile raises the last for an unknown compression method
+    *(
+        EOFError,
+        ValueError,
+        OverflowError,
+        RuntimeError,
+    ),  # zipfile raises the last for an unknown compression method
 )
+
+
+class _FormError(Exception):
+    """The archive cannot be read, for a reason that the user can be told. The message continues the archive's name."""
 
 
 def read(
     path: pathlib.Path, scratch: pathlib.Path, progress: sources.Progress = sources.no_progress
 ) -> sources.Source:
-    """Unpack an archive into the empty folder `scratch`. Raises `UsageError` if the archive is damaged or unsafe,
-    `TooLargeError` if it exceeds a limit, and `OSError` if a file cannot be read or written.
+    """Unpack an archive, which may be a pipe, into the empty folder `scratch`. Raises `UsageError` if the archive is
+    damaged, unsupported or unsafe, `TooLargeError` if it exceeds a limit, and `OSError` if a file cannot be read or
+    written.
     """
-    if not stat.S_ISREG(path.stat().st_mode):
+    mode = path.stat().st_mode
+    if not stat.S_ISREG(mode) and not stat.S_ISFIFO(mode):
         raise errors.UsageError(f"{path} is not a file, so it cannot be unpacked", hint="leave out --unpack")
     with path.open("rb") as file:
-        size = os.fstat(file.fileno()).st_size
-        members = _Members(scratch, size, lambda: progress(file.tell(), size))
-        magic = file.read(8)
-        file.seek(0)
-        try:
-            if magic.startswith(_ZIP_MAGIC):
-                _read_zip(file, members)
-            else:
-                opener = next(
-                    (
-                        decompressor
-                        for start, decompressor in _DECOMPRESSORS.items()
-                        if magic.startswith(start)
-                    ),
-                    None,
-                )
-                _read_tar(file if opener is None else opener(file), members)
-        except (*_DAMAGE, OSError) as error:
-            if isinstance(error, OSError) and error.errno is not None:
-                raise
-            raise errors.UsageError(
-                f"{path} is damaged, incomplete, or not a tar or zip archive",
-                hint="--unpack reads zip files, wheels, and tar files with gzip, bzip2, xz, zstd or no compression",
-            ) from error
+        return read_stream(file, str(path), scratch, progress)
+
+
+def read_stream(
+    file: IO[bytes], name: str, scratch: pathlib.Path, progress: sources.Progress = sources.no_progress
+) -> sources.Source:
+    """Unpack an archive from an open file, like `read`. A pipe is first copied, because a zip is read from its end."""
+    if not file.seekable():
+        with tempfile.TemporaryFile(dir=scratch) as copy:
+            while data := file.read(_READ_BYTES):
+                manifest.check_size(0, copy.tell())
+                copy.write(data)
+            return read_stream(copy, name, scratch, progress)
+    size = file.seek(0, os.SEEK_END)
+    members = _Members(scratch, size, lambda: progress(file.tell(), size))
+    hint = "--unpack reads zip files, wheels, and tar files with gzip, bzip2, xz, zstd or no compression"
+    try:
+        _read_members(file, members)
+    except _FormError as error:
+        raise errors.UsageError(
+            f"{name} {error}", hint=f"{hint}; you can also unpack it and upload the folder"
+        ) from error
+    except (*_DAMAGE, OSError) as error:
+        if isinstance(error, OSError) and error.errno is not None:
+            raise
+        raise errors.UsageError(
+            f"{name} is damaged, incomplete, or not a tar or zip archive", hint=hint
+        ) from error
     folder = os.fsencode(scratch)
     return sources.Source(
-        manifest.of(members.entries.values()), lambda entry: b"%s/%s" % (folder, entry.content.hex().encode())
+        manifest.of(members.entries.values()),
+        lambda entry: b"%s/%s" % (folder, entry.content.hex().encode()),
+        members.times,
     )
+
+
+def _read_members(file: IO[bytes], members: "_Members") -> None:
+    file.seek(0)
+    head = file.read(decompression.HEAD_BYTES)
+    if unsupported := decompression.unsupported_format(head):
+        raise _FormError(f"has the format {unsupported}, which is not supported")
+    is_zip = not decompression.is_plain_tar(head) and (
+        head.startswith(_ZIP_MAGIC) or (head.startswith(_BEFORE_ZIP) and zipfile.is_zipfile(file))
+    )
+    file.seek(0)
+    if is_zip:
+        _read_zip(file, members)
+    else:
+        _read_tar(decompression.opened(file, head), members)
 
 
 class _Members:
@@ -84,6 +121,7 @@ class _Members:
 
     def __init__(self, scratch: pathlib.Path, archive_bytes: int, on_progress: Callable[[], None]) -> None:
         self.entries: dict[bytes, Entry] = {}
+        self.times: dict[bytes, int] = {}
         self._scratch = scratch
         self._archive_bytes = archive_bytes
         self._on_progress = on_progress
@@ -113,7 +151,9 @@ class _Members:
             manifest.check_path(entry.path)
             self.entries[entry.path] = entry
 
-    def add_file(self, path: bytes, mode: int, content: IO[bytes]) -> None:
+    def add_file(self, path: bytes, mode: int, content: IO[bytes], modified_at: int | None) -> None:
+        if modified_at is not None and path.endswith(b".py"):
+            self.times[path] = modified_at
         digest, size, incoming = hashlib.sha256(), 0, self._scratch / "incoming"
         with incoming.open("wb") as copy:
             while data := content.read(_READ_BYTES):
@@ -161,15 +201,22 @@ def _read_tar(stream: IO[bytes], members: _Members) -> None:
         budgeted.left = limits.ARCHIVE_RATIO_FROM_BYTES
         while padding := archive.fileobj.read(_READ_BYTES):
             if padding.strip(b"\0"):
-                raise tarfile.ReadError("the tar archive contains data after its end-of-archive marker")
+                raise _FormError(
+                    "is damaged or consists of several tar archives: data follows the end of the archive"
+                )
         if budgeted.position < archive.offset + tarfile.BLOCKSIZE:
-            raise tarfile.ReadError("the tar archive has no end-of-archive marker")
+            raise _FormError("is incomplete, or was written without the end marker of a tar archive")
 
 
 def _add_tar_member(archive: tarfile.TarFile, member: tarfile.TarInfo, members: _Members) -> None:
+    if member.type == _TAR_LABEL:
+        members.announce(b"", max(0, member.size))
+        return
+    if member.type == _TAR_CONTINUED:
+        raise _FormError("is one volume of a multi-volume tar archive, which is not supported")
     path = members.announce(member.name.encode(errors="surrogateescape"), max(0, member.size))
     target = member.linkname.encode(errors="surrogateescape")
-    if member.isdir():
+    if member.isdir() or member.type == _TAR_DUMPED_FOLDER:
         members.add(Entry(path, Kind.FOLDER, member.mode & manifest.PERMISSIONS))
     elif member.issym():
         members.add(Entry(path, Kind.LINK, manifest.LINK_MODE, 0, target))
@@ -182,7 +229,7 @@ def _add_tar_member(archive: tarfile.TarFile, member: tarfile.TarInfo, members: 
             )
         members.add(msgspec.structs.replace(original, path=path))
     elif member.isreg() and (content := archive.extractfile(member)) is not None:
-        members.add_file(path, member.mode, content)
+        members.add_file(path, member.mode, content, int(member.mtime))
     else:
         raise sources.special_file(path)
 
@@ -198,6 +245,8 @@ def _read_zip(file: IO[bytes], members: _Members) -> None:
                     f"the file {manifest.quoted(path)} in the zip archive is encrypted",
                     hint="unpack the archive yourself and upload the folder",
                 )
+            if method := _ZIP_METHODS.get(member.compress_type):
+                raise _FormError(f"uses the zip compression method {method}, which is not supported")
             mode = member.external_attr >> 16 if member.create_system == _ZIP_UNIX else 0
             if stat.S_ISDIR(mode) or _zip_name(member).endswith(b"/"):
                 members.add(Entry(path, Kind.FOLDER, mode & manifest.PERMISSIONS or manifest.FOLDER_MODE))
@@ -207,7 +256,9 @@ def _read_zip(file: IO[bytes], members: _Members) -> None:
                     target = content.read(limits.ARTIFACT_PATH_BYTES + 1)
                     members.add(Entry(path, Kind.LINK, manifest.LINK_MODE, 0, target))
                 elif stat.S_IFMT(mode) in {0, stat.S_IFREG}:
-                    members.add_file(path, mode & manifest.PERMISSIONS or manifest.FILE_MODE, content)
+                    members.add_file(
+                        path, mode & manifest.PERMISSIONS or manifest.FILE_MODE, content, _zip_time(member)
+                    )
                 else:
                     raise sources.special_file(path)
 
@@ -215,8 +266,35 @@ def _read_zip(file: IO[bytes], members: _Members) -> None:
 def _zip_name(member: zipfile.ZipInfo) -> bytes:
     """Return the name of a zip member. Unix tools store names unchanged, whereas some Windows tools use
     backslashes as separators.
+
+    Tools on Windows add the name in UTF-8 as an extra field. `zipfile` applies that field to `filename` only from
+    Python 3.12 on, so this function starts from the original name.
     """
+    name = member.orig_filename
+    stored = name.encode("utf-8" if member.flag_bits & _ZIP_UTF8 else "cp437")
+    current = struct.pack(
+        "<BI", 1, zlib.crc32(stored)
+    )  # the field's version, and the name that it belongs to
+    for data in _zip_extras(member, _ZIP_UNICODE_PATH):
+        if data.startswith(current) and data != current:
+            stored = data.removeprefix(current)
+            name = stored.decode()
     if member.create_system == _ZIP_UNIX:
-        return member.filename.encode("utf-8" if member.flag_bits & _ZIP_UTF8 else "cp437")
-    name = member.filename.replace("\\", "/")
+        return stored
+    name = name.replace("\\", "/")
     return (f"/{name}" if name[1:3] == ":/" else name).encode()
+
+
+def _zip_time(member: zipfile.ZipInfo) -> int | None:
+    """Return the exact modification time of a zip member, or None if the archive does not record it."""
+    times = (data[1:5] for data in _zip_extras(member, _ZIP_TIMES) if len(data) >= 5 and data[0] & 1)
+    return next((int.from_bytes(time, "little") for time in times), None)
+
+
+def _zip_extras(member: zipfile.ZipInfo, wanted: int) -> Iterator[bytes]:
+    position = 0
+    while position + 4 <= len(member.extra):
+        kind, size = struct.unpack_from("<HH", member.extra, position)
+        position += 4 + size
+        if kind == wanted:
+            yield member.extra[position - size : position]

@@ -56,6 +56,7 @@ def verify(artifacts: store.Store, digest: str) -> Summary:
     except errors.DamagedError:
         artifacts.mark(digest, verified=False)
         raise
+    _set_folder_modes(artifacts, source)  # an earlier version may have left a folder that cannot be entered
     artifacts.mark(digest, verified=True)
     return summary(source.entries)
 
@@ -168,7 +169,7 @@ def extract_pack(path: pathlib.Path, digest: str, scratch: pathlib.Path, folder:
     target = sources.in_folder(folder, entries)
     for entry in reversed(entries):
         if entry.kind is not Kind.LINK:
-            os.chmod(target.locate(entry), entry.mode)  # noqa: PTH101 paths are bytes
+            os.chmod(target.locate(entry), _usable_mode(entry))  # noqa: PTH101 paths are bytes
     return summary(entries)
 
 
@@ -243,11 +244,18 @@ def _link_or_copy(origin: bytes, place: bytes) -> None:
         shutil.copyfile(origin, place)
 
 
+def _usable_mode(entry: Entry) -> int:
+    """Return an entry's mode, changed so that whoever may list a folder may also enter it. Archives from Windows often
+    have folders with the mode 0666.
+    """
+    return entry.mode | (entry.mode & 0o444) >> 2 if entry.kind is Kind.FOLDER else entry.mode
+
+
 def _read_only_mode(entry: Entry) -> int:
     """Return the file mode with which a file or folder is kept in the artifact store: readable for the owner, and
     writable for nobody.
     """
-    return (entry.mode | (0o500 if entry.kind is Kind.FOLDER else 0o400)) & ~_WRITE_BITS
+    return (_usable_mode(entry) | (0o500 if entry.kind is Kind.FOLDER else 0o400)) & ~_WRITE_BITS
 
 
 def _put_in_place(
@@ -264,12 +272,16 @@ def _put_in_place(
         store.remove_tree(folder)
         syscalls.syncfs(scratch)
         scratch.rename(folder)
-    for entry in (_TOP, *entries):
+    _set_folder_modes(artifacts, installed)
+    artifacts.mark(digest, verified=True)
+    syscalls.syncfs(folder)
+
+
+def _set_folder_modes(artifacts: store.Store, installed: sources.Source) -> None:
+    for entry in (_TOP, *installed.entries):
         if entry.kind is Kind.FOLDER:
             mode = _read_only_mode(entry) | (0 if artifacts.read_only else stat.S_IWUSR)
             os.chmod(installed.locate(entry), mode)  # noqa: PTH101 paths are bytes
-    artifacts.mark(digest, verified=True)
-    syscalls.syncfs(folder)
 
 
 def _repair(installed: sources.Source, fresh: sources.Source) -> None:

@@ -31,7 +31,8 @@ MAGIC = b"tiercast-pack/1\n"
 ID_BYTES = 32
 LEVEL = 9
 SMALL_BYTES = 1024 * 1024  # files share a block until it has this size, which is within zstd's reach at LEVEL
-BLOCK_BYTES = 32 * 1024 * 1024
+BLOCK_BYTES = 32 * 1024 * 1024  # the largest block that a reader accepts
+WRITTEN_BLOCK_BYTES = 8 * 1024 * 1024  # writing or reading a block takes several times its size in memory
 DRIFT_BYTES = 16 * 1024 * 1024  # how far content may move within a large file and still be found in the base
 _REFERENCE_BYTES = BLOCK_BYTES + 2 * DRIFT_BYTES
 _RECORD_BYTES = limits.ARTIFACT_MANIFEST_BYTES + SMALL_BYTES
@@ -183,7 +184,7 @@ def _blocks(
 def _pieces(source: sources.Source, entry: Entry) -> Iterator[tuple[int, bytes]]:
     digest, size = hashlib.sha256(), 0
     with open(source.locate(entry), "rb") as file:  # noqa: PTH123 paths are bytes
-        while size < entry.size and (piece := file.read(min(BLOCK_BYTES, entry.size - size))):
+        while size < entry.size and (piece := file.read(min(WRITTEN_BLOCK_BYTES, entry.size - size))):
             digest.update(piece)
             yield size, piece
             size += len(piece)
@@ -327,6 +328,9 @@ class Reader:
         digest, left = hashlib.sha256(), entry.size
         while left:
             if not self._block:
+                piece = self._block = memoryview(
+                    b""
+                )  # an empty view of the previous block would keep it in memory
                 self._block = memoryview(self._next_block())
             piece, self._block = self._block[:left], self._block[left:]
             digest.update(piece)

@@ -4,7 +4,7 @@ import hashlib
 import os
 import pathlib
 import stat
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 
 import msgspec
 
@@ -21,6 +21,8 @@ class Source(msgspec.Struct, frozen=True):
 
     entries: manifest.Manifest
     locate: Callable[[Entry], bytes]
+    times: Mapping[bytes, int] = {}
+    """The modification times of the user's Python source files, by path. The artifact does not keep them."""
 
 
 def no_progress(_done: int, _total: int) -> None:
@@ -62,7 +64,9 @@ def read(path: pathlib.Path, progress: Progress = no_progress) -> Source:
         entries.append(msgspec.structs.replace(entry, content=content))
         done += entry.size
         progress(done, total)
-    return Source(tuple(entries), source.locate)
+    modules = (entry for entry in entries if entry.kind is Kind.FILE and entry.path.endswith(b".py"))
+    times = {entry.path: int(os.stat(source.locate(entry)).st_mtime) for entry in modules}  # noqa: PTH116 paths are bytes
+    return Source(tuple(entries), source.locate, times)
 
 
 def _walk(root: bytes) -> Iterator[Entry]:

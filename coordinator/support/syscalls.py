@@ -12,7 +12,8 @@ import signal
 P_PIDFD = 3
 _MFD_CLOEXEC = 1
 _PR_SET_PDEATHSIG = 1
-_CLONE_NEWNET = 0x40000000
+_CLONE_NEWNET, _CLONE_NEWNS = 0x40000000, 0x20000
+_MS_RDONLY, _MS_REMOUNT, _MS_BIND, _MS_SLAVE = 0x1, 0x20, 0x1000, 0x80000
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = (
     424,
     434,
@@ -57,6 +58,25 @@ def signal_on_parent_exit(number: int) -> None:
 def enter_new_network() -> None:
     """Move this thread, and the processes that it starts from now on, to a new network namespace."""
     _checked(_LIBC.unshare(_CLONE_NEWNET))
+
+
+def mount_read_only(directory: str) -> None:
+    """Make a directory read-only for this process and its descendants, in a new mount namespace."""
+    path = parent = os.fsencode(os.path.realpath(directory))
+    kept_flags = os.statvfs(path).f_flag & (
+        os.ST_NOSUID | os.ST_NODEV | os.ST_NOEXEC
+    )  # equal to those of mount(2)
+    _checked(_LIBC.unshare(_CLONE_NEWNS))
+    # The mount that contains the directory must not pass the new mount on to the machine's own namespace.
+    while (result := _mount(None, parent, _MS_SLAVE)) < 0 and parent != b"/":
+        parent = os.path.dirname(parent)  # noqa: PTH120 paths are bytes
+    _checked(result)
+    _checked(_mount(path, path, _MS_BIND))
+    _checked(_mount(None, path, _MS_REMOUNT | _MS_BIND | _MS_RDONLY | kept_flags))
+
+
+def _mount(source: bytes | None, target: bytes, flags: int) -> int:
+    return int(_LIBC.mount(source, target, None, ctypes.c_ulong(flags), None))
 
 
 def _call(*arguments: int) -> int:

@@ -2,6 +2,7 @@
 limits.
 """
 
+import contextlib
 import ctypes
 import os
 import platform
@@ -11,6 +12,7 @@ import subprocess
 from collections.abc import Callable
 
 from coordinator import effects
+from coordinator.support import syscalls
 
 PR_SET_PDEATHSIG = 1
 _IOPRIO_WHO_PROCESS = 1
@@ -45,6 +47,10 @@ def prepare(bounds: effects.Bounds, starter: int | None) -> Callable[[], None] |
         if bounds.control_group:
             _enter(bounds.control_group)
         _apply_limits(bounds)
+        if bounds.read_only:
+            with contextlib.suppress(OSError):  # root in a container may not mount
+                syscalls.mount_read_only(bounds.read_only)
+                os.chdir(os.getcwd())  # noqa: PTH109 the working directory still belongs to the writable mount
         if bounds.group != -1:
             os.setgroups(bounds.groups)
             os.setgid(bounds.group)

@@ -2,6 +2,7 @@
 
 import os
 import pathlib
+import stat
 import tempfile
 import urllib.parse
 from collections.abc import Mapping
@@ -11,7 +12,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import artifacts
-from coordinator.artifacts import archives, content, manifest, sources, store
+from coordinator.artifacts import archives, byte_code, content, manifest, sources, store
 from coordinator.cli import artifact_transfer, exits, options, session
 from coordinator.cli.output import artifact_text, printing
 from coordinator.client import api_client
@@ -53,7 +54,7 @@ def artifact() -> None:
 @click.option(
     "--unpack",
     is_flag=True,
-    help="Unpack PATH, which must be a tar archive, a zip archive or a wheel, and upload the files in it.",
+    help="Unpack PATH, which must be a tar archive, a zip archive or a wheel, and upload the files in it. PATH can be a pipe, or `-` for standard input.",
 )
 @options.system
 @printing.output("table", "json", "yaml")
@@ -69,23 +70,55 @@ def put(path: pathlib.Path, name: str, form: str, *, unpack: bool) -> int:
     client = console.client()
     try:
         with tempfile.TemporaryDirectory(prefix="tiercast-") as scratch:
-            bar = artifact_transfer.Bar(console, "reading")
-            source = archives.read(path, pathlib.Path(scratch), bar) if unpack else sources.read(path, bar)
+            source = _read(console, path, pathlib.Path(scratch), unpack=unpack)
             if not manifest.file_count(source.entries):
                 raise errors.UsageError(
                     f"{path} contains no files",
                     hint="check that the path is correct and that the build has written its files there",
                 )
-            answer = artifact_transfer.upload(console, client, source, name, pathlib.Path(scratch, "pack"))
+            answer = _upload(console, client, source, name, pathlib.Path(scratch))
     except OSError as error:
         raise _file_error("read", path, error) from error
     stored = answer.as_(artifacts.Stored)
     assert stored.artifact is not None
     if not unpack and path.name.endswith(_ARCHIVES) and path.is_file():
         console.message("note: the archive is stored as one file; use --unpack to store its contents")
+    if private := next((entry for entry in source.entries if not entry.mode & stat.S_IROTH), None):
+        console.message(
+            f"note: {manifest.quoted(private.path)} has the mode {private.mode:04o}, so a program with its own `user` cannot read it"
+        )
     line = f"{'unchanged' if stored.unchanged else 'stored'}: {artifact_text.headline(stored.artifact)}"
     console.say(printing.structured(form, answer.body) or line)
     return exits.Exit.OK
+
+
+def _read(
+    console: session.Session, path: pathlib.Path, scratch: pathlib.Path, *, unpack: bool
+) -> sources.Source:
+    bar = artifact_transfer.Bar(console, "reading")
+    if not unpack:
+        return sources.read(path, bar)
+    if str(path) == "-":
+        return archives.read_stream(console.stdin, "standard input", scratch, bar)
+    return archives.read(path, scratch, bar)
+
+
+def _upload(
+    console: session.Session,
+    client: api_client.Client,
+    source: sources.Source,
+    name: str,
+    scratch: pathlib.Path,
+) -> api_client.Answer:
+    """Upload an artifact with its Python byte code made independent of file times."""
+    converted = byte_code.with_hashes(source, scratch)
+    try:
+        return artifact_transfer.upload(console, client, converted, name, scratch / "pack")
+    except errors.TiercastError as error:
+        if converted is source or api_client.code_of(error) != errors.ConflictError.code:
+            raise
+    # An earlier version may have stored the same files under this name without converting them.
+    return artifact_transfer.upload(console, client, source, name, scratch / "pack")
 
 
 @artifact.command("list", epilog=options.examples("tiercast artifact list", "tiercast artifact list -o name"))

@@ -107,6 +107,7 @@ class Program:
             "TIERCAST_SITE": context.site,
             "TIERCAST_ADDRESS": context.address,
             "TIERCAST_STATE": str(self.state),
+            **({"PYTHONDONTWRITEBYTECODE": "1"} if self._writable_releases() else {}),
             **own,
             **notify,
             "TIERCAST_SOCKET": self._socket(),
@@ -227,7 +228,15 @@ class Program:
             open_files=self.open_files,
             data_bytes=resource_limits.data_bytes(params.limits),
             control_group="" if group is None else str(group),
+            read_only=self._writable_releases(),
         )
+
+    def _writable_releases(self) -> str:
+        """Return the directory of the artifacts if the program uses one and runs as root, whom file modes do not stop.
+        Otherwise, return an empty string.
+        """
+        is_exposed = self.params.artifacts and self.account.user <= 0 and os.geteuid() == 0
+        return str(settings.Layout(self.context.server_directory).releases) if is_exposed else ""
 
     def _with_artifacts(self, text: str) -> str:
         if not self.params.artifacts:

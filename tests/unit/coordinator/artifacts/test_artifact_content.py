@@ -67,7 +67,7 @@ def test_a_delta_contains_only_the_changes_and_leaves_the_old_version_alone(pair
 
 
 def test_a_file_of_many_blocks_is_patched_although_its_content_has_moved(tmp_path, monkeypatch):
-    for name, value in {"SMALL_BYTES": 4096, "BLOCK_BYTES": 32768, "DRIFT_BYTES": 16384}.items():
+    for name, value in {"SMALL_BYTES": 4096, "WRITTEN_BLOCK_BYTES": 32768, "DRIFT_BYTES": 16384}.items():
         monkeypatch.setattr(pack, name, value)
     pair = Pair(tmp_path, {"big": NOISE}, {"a": b"small", "big": bytes(10_000) + NOISE, "z": b"tail"})
     assert pair.ship(pair.new, pair.old) < 2000

@@ -1,16 +1,23 @@
 """Reading folders and archives, including the ones that must be rejected."""
 
+import bz2
 import gzip
 import io
+import lzma
 import os
+import py_compile
 import stat
+import struct
+import subprocess
+import sys
 import tarfile
 import zipfile
+import zlib
 
 import pytest
 
 from coordinator import errors, limits
-from coordinator.artifacts import archives, content, manifest, sources
+from coordinator.artifacts import archives, byte_code, content, manifest, sources
 from coordinator.support import zstd
 from tests.support import artifact_trees
 
@@ -169,3 +176,68 @@ def test_a_folder_with_a_pipe_or_an_escaping_link_is_rejected_by_name(tmp_path):
 def test_links_that_loop_or_dangle_inside_are_accepted(tmp_path):
     links = {"a": "b", "b": "a", "sub/gone": "../missing"}
     assert manifest.file_count(sources.read(artifact_trees.write_tree(tmp_path / "in", links)).entries) == 3
+
+
+SKIPPABLE = struct.pack("<III", 0x184D2A50, 4, 0)
+OTHER_FORMS = {
+    "pzstd": SKIPPABLE + zstd.compress(WHOLE[:700]) + SKIPPABLE + zstd.compress(WHOLE[700:]),
+    "padded zstd": zstd.compress(WHOLE) + bytes(100_000),
+    "padded xz": lzma.compress(WHOLE[:700]) + bytes(8) + lzma.compress(WHOLE[700:]) + bytes(8),
+    "padded bzip2": bz2.compress(WHOLE) + bytes(3),
+    "lzma": lzma.compress(WHOLE, lzma.FORMAT_ALONE),
+    "volume label": tar_of(member("/backup of Monday", b"V"))[:512] + WHOLE,
+    "zip after a script": b"#!/bin/sh\n" + zip_of(("a", 0o644, b"1" * 600), ("b", 0o644, b"2")),
+}
+
+
+@pytest.mark.parametrize("form", OTHER_FORMS)
+def test_every_valid_form_of_an_archive_has_the_same_content(tmp_path, form):
+    assert unpacked(tmp_path, OTHER_FORMS[form]).entries == unpacked(tmp_path, WHOLE).entries
+
+
+def test_an_archive_is_read_from_a_pipe(tmp_path):
+    reading, writing = os.pipe()
+    os.write(writing, gzip.compress(WHOLE))
+    os.close(writing)
+    with os.fdopen(reading, "rb") as pipe:
+        assert archives.read_stream(pipe, "pipe", tmp_path).entries == unpacked(tmp_path, WHOLE).entries
+
+
+def test_an_unsupported_form_is_named(tmp_path):
+    deflate64 = zip_of(("a", 0, b"1")).replace(b"\x14\0\0\0\x08\0", b"\x14\0\0\0\x09\0")
+    for data, name in ((b"7z\xbc\xaf\x27\x1c" + bytes(99), "7z"), (deflate64, "Deflate64")):
+        with pytest.raises(errors.UsageError, match=f"{name}, which is not supported"):
+            unpacked(tmp_path, data)
+
+
+@pytest.mark.parametrize("system", [0, 3])
+@pytest.mark.parametrize(("belongs_to", "name"), [(b"_.txt", "цена.txt"), (b"renamed", "_.txt")])
+def test_the_unicode_name_of_a_zip_member_is_used_unless_it_is_outdated(tmp_path, system, belongs_to, name):
+    info, output = zipfile.ZipInfo("_.txt"), io.BytesIO()
+    field = struct.pack("<BI", 1, zlib.crc32(belongs_to)) + "цена.txt".encode()
+    info.create_system, info.extra = system, struct.pack("<HH", 0x7075, len(field)) + field
+    with zipfile.ZipFile(output, "w") as archive:
+        archive.writestr(info, b"1")
+    assert [entry.path for entry in unpacked(tmp_path, output.getvalue()).entries] == [name.encode()]
+
+
+def test_a_folder_that_may_be_listed_may_be_entered(tmp_path):
+    folder, _ = member("package", tarfile.DIRTYPE)
+    folder.mode = 0o664
+    extracted(tmp_path, unpacked(tmp_path, tar_of((folder, None), member("package/a", data=b"1"))))
+    assert stat.S_IMODE((tmp_path / "out/package").stat().st_mode) == 0o775
+
+
+def test_current_byte_code_stays_valid_and_outdated_byte_code_stays_invalid(tmp_path):
+    build = tmp_path / "build"
+    build.mkdir()
+    for name in ("current", "edited"):
+        (build / f"{name}.py").write_text("TAX = 19\n")
+        os.utime(build / f"{name}.py", (1e9, 1e9))
+        py_compile.compile(build / f"{name}.py", invalidation_mode=py_compile.PycInvalidationMode.TIMESTAMP)
+    (build / "edited.py").write_text("TAX = 20\n")
+    extracted(tmp_path, byte_code.with_hashes(sources.read(build), tmp_path))
+    command = [sys.executable, "-BESv", "-c", "import current, edited; print(current.TAX, edited.TAX)"]
+    done = subprocess.run(command, cwd=tmp_path / "out", capture_output=True, text=True, check=True)
+    assert done.stdout == "19 20\n"
+    assert f"matches {tmp_path}/out/current.py" in done.stderr
