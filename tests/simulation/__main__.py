@@ -1,5 +1,5 @@
-"""`python -m tests.simulation [--changes | --outages] WORLD`: plays one world of `test_world.py` again and prints all
-of its events; with `--changes`, one of `test_changes.py`, with `--outages` of `test_outages.py`.
+"""`python -m tests.simulation [--outages] WORLD`: plays one world of `test_world.py` again and prints all
+of its events; with `--outages`, one of `test_outages.py`.
 
 Exits with 1 where an invariant does not hold.
 """
@@ -7,10 +7,10 @@ Exits with 1 where an invariant does not hold.
 import sys
 from collections.abc import Sequence
 
-from tests.simulation import changes, faults, outages, runs
+from tests.simulation import faults, outages, runs
 from tests.support import world_seeds
 
-KINDS = {"--changes": changes.Changes, "--outages": outages.Outages}
+KINDS = {"--outages": outages.Outages}
 
 
 def main(words: Sequence[str]) -> int:

@@ -12,12 +12,12 @@ import pytest
 from coordinator import names
 from coordinator.config import topology
 from coordinator.hop import ledger
-from coordinator.propagation import convergence, expected, master
+from coordinator.propagation import convergence, master
 from coordinator.propagation.child import intake, next_target, subscriber
 from coordinator.propagation.parent import ack_table, publisher
 from coordinator.propagation.protocol import messages
 from nodeagent.servershell import acks as server_acks
-from nodeagent.servershell import placement, reconcile, trial
+from nodeagent.servershell import placement, reconcile
 
 Plant = Callable[[pytest.MonkeyPatch], None]
 
@@ -147,38 +147,3 @@ BUGS: Mapping[str, Plant] = {
         used_up_numbers,
     )
 }
-
-
-def unconfirmed_stays(patch: pytest.MonkeyPatch) -> None:
-    """A server waits for a confirmation for ever."""
-    patch.setattr(trial.Trial, "deadline", None)
-    patch.setattr(trial.Trial, "expires", lambda _self, _now: False)
-
-
-def a_restart_gives_more_time(patch: pytest.MonkeyPatch) -> None:
-    """The time of an unconfirmed revision begins anew with each start of ServerShell."""
-    honest = trial.Trial.__init__
-    patch.setattr(trial.Trial, "__init__", lambda self, _target: honest(self, None))
-    patch.setattr(trial.Trial, "resume", lambda *_args: None)
-
-
-def nodes_run_what_is_active(patch: pytest.MonkeyPatch) -> None:
-    """A node does not heed which revision its server runs."""
-    patch.setattr(intake.Intake, "_choose", lambda _self, _link, _offer: None)
-
-
-def one_expectation_for_all(patch: pytest.MonkeyPatch) -> None:
-    """MIC waits for the active revision on servers that run the next one already."""
-    patch.setattr(expected.Expected, "of", lambda *_args: None)
-
-
-IN_CHANGES: Mapping[str, Plant] = {
-    plant.__name__: plant
-    for plant in (
-        unconfirmed_stays,
-        a_restart_gives_more_time,
-        nodes_run_what_is_active,
-        one_expectation_for_all,
-    )
-}
-"""Those that only worlds with stages and confirmations show."""

@@ -7,6 +7,8 @@ import sys
 
 import pytest
 
+from tests.simulation.chain import planted, records, registry, scenario, shrink
+
 ROOT = pathlib.Path(__file__).parents[2]
 STORIES = ROOT / "tests/simulation/chain/stories"
 
@@ -19,10 +21,13 @@ def simulate(*arguments):
     return [json.loads(line) for line in done.stdout.splitlines()]
 
 
+def broken(outcomes):
+    return [f"{one['name']}: {one['problem']}\n{one['scenario']}" for one in outcomes if one["promise"]]
+
+
 def expect_kept(outcomes):
-    broken = [f"{one['name']}: {one['problem']}\n{one['scenario']}" for one in outcomes if one["promise"]]
-    if broken:
-        pytest.fail("\n\n".join(broken), pytrace=False)
+    if problems := broken(outcomes):
+        pytest.fail("\n\n".join(problems), pytrace=False)
 
 
 def test_the_promises_hold_and_a_seed_always_gives_the_same_story():
@@ -33,3 +38,38 @@ def test_the_promises_hold_and_a_seed_always_gives_the_same_story():
 
 def test_the_promises_hold_in_the_stories():
     expect_kept(simulate(*sorted(STORIES.iterdir())))
+
+
+def test_each_planted_bug_breaks_a_promise_in_its_story():
+    outcomes = simulate("--plant", "own", *(STORIES / f"{name}.txt" for name in planted.BUGS))
+    assert [(one["name"], one["problem"]) for one in outcomes if one["promise"] in {"", "error"}] == []
+    assert len(outcomes) == len(planted.BUGS)
+
+
+def test_a_failing_scenario_is_shrunk_to_the_steps_that_matter():
+    registry.load()
+    failing = scenario.parse(
+        "chain keys=1; branch name=b1 servers=3; branch name=b2; abort; release options=--now; cut_line site=b1 seconds=4; abort"
+    )
+
+    def play(one):
+        names = [step.name for step in one.steps]
+        fails = {"release", "cut_line"} <= set(names) and any(branch.servers > 1 for branch in one.branches)
+        return records.Outcome("P2" if fails else "", steps=len(names))
+
+    shrunk, _ = shrink.shrink(failing, play(failing), play)
+    assert str(shrunk).splitlines() == [
+        "chain seed=0",
+        "branch name=b1 servers=2",
+        "release options=''",
+        "cut_line site=b1 seconds=1000 way=both",
+    ]
+    assert scenario.parse(str(shrunk)) == shrunk
+
+
+def test_the_checker_imports_nothing_from_the_product():
+    script = "import sys, tests.simulation.chain.promises.status; print(*sys.modules)"
+    loaded = subprocess.run(
+        [sys.executable, "-c", script], cwd=ROOT, capture_output=True, text=True, check=True
+    )
+    assert not {name.partition(".")[0] for name in loaded.stdout.split()} & {"coordinator", "nodeagent"}

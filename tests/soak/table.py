@@ -13,6 +13,7 @@ SUITES: Final = {
     "raft": "tests.soak.raft:SUITE",
     "raft-old-disks": "tests.soak.raft:OLD_DISKS",
     "store-outages": "tests.soak.raft:OUTAGES",
+    "chain-seeds": "tests.soak.chain_seeds:SUITE",
     "tree": "tests.soak.tree:SUITE",
     "outages": "tests.soak.outages:SUITE",
     "outages-etcd": "tests.soak.outages:IN_ETCD",

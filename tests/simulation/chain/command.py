@@ -29,6 +29,9 @@ def main():
         "--with", dest="always", action="append", default=[], help="use this step in every seed"
     )
     parser.add_argument("--shrink", action="store_true", help="shorten each failing scenario")
+    parser.add_argument(
+        "--plant", default="", help="plant this bug, or with `own` the bug that each story is named after"
+    )
     parser.add_argument("--first", action="store_true", help="stop at the first failure")
     parser.add_argument("--json", action="store_true", help="print one object for each run")
     options = parser.parse_args()
@@ -75,6 +78,9 @@ def _scenarios(options):
 
 
 def _run(player, name, one, options):
+    one = msgspec.structs.replace(
+        one, bug=pathlib.Path(name).stem if options.plant == "own" else options.plant
+    )
     outcome = player.play(one)
     if outcome.promise and options.shrink:
         one, outcome = shrink.shrink(one, outcome, player.play)

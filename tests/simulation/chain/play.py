@@ -16,7 +16,7 @@ import msgspec
 
 from coordinator.host import logs
 from nodeagent.supervision import memory_directory
-from tests.simulation.chain import ending, records, registry, scenario, world
+from tests.simulation.chain import ending, planted, records, registry, scenario, world
 from tests.simulation.linux import folders, kernel
 from tests.simulation.linux.kernel import KERNEL
 from tests.simulation.linux.network import NETWORK
@@ -24,18 +24,6 @@ from tests.simulation.linux.network import NETWORK
 CPU_S = 300
 STORY, LOGS = 1, 2
 """The levels of detail: what the operator and the programs do, and also the logs of all processes."""
-
-
-class Outcome(msgspec.Struct):
-    promise: str = ""
-    """The ID of the broken promise, `crash` for an exception in the product, `error` for one in the simulation."""
-    problem: str = ""
-    digest: str = ""
-    """Of the whole story. It is the same in every run of a scenario."""
-    steps: int = 0
-    """How many steps had begun."""
-    simulated_s: float = 0.0
-    cpu_s: float = 0.0
 
 
 class Player:
@@ -53,7 +41,7 @@ class Player:
             self._found()
         self._requests.write(msgspec.json.encode(one) + b"\n")
         self._requests.flush()
-        return msgspec.json.decode(self._answers.readline(), type=Outcome)
+        return msgspec.json.decode(self._answers.readline(), type=records.Outcome)
 
     def _found(self):
         self._folder = tempfile.mkdtemp(
@@ -114,25 +102,27 @@ def _serve(key, root, detail, requests, answers):
     for line in requests:
         one = msgspec.json.decode(line, type=scenario.Scenario)
         if os.waitpid(_fork(functools.partial(play, one)), 0)[1]:
-            os.write(answers, msgspec.json.encode(Outcome("error", "the run did not finish")) + b"\n")
+            os.write(answers, msgspec.json.encode(records.Outcome("error", "the run did not finish")) + b"\n")
         folders.remove(folder)
         founding.cpu_s = 0.0
 
 
 def _outcome(act, story):
-    outcome = Outcome()
+    outcome = records.Outcome()
     try:
         act()
     except records.BrokenPromiseError as broken:
-        outcome = Outcome(broken.promise, f"{story.clock} {broken}"[:4000])
+        outcome = records.Outcome(broken.promise, f"{story.clock} {broken}"[:4000])
     except Exception:  # noqa: BLE001 a fault of the simulation is reported like any other
-        outcome = Outcome("error", traceback.format_exc()[-4000:])
+        outcome = records.Outcome("error", traceback.format_exc()[-4000:])
     outcome.digest, outcome.cpu_s = story.digest.hexdigest(), time.process_time()
     outcome.steps, outcome.simulated_s = story.steps, KERNEL.now - kernel.BOOTED_AT
     return outcome
 
 
 def _live(chain, one, story):
+    if one.bug:
+        planted.BUGS[one.bug]()
     for step in one.steps:
         story.steps += 1
         _take(chain, step)

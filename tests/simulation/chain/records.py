@@ -16,12 +16,24 @@ class BrokenPromiseError(Exception):
         self.promise = promise
 
 
+class Outcome(msgspec.Struct):
+    promise: str = ""
+    """The ID of the broken promise, `crash` for an exception in the product, `error` for one in the simulation."""
+    problem: str = ""
+    digest: str = ""
+    """Of the whole story. It is the same in every run of a scenario."""
+    steps: int = 0
+    """How many steps had begun."""
+    simulated_s: float = 0.0
+    cpu_s: float = 0.0
+
+
 class Request(msgspec.Struct, eq=False, kw_only=True):
     """A command that changes which revision the servers should run."""
 
     number: int
     kind: str
-    """`apply`, `rotate`, `rollback`, `abort`, `prepare`, or `release` for a command that only ends the wait for a window."""
+    """`apply`, `rotate`, `rollback`, `abort`, `prepare`, `restore`, or `release` for a command that only ends the wait for a window."""
     words: list
     at: float
     document: dict

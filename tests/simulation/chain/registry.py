@@ -6,6 +6,7 @@ import pkgutil
 import msgspec
 
 STEPS = {}
+FOUNDING = []
 OPTIONS = [
     "--stages 1,rest --stage-time 3s",
     "--stages 1,rest --stage-time 3s --auto-revert",
@@ -50,6 +51,12 @@ def action(weight=2, needs=lambda _draw: True, **arguments):
 def fault(weight=2, needs=lambda _draw: True, **arguments):
     """Like `action`, for something that goes wrong. The function calls `world.disturb` and does not wait."""
     return _register(True, weight, needs, arguments)
+
+
+def at_founding(function):
+    """Register a function that the operator calls once the chain runs, before the first step."""
+    FOUNDING.append(function)
+    return function
 
 
 def _register(is_fault, weight, needs, arguments):

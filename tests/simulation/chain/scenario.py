@@ -27,6 +27,8 @@ class Scenario(msgspec.Struct, frozen=True):
     chain: shapes.Chain
     branches: tuple[shapes.Branch, ...]
     steps: tuple[Step, ...]
+    bug: str = ""
+    """The bug of `planted` with which the product runs."""
 
     def __str__(self):
         head = Step("chain", {"seed": self.seed, **_chosen(self.chain)})

@@ -3,12 +3,13 @@
 import json
 import math
 import pathlib
+import random
 import shlex
 
 import msgspec
 
 from coordinator.cli import main, session
-from tests.simulation.chain import database, document, programs, promises, records, servers
+from tests.simulation.chain import database, document, programs, promises, records, registry, servers
 from tests.simulation.linux import kernel, standard_library
 from tests.simulation.linux.kernel import KERNEL
 from tests.simulation.linux.network import NETWORK
@@ -128,7 +129,7 @@ class World:
             folder = pathlib.Path(f"release-{version}")
             folder.mkdir(exist_ok=True)
             (folder / "version").write_text(str(version))
-            (folder / "code").write_bytes(KERNEL.random.randbytes(programs.RELEASE_BYTES))
+            (folder / "code").write_bytes(random.Random(version).randbytes(programs.RELEASE_BYTES))
             if self.tiercast("artifact", "put", folder, "--name", f"shop/{version}").status == 0:
                 self.releases.append(version)
 
@@ -174,6 +175,8 @@ class World:
                 "P7", f"the chain does not start: {self.tiercast('status').output}"
             )
         self.wait(2.0)
+        for function in registry.FOUNDING:
+            function(self)
         self._look()
 
     # --- time and faults ------------------------------------------------------------------------------------------
@@ -181,10 +184,10 @@ class World:
     def wait(self, duration_s):
         KERNEL.run(duration_s)
 
-    def wait_for(self, longest_s, is_done):
+    def wait_for(self, longest_s, is_done, pause_s=1.0):
         until = KERNEL.now + longest_s
         while not (done := is_done()) and KERNEL.now < until:
-            self.wait(1.0)
+            self.wait(pause_s)
         return done
 
     def skip(self, duration_s):

@@ -45,7 +45,8 @@ def _programs(world, revision):
     known = world.notes.setdefault("revisions", {})
     if revision not in known:
         shown = world.tiercast("show", revision.rpartition("r")[2], "--document", quiet=True)
-        if shown.status or '"variables"' not in shown.output:
-            return {}  # a step of a migration is not a document of the operator
-        known[revision] = document.programs(json.loads(shown.output), {})
+        if shown.status:
+            return {}
+        is_own = '"variables"' in shown.output  # a step of a migration is not a document of the operator
+        known[revision] = document.programs(json.loads(shown.output), {}) if is_own else {}
     return known[revision]

@@ -34,10 +34,12 @@ def undoing(records, role, setting, old, new):
     """Return the requests that can have brought an earlier value back."""
     if not any(value_in(request, role, setting) == new for request in records.accepted()):
         return []
+    later = since(records, role, setting, old)
+    was_staged = any(later[0].option(name) for name in ("stages", "by")) or later[0].kind == "prepare"
     return [
         one
-        for one in since(records, role, setting, old)
-        if one.kind == "rollback" or (new < old and can_undo(one))
+        for one in later
+        if one.kind == "rollback" or (new < old and (can_undo(one) or (one.kind == "restore" and was_staged)))
     ]
 
 

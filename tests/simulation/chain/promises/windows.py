@@ -58,7 +58,7 @@ def _releases(request, site):
     """Return whether a request also starts the earlier changes that wait for a window."""
     if request.kind == "rotate":
         return "--now" in request.words
-    return request.kind not in {"abort", "prepare"} and not _window(request, site)
+    return request.kind not in {"abort", "prepare", "restore"} and not _window(request, site)
 
 
 def _is_open(records, request, stopped):

@@ -1,0 +1,52 @@
+"""The operator takes backups, loses the head office's server, and restores it on a new machine."""
+
+from tests.simulation.chain import registry
+
+PASSPHRASE = {"given": "words for the archive\n"}
+FROM_STDIN = ("--passphrase-file", "-")
+RECONNECT_S = 40.0
+
+
+@registry.at_founding
+@registry.action(weight=1)
+def back_up(world):
+    archive = f"hq-{len(world.notes.setdefault('backups', []))}.tcb"
+    if world.tiercast("backup", "create", "-o", archive, *FROM_STDIN, **PASSPHRASE).status == 0:
+        world.notes["backups"].append(archive)
+
+
+@registry.action(weight=3)
+def restore(world):
+    old = world.servers["hq1"]
+    old.scrap()
+    world.disturb("wipe", old)
+    has_returned = world.disturb("power", old, 1000)
+    new = world.add_machine("hq1", "hq", old.machine.addresses[0])
+    words = ("server", "restore", world.notes["backups"][-1], *FROM_STDIN, "--listen", "20s", "--yes")
+    world.request("restore", words, run=new.tiercast, must=True, **PASSPHRASE)
+    world.notes.pop("revisions", None)
+    new.enable()
+    has_returned()
+    world.at_end(lambda: _repair_losses(world))
+
+
+def _repair_losses(world):
+    """Do what "After the restore" in the manual says."""
+    world.wait_for(RECONNECT_S, lambda: _have_all_connected(world), pause_s=4.0)
+    if world.tiercast("status", "-o", "json").json().get("newer_sites"):
+        world.request("rollback", ("recovery", "adopt", "--yes"))
+    world.upload(int(world.document["variables"]["version"]))
+    for name in list(world.secrets):
+        if (
+            name in world.tiercast("status", "-o", "json").json()["lost_secrets"]
+            or world.tiercast("secret", "get", name).status
+        ):
+            words = ("secret", "put", name, "--yes", "--wait", "none", "--replace", "--now")
+            world.request("rotate", words, secrets={name: world.number}, given=f"password {world.number}")
+
+
+def _have_all_connected(world):
+    rows = world.tiercast("servers", "-o", "json")
+    return rows.status == 0 and all(
+        row["linked"] or row["sync"] in {"parked", "expelled"} for row in rows.json()
+    )
