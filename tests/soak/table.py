@@ -6,6 +6,7 @@ from typing import Final
 from tests.soak import rounds
 
 SUITES: Final = {
+    "chain": "tests.soak.chain:SUITE",
     "store": "tests.soak.store:SUITE",
     "store-power": "tests.soak.store:CUT_SUITE",
     "store-crash": "tests.soak.storecrash:SUITE",

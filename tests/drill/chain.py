@@ -1,0 +1,266 @@
+"""The machines of the drill, the operator's command line, and the document that the operator maintains."""
+
+import contextlib
+import dataclasses
+import json
+import os
+import pathlib
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import time
+import uuid
+
+import yaml
+
+from tests.drill import network, record, shop, witnesses
+
+MANUAL = pathlib.Path(__file__).resolve().parents[2] / "docs" / "how-to" / "standbys.md"
+COORDINATOR = "hq1"
+ZONES = {"north": 0, "south": 12, "east": 6}
+"""The offset of each branch's time zone from UTC, in hours."""
+_BOOT = (
+    'mount --bind "$0" /proc/sys/kernel/random/boot_id && mount -t tmpfs -o mode=755 none /run '
+    '&& mount -t tmpfs none /dev/shm && exec "$@"'
+)
+
+
+class SetupError(Exception):
+    """The drill could not reach the state from which a step starts."""
+
+
+@dataclasses.dataclass
+class Branch:
+    """A branch as the operator has described it. Servers a and b run the shop, and the database starts on a."""
+
+    name: str
+    size: int
+    relays: int
+    standby_order: int = 0
+    """The `order` of the database on b, or 0 if there is none. The database on a has the order 2."""
+    stop_timeout_s: int = 5
+    release: str = "1"
+    password: str = "password-1"
+
+    @property
+    def servers(self):
+        return [f"{self.name}-{letter}" for letter in "abcde"[: self.size]]
+
+    @property
+    def addresses(self):
+        return {server: network.address(self.name, number) for number, server in enumerate(self.servers, 1)}
+
+    @property
+    def pair(self):
+        return dict(list(self.addresses.items())[:2])
+
+    def written(self):
+        timing = {"lease": f"{self.stop_timeout_s + 10}s", "stop": {"timeout": f"{self.stop_timeout_s}s"}}
+        roles = {"shop1": {"like": "shop"}, "shop2": {"like": "shop"}, "report": {"like": "report"}}
+        roles["db1"] = {"like": "redis", "group": "db", "order": 2, "params": timing}
+        structure = {
+            "a": ["shop1", "db1", "report"],
+            "b": ["shop2"],
+            **{name: [] for name in "cde"[: self.size - 2]},
+        }
+        if self.standby_order:
+            roles["db2"] = {**roles["db1"], "order": self.standby_order}
+            structure["b"].append("db2")
+        for order, letter in enumerate("ab"[: self.relays], 1):
+            roles[f"ic{order}"] = {"type": "ic", "order": order}
+            structure[letter].append(f"ic{order}")
+        return {
+            "type": "communication", "domains": ["branch"], "network": "private",
+            "timezone": f"Etc/GMT-{ZONES[self.name]}", "variables": {"release": self.release},
+            "servers": {server[-1]: address for server, address in self.addresses.items()},
+            "roles": roles, "structure": structure,
+        }  # fmt: skip
+
+
+def until(condition, seconds):
+    """Return whether the condition came true within the time."""
+    end = time.monotonic() + seconds
+    while not condition():
+        if time.monotonic() > end:
+            return False
+        time.sleep(0.25)
+    return True
+
+
+class Chain:
+    """A head office and its branches. The drill reaches Tiercast only through `run`."""
+
+    def __init__(self, program, root, *, verbose):
+        self.program, self.root, self.verbose = str(program), root, verbose
+        self.branches, self.clients, self.writers = {}, {}, {}
+        self.record = record.Record(root / "journals")
+        self.lines = {}
+        """The state of each line that is not up."""
+        self.off = set()
+        self.unreplicated = set()
+        self.notes = {}
+        """What one action leaves for a later one."""
+        self._agents, self._releases = {}, 0
+        self._environment = {
+            "PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "HOME": str(root), "LC_ALL": "C.UTF-8", "COLUMNS": "200",
+            "TIERCAST_CONTEXT_FILE": str(root / "contexts.yaml"),
+        }  # fmt: skip
+
+    # --- the command line -----------------------------------------------------------------------------------------
+
+    def run(self, *words, on=None, text=None):
+        """Run `tiercast` at the operator's desk, or on a server with that server's data directory."""
+        words = [*map(str, words), *(("--dir", str(self.root / on)) if on else ())]
+        done = subprocess.run(
+            [*network.inside(on or network.HEAD_OFFICE), self.program, *words],
+            input=text or "", capture_output=True, text=True, env=self._environment, cwd=self.root, check=False, timeout=400,
+        )  # fmt: skip
+        output = f"$ tiercast {' '.join(words)}\n{done.stdout}{done.stderr}exit {done.returncode}\n"
+        with (self.root / "commands.log").open("a", encoding="utf-8") as log:
+            log.write(f"[{self.record.clock()}] {output}")
+        if self.verbose:
+            print(output, flush=True)
+        if "Traceback" in done.stderr or "unexpected error" in done.stderr:
+            self.record.violations.append(f"P7: `tiercast {' '.join(words)}` crashed: {done.stderr[-300:]}")
+        return done
+
+    def must(self, *words, **how):
+        done = self.run(*words, **how)
+        if done.returncode:
+            raise SetupError(f"`tiercast {' '.join(map(str, words))}`: {done.stdout}{done.stderr}")
+        return done.stdout
+
+    def offers(self, command, option):
+        """Whether the release under test has this option."""
+        return option in self.run(*command.split(), "--help").stdout
+
+    def apply(self, *options, wait="20s"):
+        (self.root / "chain.json").write_text(json.dumps(self._document()), encoding="utf-8")
+        return self.run("apply", "chain.json", "--yes", "--timeout", wait, *options)
+
+    def _document(self):
+        example = re.search(r"```yaml\n(.*?)```", MANUAL.read_text(encoding="utf-8"), re.DOTALL)[1]
+        core = {f"{kind}1": {"type": kind, "order": 1} for kind in ("mic", "dc", "ws", "ic")}
+        shop_params = {
+            "command": [os.path.realpath(sys.executable), "-IS", "{artifact:app}/shop.py"],
+            "artifacts": {"app": "shop/{var:release}"},
+            "secrets": {"db": {"from": "db/{site}", "environment": "PASSWORD"}},
+            "environment": {"JOURNAL": f"{self.record.journals}/{{server}}"},
+            "ready": {"tcp": shop.PORT},
+        }
+        report = {
+            "type": "job",
+            "params": {"command": ["cat", "{artifact:app}/RELEASE"], "artifacts": shop_params["artifacts"]},
+        }
+        sites = {name: branch.written() for name, branch in self.branches.items()}
+        return {
+            "schema": "tiercast/2",
+            "general": {"master_domain": "acme"},
+            "domains": {"acme": {"fqdn": "acme.example"}, "branch": {"fqdn": "branch.acme.example"}},
+            "templates": {**yaml.safe_load(example)["templates"], "shop": {"type": "process", "params": shop_params}, "report": report},
+            "sites": {network.HEAD_OFFICE: {"type": "master_communication", "domains": ["acme"]}, **sites},
+            "servers": {COORDINATOR: {"interfaces": {"lan": network.address(network.HEAD_OFFICE, 1)}}},
+            "roles": core,
+            "structure": {network.HEAD_OFFICE: {COORDINATOR: list(core)}},
+        }  # fmt: skip
+
+    def build_release(self, suffix=""):
+        self._releases += 1
+        release = f"{self._releases}{suffix}"
+        folder = self.root / "releases" / release
+        folder.mkdir(parents=True)
+        shutil.copy(shop.__file__, folder)
+        (folder / "RELEASE").write_text(release, encoding="utf-8")
+        (folder / "data").write_bytes(os.urandom(100_000))
+        self.upload(release)
+        return release
+
+    def upload(self, release):
+        self.must("artifact", "put", self.root / "releases" / release, "--name", f"shop/{release}")
+
+    # --- machines -------------------------------------------------------------------------------------------------
+
+    def start_head_office(self):
+        network.add_backbone()
+        network.add_site(network.HEAD_OFFICE, 1)
+        network.add_machine(COORDINATOR, network.HEAD_OFFICE, 1)
+        where = ("--address", network.address(network.HEAD_OFFICE, 1), "--site", network.HEAD_OFFICE)
+        self.must("server", "init", "--name", COORDINATOR, *where, "--master-domain", "acme", on=COORDINATOR)
+        self.power_on(COORDINATOR)
+        self.wait_for_head_office()
+        self.build_release()
+
+    def wait_for_head_office(self):
+        if not until(lambda: self.run("history").returncode == 0, 120):
+            raise SetupError("the head office does not respond")
+
+    def prepare_branch(self, branch):
+        """Build the branch's network, join its servers and store its password. The next apply opens it."""
+        network.add_site(branch.name, 2 + list(ZONES).index(branch.name))
+        for number, server in enumerate(branch.servers, 1):
+            network.add_machine(server, branch.name, number)
+            self.join(server)
+        self.must("secret", "put", f"db/{branch.name}", text=branch.password)
+        self.branches[branch.name] = branch
+        self.record.open(branch)
+        self.clients[branch.name] = witnesses.Client(branch.name, branch.pair)
+        self.writers[branch.name] = witnesses.Writer(branch.name, branch.pair)
+        self.clients[branch.name].start()
+        self.writers[branch.name].start()
+
+    def join(self, server):
+        token = next(
+            word
+            for word in self.must("token", "create", "--server", server).split()
+            if word.startswith("tc1.")
+        )
+        self.must(
+            "server", "join", token, "--at", f"{network.address(network.HEAD_OFFICE, 1)}:7401", on=server
+        )
+        self.power_on(server)
+
+    def power_on(self, server):
+        """Start a server as after a reboot, with a new boot id and with nothing in memory-backed folders."""
+        boot_id = self.root / f"{server}.boot"
+        boot_id.write_text(f"{uuid.uuid4()}\n", encoding="utf-8")
+        command = [
+            "unshare",
+            "--mount",
+            "sh",
+            "-c",
+            _BOOT,
+            boot_id,
+            self.program,
+            "server",
+            "run",
+            "--dir",
+            self.root / server,
+        ]
+        with (self.root / f"{server}.log").open("ab") as log:
+            self._agents[server] = subprocess.Popen(
+                [*network.inside(server), *command],
+                stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self._environment,
+            )  # fmt: skip
+        self.off.discard(server)
+
+    def send_signal(self, server, number):
+        """Signal every process of a machine, and return whether there was any."""
+        running = network.processes(server)
+        for process in running:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(process, number)
+        return bool(running)
+
+    def power_off(self, server):
+        self.off.add(server)
+        self.send_signal(server, signal.SIGSTOP)  # so that no process sees another one die
+        until(lambda: not self.send_signal(server, signal.SIGKILL), 30)
+        self._agents.pop(server).wait()
+
+    def is_calm(self, site):
+        """Whether a branch has its line, its machines and its replication."""
+        return site not in {*self.lines, *self.unreplicated} and not self.off & set(
+            self.branches[site].servers
+        )

@@ -1,0 +1,129 @@
+"""The operator looks after databases, machines, branches and the head office."""
+
+import shutil
+import time
+
+from tests.drill import chain as chains
+from tests.drill import changes, faults, promises
+from tests.drill.steps import always, site_of, step
+
+
+def _without_standby(chain):
+    names = [name for name, branch in chain.branches.items() if not branch.standby_order]
+    return [(name, order) for name in names for order in ("1", "3")]
+
+
+def _groups(chain):
+    return [(name,) for name, branch in chain.branches.items() if branch.standby_order]
+
+
+@step(_without_standby, weight=3)
+def add_standby(chain, name, order):
+    with changes.requested(chain) as result:
+        changes.plain(chain)
+        chain.branches[name].standby_order = int(order)
+        result(chain.apply(wait="40s"))
+
+
+@step(lambda chain: [(name, seconds) for name in chain.branches for seconds in ("5", "10", "20")])
+def change_lease(chain, name, stop_timeout_s):
+    with changes.requested(chain) as result:
+        changes.plain(chain)
+        chain.branches[name].stop_timeout_s = int(stop_timeout_s)
+        result(chain.apply(wait="30s"))
+
+
+@step(_groups, weight=2)
+def switchover(chain, name):
+    chain.run("switchover", f"{name}-db", "--yes")
+
+
+@step(faults.running_servers, weight=2)
+def stop_server(chain, server):
+    """Shut a server down in an orderly way, which must not lose a write."""
+    chain.record.interrupt(server)
+    chain.run("maintenance", server, "--until", "1m", "-m", "drill")
+    if chain.run("server", "stop", on=server).returncode:
+        faults.interrupt(chain, server)
+    chain.power_off(server)
+    chain.record.unreachable.setdefault(server, time.monotonic())
+
+
+def _replaceable(chain):
+    """The servers of calm branches, except a server that has the only copy of a database."""
+    for name, branch in chain.branches.items():
+        writer = chain.writers[name]
+        if chain.is_calm(name) and writer.active:
+            yield from ((server,) for server in branch.servers if writer.synced or server != writer.active)
+
+
+@step(lambda chain: list(_replaceable(chain)), weight=2)
+def replace_machine(chain, server):
+    """Lose a machine with its disk, and give its name to a new one, as the manual describes."""
+    name = site_of(server)
+    time.sleep(12)  # a standby that has just caught up does not count as synced yet
+    faults.power_cut(chain, server)
+    shutil.rmtree(chain.root / server)
+    (chain.record.journals / server).unlink(missing_ok=True)
+    for window in chain.record.sites[name].closed_windows:  # a server without roles does not wait
+        window.close()
+    chain.must("server", "expel", server, "--yes", "-m", "drill")
+    chain.join(server)
+    chain.record.unreachable.pop(server)
+    chains.until(lambda: all(chain.clients[name].answers.values()) and chain.writers[name].active, 60)
+
+
+@step(lambda chain: [] if "east" in chain.branches or "backup" in chain.notes else [()])
+def open_branch(chain):
+    chain.prepare_branch(chains.Branch("east", size=2, relays=1, standby_order=3))
+    chain.notes.pop("undo", None)
+    changes.plain(chain)
+    if not chains.until(
+        lambda: chain.apply("--now", "--replace", wait="40s").returncode not in changes.REJECTED, 90
+    ):
+        raise chains.SetupError("the new branch was not accepted")
+
+
+@step(always, weight=2)
+def back_up(chain):
+    folder = chain.root / f"backup-{time.monotonic_ns()}"
+    folder.mkdir()
+    (chain.root / "passphrase").write_text("the passphrase of the drill\n", encoding="utf-8")
+    secret = ("--passphrase-file", "passphrase")
+    if chain.offers("backup create", "--passphrase-file"):
+        chain.must("backup", "create", "-o", folder / "archive", *secret)
+    else:
+        chain.must("server", "export-keys", "-o", folder / "keys", *secret, on=chains.COORDINATOR)
+        chain.must("store", "snapshot", "-o", folder / "store", on=chains.COORDINATOR)
+        shutil.copytree(chain.root / chains.COORDINATOR / "artifacts", folder / "artifacts")
+    chain.notes["backup"] = folder
+
+
+@step(lambda chain: [()] if "backup" in chain.notes else [], weight=2)
+def restore(chain):
+    """Lose the head office and restore it from the last backup. No branch may go back to what the backup holds."""
+    folder, data = chain.notes["backup"], chain.root / chains.COORDINATOR
+    secret = ("--passphrase-file", "passphrase")
+    chain.notes.pop("undo", None)
+    chain.power_off(chains.COORDINATOR)
+    shutil.rmtree(data)
+    if (folder / "archive").exists():
+        chain.must(
+            "server",
+            "restore",
+            folder / "archive",
+            *secret,
+            "--listen",
+            "40s",
+            "--yes",
+            on=chains.COORDINATOR,
+        )
+    else:
+        chain.must("server", "import-keys", folder / "keys", *secret, on=chains.COORDINATOR)
+        chain.must("store", "recover", "--snapshot", folder / "store", "--yes", on=chains.COORDINATOR)
+        shutil.copytree(folder / "artifacts", data / "artifacts", dirs_exist_ok=True)
+    chain.power_on(chains.COORDINATOR)
+    chain.wait_for_head_office()
+    time.sleep(promises.NOTICE_S)
+    for release in {branch.release for branch in chain.branches.values()}:
+        chain.upload(release)
