@@ -114,6 +114,8 @@ IN_DOCUMENTS: Final = (
 
     # Web roles and addresses
     *parameters(2, "ws", "certificate", "certificate_key"),
+    *keys(5, "Server.labels", matching=r'"tiercast\.public":'),
+    *keys(5, "Server.interfaces", matching=r': "auto"'),
 )
 # fmt: on
 

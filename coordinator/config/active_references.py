@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 import msgspec
 
 from coordinator import names
-from coordinator.config import expansion, references, standby
+from coordinator.config import expansion, public_addresses, references, standby
 
 Active = Mapping[str, standby.Instance]
 """The active instance of each standby set, by the name of the set."""
@@ -47,7 +47,9 @@ def following(
         contest, instance = contests.get(name), active.get(name)
         if contest is not None and instance in contest.instances:
             assert instance is not None
-            values[reference] = _value(expanded, contest, instance, reference) or values[reference]
+            values[reference] = (
+                _value(expanded, contest, instance, reference, placed.site) or values[reference]
+            )
     return placed if values == placed.references else msgspec.structs.replace(placed, references=values)
 
 
@@ -63,9 +65,15 @@ def _to_sets(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> Iter
 
 
 def _value(
-    expanded: expansion.Expanded, contest: standby.Contest, instance: standby.Instance, reference: str
+    expanded: expansion.Expanded,
+    contest: standby.Contest,
+    instance: standby.Instance,
+    reference: str,
+    origin: names.SiteName | None,
 ) -> str:
     if reference.startswith("address:"):
-        return contest.addresses[instance]
+        public = public_addresses.of(expanded.document.servers.get(instance.server))
+        is_remote = origin is not None and instance.server not in expanded.document.structure.get(origin, {})
+        return public.host if public and is_remote else contest.addresses[instance]
     role = expanded.roles[instance.role]
     return str(references.port(role.type, role.params) or "")

@@ -17,12 +17,15 @@ from typing import Any
 import msgspec
 
 from coordinator import names
-from coordinator.config import leases, model, references
+from coordinator.config import leases, model, public_addresses, references
 
 ALIAS = re.compile(r"alias://paths/([A-Za-z0-9_-]+)")
 ALIAS_MARK = "alias://"
 GROUP = "group:"
 """The prefix that turns the name of a group into the name of its standby set."""
+
+ANY_ADDRESS, LOOPBACK = "0.0.0.0", "127.0.0.1"  # noqa: S104 the address of such an interface is not known
+"""The address on which the roles of an `auto` interface listen, and the address at which their own server reaches them."""
 
 Params = Mapping[str, Any]
 
@@ -103,7 +106,7 @@ def expand(document: model.Document, *, aliased: bool = True, referring: bool = 
         name: expander.role(name, definition, spots.get(name)) for name, definition in document.roles.items()
     }
     if referring:
-        roles |= dict(_resolve_references(roles))
+        roles |= dict(_resolve_references(roles, document))
     roles |= {placed.name: placed for placed in _rivals(roles)}
     seconds = tuple(_second_instances(roles, document))
     by_server = {
@@ -167,7 +170,7 @@ def _second_instances(
                 server=names.ServerName(other),
                 site=sites[names.ServerName(other)],
                 interface=interface,
-                address=server.interfaces.get(interface, ""),
+                address=_listening_address(server, interface),
                 second=True,
             )
 
@@ -178,7 +181,7 @@ def programs(expanded: Expanded) -> Iterator[PlacedRole]:
 
 
 def _resolve_references(
-    roles: Mapping[names.RoleName, PlacedRole],
+    roles: Mapping[names.RoleName, PlacedRole], document: model.Document
 ) -> Iterator[tuple[names.RoleName, PlacedRole]]:
     """Resolve references such as `{address:redis1}`. Yield each program that contains such a reference, with the
     resolved values attached.
@@ -191,21 +194,43 @@ def _resolve_references(
         if role_references is None:
             role_references = of_params[id(placed.params)] = references.of(placed.params)
         if role_references:
-            values = {reference: value_of(roles, name, reference) for reference in sorted(role_references)}
+            values = {
+                reference: value_of(roles, name, reference, document) for reference in sorted(role_references)
+            }
             known = {reference: value for reference, value in values.items() if value}
             yield name, msgspec.structs.replace(placed, references=known)
 
 
-def value_of(roles: Mapping[names.RoleName, PlacedRole], own: names.RoleName, reference: str) -> str:
+def value_of(
+    roles: Mapping[names.RoleName, PlacedRole],
+    own: names.RoleName,
+    reference: str,
+    document: model.Document | None = None,
+) -> str:
     """Return the address or port that a reference such as `address:redis1` stands for, or an empty string if the
     reference does not resolve. `own` is the role whose parameters contain the reference.
     """
     target = roles.get(references.role_of(reference))
     if target is None or target.name == own or not target.address:
         return ""
-    if reference.startswith("address:"):
-        return target.address
-    return str(references.port(target.type, target.params) or "")
+    address, port = endpoint(document, target, roles[own].site if own in roles else target.site)
+    return address if reference.startswith("address:") else str(port or "")
+
+
+def endpoint(
+    document: model.Document | None, target: PlacedRole, origin: names.SiteName | None
+) -> tuple[str, int | None]:
+    """Return the address and the port at which a server of the site `origin` reaches a role."""
+    port = references.port(target.type, target.params)
+    server = None if document is None or target.server is None else document.servers.get(target.server)
+    if origin != target.site and (public := public_addresses.of(server)):
+        return public.host, public.ports.get(target.type, port)
+    return LOOPBACK if target.address == ANY_ADDRESS else target.address, port
+
+
+def _listening_address(server: model.Server, interface: str) -> str:
+    address = server.interfaces.get(interface, "")
+    return ANY_ADDRESS if address == model.AUTO else address
 
 
 def control_interface(server: model.Server) -> str:
@@ -285,7 +310,7 @@ class _Expander:
             type=template.type if role.type is None else role.type,
             params=self._params(role, server, server_name),
             interface=interface,
-            address=server.interfaces.get(interface, ""),
+            address=_listening_address(server, interface),
             order=role.order,
             group=template.group if role.group is None else role.group,
             id=role.id,

@@ -5,21 +5,15 @@ The flat document marks a private site with a reserved label instead of a new ke
 releases reject unknown keys.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from coordinator import names
-from coordinator.config import model
+from coordinator.config import model, public_addresses
 
 LABEL = "tiercast.network"
-PUBLIC_LABEL = "tiercast.public"
 PRIVATE = "private"
 ROUTED = ""
 """The network of all sites that are not private."""
-
-
-def public(server: model.Server) -> str:
-    """Return the name or address under which other sites reach a server, or an empty string if it has none."""
-    return server.labels.get(PUBLIC_LABEL, "")
 
 
 def of_site(document: model.Document, site: names.SiteName | None) -> str:
@@ -52,3 +46,20 @@ def across(old: model.Document, new: model.Document) -> Mapping[names.ServerName
 def reaches(document: model.Document, origin: names.SiteName | None, target: names.SiteName | None) -> bool:
     """Return whether a server on the site `origin` can connect to a server on the site `target`."""
     return origin == target or of_site(document, target) == ROUTED
+
+
+def dialling(
+    document: model.Document, targets: Iterable[names.ServerName]
+) -> frozenset[names.ServerName] | None:
+    """Return the servers that may connect to the interface addresses of `targets`, or None if all servers may. Other
+    sites never use such an address if its site is private or its server has a public address.
+    """
+    remaining, result = set(targets), set[names.ServerName]()
+    for site, servers in document.structure.items():
+        if here := remaining.intersection(servers):
+            if not (
+                of_site(document, site) or all(public_addresses.of(document.servers.get(one)) for one in here)
+            ):
+                return None
+            result.update(servers)
+    return frozenset(result)

@@ -74,7 +74,7 @@ def _moved(
             and before.server
             and before.running
             and after.running
-            and before.address not in {after.address, ""}
+            and before.address not in {after.address, "", expansion.ANY_ADDRESS}
         ):
             result.setdefault((private.get(before.server), before.address), []).append(before)
     return result

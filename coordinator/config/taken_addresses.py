@@ -26,7 +26,7 @@ def waits(old: model.Document, new: model.Document) -> Waits:
         name: holder
         for name, server in new.servers.items()
         for address in server.interfaces.values()
-        if (holder := holders.get((private.get(name), address), name)) != name
+        if address != model.AUTO and (holder := holders.get((private.get(name), address), name)) != name
     }
 
 

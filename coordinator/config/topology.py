@@ -18,7 +18,7 @@ from typing import Literal
 import msgspec
 
 from coordinator import limits, names
-from coordinator.config import core_params, expansion, model, networks
+from coordinator.config import core_params, expansion, model, networks, public_addresses
 
 PARENTS = 64  # more than are tried before the back-off reaches its maximum
 _TAIL_CHARACTERS = 16
@@ -137,10 +137,36 @@ def parents(expanded: expansion.Expanded, server: names.ServerName) -> tuple[Par
 
 
 def coordinator_parents(expanded: expansion.Expanded) -> tuple[Parent, ...]:
-    """Return the addresses of the coordinators. Site relays, web servers and domain centres connect to these
-    addresses.
-    """
+    """Return the addresses of the coordinators within the master site. For other sites, see `coordinators_from`."""
     return services(expanded, core_params.MIC)
+
+
+def coordinators_from(expanded: expansion.Expanded, site: names.SiteName | None) -> tuple[Parent, ...]:
+    """Return the addresses at which a server of this site reaches the coordinators. If the site is not known, return
+    the public addresses, followed by the addresses within the master site.
+    """
+    placed = instances(expanded, core_params.MIC)
+    seen = (_service(role, expanded.document, site) for role in placed)
+    return tuple(dict.fromkeys((*seen, *(() if site in expanded.document.sites else map(_service, placed)))))
+
+
+def coordinators_of(expanded: expansion.Expanded, server: names.ServerName) -> tuple[Parent, ...]:
+    """Return the addresses at which this server reaches the coordinators."""
+    server_place = place(expanded.document, server)
+    return coordinators_from(expanded, None if server_place is None else server_place.site)
+
+
+def agents(document: model.Document, site: names.SiteName, origin: names.SiteName | None) -> Iterator[Parent]:
+    """Yield the server agents of `site` to which a server of the site `origin` can connect."""
+    is_reachable = networks.reaches(document, origin, site)
+    for server in servers_of(document, site) if is_reachable else ():
+        public, address = public_addresses.of(document.servers[server]), _control_address(document, server)
+        if public is not None and origin != site:
+            yield Parent(
+                "shell", server, public.host, public.ports.get(public_addresses.AGENT, limits.PORT_SHELL)
+            )
+        elif address != model.AUTO:
+            yield Parent("shell", server, address, limits.PORT_SHELL)
 
 
 def ics(expanded: expansion.Expanded, server: names.ServerName) -> tuple[Parent, ...]:
@@ -162,13 +188,10 @@ def _parents(expanded: expansion.Expanded, server: names.ServerName) -> Iterator
     server_place = place(document, server)
     own_site = servers_of(document, server_place.site) if server_place else ()
     yield from (_service(role) for role in _ics(expanded, own_site))
-    yield from coordinator_parents(expanded)
-    yield from (_shell(document, other) for other in own_site if other != server)
-    for site in sorted(document.structure):
-        if (server_place is None or site != server_place.site) and networks.of_site(
-            document, site
-        ) == networks.ROUTED:
-            yield from (_shell(document, other) for other in servers_of(document, site) if other != server)
+    origin = None if server_place is None else server_place.site
+    yield from coordinators_from(expanded, origin)
+    for site in sorted(document.structure, key=lambda site: (site != origin, site)):
+        yield from (agent for agent in agents(document, site, origin) if agent.server != server)
 
 
 def _ics(
@@ -180,15 +203,14 @@ def _ics(
     )
 
 
-def _service(role: expansion.PlacedRole) -> Parent:
+def _service(
+    role: expansion.PlacedRole, document: model.Document | None = None, origin: names.SiteName | None = None
+) -> Parent:
+    """Return a coordinator or relay as the site `origin` sees it, or without a document as its own site does."""
     assert role.server is not None
     kind: Literal["ic", "mic"] = "mic" if role.type == core_params.MIC else "ic"
-    port = role.params.get("port", _PORTS[kind])
-    return Parent(kind, role.server, role.address, port if isinstance(port, int) else _PORTS[kind], role.name)
-
-
-def _shell(document: model.Document, server: names.ServerName) -> Parent:
-    return Parent("shell", server, _control_address(document, server), limits.PORT_SHELL)
+    address, port = expansion.endpoint(document, role, origin)
+    return Parent(kind, role.server, address, _PORTS[kind] if port is None else port, role.name)
 
 
 def _control_address(document: model.Document, server: names.ServerName) -> str:

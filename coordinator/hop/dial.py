@@ -12,7 +12,7 @@ import socket
 import ssl
 
 from coordinator import errors, limits
-from coordinator.hop import link, tls_transport
+from coordinator.hop import link, resolver, tls_transport
 from coordinator.support import redaction, tcp
 
 ROUND_TRIPS = 4  # added to the time for a response, which allows for two lost packets on a slow line
@@ -45,7 +45,7 @@ async def dial(
     client, timeout_s = own.client, limits.DIAL_TIMEOUT_S
     try:
         async with asyncio.timeout(timeout_s):
-            connected = await tcp.connect(address, port, local_address)
+            connected = await resolver.connect(address, port, local_address)
         timeout_s = response_s(connected)
         async with asyncio.timeout(max(timeout_s, limits.HANDSHAKE_S)):
             await tls_transport.start(connected, client, connection, server_side=False, response_s=timeout_s)

@@ -22,11 +22,11 @@ from typing import Final, NamedTuple
 from coordinator import errors, limits
 from coordinator.artifacts import messages as artifact_messages
 from coordinator.hop import dial as dial_link
-from coordinator.hop import link, serve
+from coordinator.hop import link, resolver, serve
 from coordinator.propagation import mirror
 from coordinator.propagation.parent import authorization, publisher
 from coordinator.propagation.protocol import events, join_messages, messages, objects
-from coordinator.support import redaction, tcp
+from coordinator.support import redaction
 from coordinator.trust import peers, signing
 
 HEADER_BYTES: Final = 4
@@ -180,7 +180,7 @@ async def connecting(
     """
     try:
         async with asyncio.timeout(limits.DIAL_TIMEOUT_S) as timeout:
-            connected = await tcp.connect(*address, local_address)
+            connected = await resolver.connect(*address, local_address)
             try:
                 timeout.reschedule(asyncio.get_running_loop().time() + dial_link.response_s(connected))
                 await asyncio.get_running_loop().sock_sendall(connected, service.preface)

@@ -8,7 +8,7 @@ therefore an ordinary change, which follows the document's rollout settings.
 import anyio.to_thread
 
 from coordinator import errors, names
-from coordinator.apitypes import backups, base
+from coordinator.apitypes import backups, base, stages
 from coordinator.config import addresses, expansion, model
 from coordinator.config.changes import removal_guard
 from coordinator.mic.config import document_source
@@ -56,8 +56,11 @@ async def adopt(
             hint="try again when that server has been connected for a moment",
         )
     message = f"adopted {newest.content.version} from {newest.server}: {record.content.message}"
+    observed = ctx.master.convergence
+    kept = tuple(entry.name for server, entry in observed.asked.items() if observed.keeps_newer(server))
     change = request.ChangeRequest(
         source=base.Source(),
+        options=stages.Options(strand=kept),  # a migration cannot reach these servers before its last step
         message=message.removesuffix(": "),
         dry_run=arguments.dry_run,
         allow_removals=removal_guard.UNGUARDED,

@@ -456,6 +456,11 @@ class Convergence:
             return Sync.STALE if is_stale else moving
         return self._progress(ack, messages.Level.RELEASED if leaving else messages.Level.READY, moving)
 
+    def keeps_newer(self, server: names.ServerId) -> bool:
+        """Return whether a server keeps a newer revision than a recovery has found. No rollout can reach it."""
+        ack = self.facts[server].ack if self._recovered else None
+        return ack is not None and self._is_unrecovered(ack)
+
     def _is_unrecovered(self, ack: messages.AckState) -> bool:
         return objects.is_unrecovered(ack.holds.target, self._recovered)
 
@@ -520,7 +525,7 @@ class Convergence:
         facts = self.facts[server]
         refused = f"refused: {facts.refused}" if facts.refused and not facts.links else ""
         state_reason = self._state_reason(server)
-        if facts.links and facts.ack is not None and self._is_unrecovered(facts.ack):
+        if facts.links and facts.ack is not None and self.keeps_newer(server):
             state_reason = (
                 f"keeps revision {facts.ack.version.revision}, which is newer than the recovered one"
             )

@@ -131,13 +131,13 @@ def coordinators(home: Home, body: bytes) -> tuple[events.Parent, ...]:
     """Return the coordinator addresses in the configuration document `body`. If the document lists no coordinator,
     return the parent addresses in the server's membership record.
     """
+    own = home.content.admissions.get(home.identity.server_id)
     if body:
         expanded = authorization.Reader().read(encoding.digest_of(body), body)
         assert expanded is not None
-        result = topology.coordinator_parents(expanded)
+        result = topology.coordinators_of(expanded, own.content.name if own else names.ServerName(""))
         if result:
             return tuple(events.Parent(parent.server, parent.address, parent.port) for parent in result)
-    own = home.content.admissions.get(home.identity.server_id)
     parents = () if own is None else own.content.parents
     return tuple(
         events.Parent(parent_address.server, parent_address.address, parent_address.port)

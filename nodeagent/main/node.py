@@ -13,7 +13,7 @@ import anyio
 import anyio.abc
 
 from coordinator import errors, limits, role
-from coordinator.hop import driver
+from coordinator.hop import driver, resolver
 from coordinator.host import clock, compatibility, disk, event_loop, logs, role_types, settings
 from coordinator.propagation.protocol import messages
 from nodeagent.basedrole import acks, events, follower, host, role_runner
@@ -201,6 +201,7 @@ def main(path: str) -> int:
     reaping.become_subreaper(pathlib.Path(worker_spec.node_directory))
     logs.configure(form="json", facts={"server": worker_spec.server, "node": worker_spec.node})
     pathlib.Path(worker_spec.server_directory, "logs").mkdir(mode=0o700, exist_ok=True)
+    resolver.keep_answers(pathlib.Path(worker_spec.server_directory))
 
     async def run() -> None:
         await Node(worker_spec).run()

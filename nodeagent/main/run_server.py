@@ -13,7 +13,7 @@ import anyio.abc
 import msgspec
 
 from coordinator import effects, errors, names
-from coordinator.hop import credentials, driver
+from coordinator.hop import credentials, driver, resolver
 from coordinator.host import clock, disk, event_loop, lock, logs, settings
 from coordinator.propagation.protocol import events as hop
 from coordinator.propagation.protocol import server_status
@@ -145,6 +145,7 @@ def _run(layout: settings.Layout, local_address: str | None, *, stop_nodes: bool
     """Run the server agent. If a resource such as disk space runs out, restart the agent after a pause instead of
     exiting, because the worker processes still need supervision.
     """
+    resolver.keep_answers(layout.root)
     begun, is_waiting, pause = threading.Event(), False, threading.Event()
     manager = service_manager.Manager(os.environ, stop_nodes=stop_nodes)
     while True:

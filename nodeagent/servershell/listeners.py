@@ -11,7 +11,7 @@ import anyio
 import anyio.abc
 
 from coordinator import errors, limits, names
-from coordinator.config import expansion, topology
+from coordinator.config import expansion, model, topology
 from coordinator.hop import former_addresses
 from coordinator.host import logs
 from coordinator.support import redaction
@@ -24,12 +24,13 @@ def addresses(expanded: expansion.Expanded | None, server: names.ServerName) -> 
     """Return the addresses at which a server must listen for other servers.
 
     The current address of its control interface comes first, followed by former addresses that other servers may
-    still use. The result is empty for an unassigned server.
+    still use. The result is empty for an unassigned server, and for a server with the address `auto`.
     """
     if expanded is None or topology.place(expanded.document, server) is None:
         return ()
     placed = expanded.document.servers[server]
-    return tuple(filter(None, expansion.listens(placed, expansion.control_interface(placed))))
+    listed = expansion.listens(placed, expansion.control_interface(placed))
+    return tuple(address for address in listed if address not in {"", model.AUTO})
 
 
 class Listeners:

@@ -40,7 +40,7 @@ def parents(
         listed = (
             topology.parents(expanded, own.name)
             if placed and own is not None
-            else topology.coordinator_parents(expanded)
+            else topology.coordinators_from(expanded, None)
         )
         result += [events.Parent(p.server, p.address, p.port) for p in listed]
     if own is not None:
@@ -58,7 +58,7 @@ def stream_parents(
         return (), ()
     relays, coordinators = (
         tuple(events.Parent(p.server, p.address, p.port) for p in listed)
-        for listed in (topology.ics(expanded, own.name), topology.coordinator_parents(expanded))
+        for listed in (topology.ics(expanded, own.name), topology.coordinators_of(expanded, own.name))
     )
     return relays, coordinators
 
@@ -71,5 +71,5 @@ def referrals(
     """
     if own is None or expanded is None:
         return ()
-    listed = (*topology.coordinator_parents(expanded), *topology.ics(expanded, own.name))
+    listed = (*topology.coordinators_from(expanded, None), *topology.ics(expanded, own.name))
     return tuple(objects.ParentAddress(p.server, p.address, p.port) for p in listed[: limits.REFERRALS])

@@ -80,11 +80,11 @@ def test_a_revoked_server_refers_to_nothing(made):
         ("10.1.0.12", 0),
         ("10.1.0.12", -1),
         ("10.1.0.12", 65536),
-        ("a.example", 7401),
+        ("../a.example", 7401),
         ("", 7401),
     ],
 )
-def test_only_an_ip_address_with_a_port_is_dialled(made, address, port):
+def test_only_an_ip_address_or_host_name_with_a_port_is_dialled(made, address, port):
     found, _ = dialled(made, standby(objects.ParentAddress(OTHER.server, address, port)))
     assert set(found) == {(MIC.address, MIC.port), REFERRER}
 

@@ -201,13 +201,13 @@ def _obstacles(
             stepping=inputs.stepping,
         )
         for obstacle in change_rules.obstacles(pair):
-            report = (
-                obstacle
-                if index == 0
-                else msgspec.structs.replace(
-                    obstacle, message=_of(live, obstacle.message), held_by=tuple(sorted(live.servers))
-                )
-            )
+            report = obstacle
+            if index > 0:
+                holders = live.servers if obstacle.concerns is None else live.servers & obstacle.concerns
+                if live.servers and not holders:
+                    continue
+                message = _of(msgspec.structs.replace(live, servers=holders), obstacle.message)
+                report = msgspec.structs.replace(obstacle, message=message, held_by=tuple(sorted(holders)))
             result.setdefault((obstacle.rule, obstacle.subject), report)
     return tuple(result.values())
 
@@ -360,7 +360,14 @@ def _listening_endpoints(inputs: _PlanInput) -> _Endpoints:
         if parent.role is not None
         for address in expansion.listens(servers[parent.server], expanded.roles[parent.role].interface)
     }
-    return frozenset(shells | services)
+    public = (
+        parent
+        for site in expanded.document.structure
+        for parent in topology.agents(expanded.document, site, None)
+        if parent.server not in inputs.absent
+    )
+    outside = (*topology.coordinators_from(expanded, None), *public)
+    return frozenset(shells | services | {(networks.ROUTED, one.address, one.port) for one in outside})
 
 
 def _stranded(offline_servers: tuple[AbsentServer, ...]) -> tuple[change_rules.Obstacle, ...]:

@@ -20,6 +20,7 @@ from coordinator.config import (
     findings,
     model,
     networks,
+    public_addresses,
     second_schema,
     site_heartbeat,
 )
@@ -320,13 +321,24 @@ class _Flattener:
 
     def _server(self, server: layout.Server) -> model.Server:
         fields = {name: getattr(server.settings, name) for name in model.Server.__struct_fields__}
-        if any("{" in address for address in server.settings.interfaces.values()):
-            no_role = layout.Role("", layout.Definition("", ()), server.site, server)
-            context = values.Context(self._shared, no_role, {})
-            context.path = functools.partial(self._origins.of_server, server, ("interfaces",))
-            fields["interfaces"] = context.value(server.settings.interfaces, placeholders.Filler.COMPILER)
-            self._usage.record(context.scopes, context.mentioned)
+        fields["interfaces"] = self._addresses(server, "interfaces", server.settings.interfaces)
+        if (public := server.settings.public) is not None:
+            public = source.PublicAddress(public) if isinstance(public, str) else public
+            address = self._addresses(server, "public", {"address": public.address})["address"]
+            label = public_addresses.label(str(address), msgspec.to_builtins(public.ports))
+            fields["labels"] = {**server.settings.labels, public_addresses.LABEL: label}
         return model.Server(**fields)
+
+    def _addresses(self, server: layout.Server, key: str, addresses: Mapping[str, str]) -> Mapping[str, str]:
+        """Replace the variables in the addresses that a server has under `key`."""
+        if not any("{" in address for address in addresses.values()):
+            return addresses
+        no_role = layout.Role("", layout.Definition("", ()), server.site, server)
+        context = values.Context(self._shared, no_role, {})
+        context.path = functools.partial(self._origins.of_server, server, (key,))
+        result: Mapping[str, str] = context.value(addresses, placeholders.Filler.COMPILER)
+        self._usage.record(context.scopes, context.mentioned)
+        return result
 
     def _structure(self) -> dict[str, dict[str, tuple[str, ...]]]:
         """Return the flat document's `structure` section: the entries from the source, plus the placements of the

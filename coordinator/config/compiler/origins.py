@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from coordinator.config import findings, networks, site_heartbeat
+from coordinator.config import findings, networks, public_addresses, site_heartbeat
 from coordinator.config.compiler import layout, source
 
 Path = findings.Path
@@ -52,6 +52,7 @@ class Origins:
         """Return the path in the source document at which one of a server's values is written. `below` is the
         value's path within the server.
         """
+        below = ("public",) if below == ("labels", public_addresses.LABEL) else below
         for path in server.paths:
             if (
                 below[:1] == ("interfaces",)

@@ -60,9 +60,36 @@ class SourceRole(model.Role, frozen=True):
     ] = None
 
 
+Port = Annotated[int, msgspec.Meta(ge=1, le=65535)]
+
+
+class PublicPorts(_Struct, frozen=True):
+    """The outside ports of a port forward. A port that is not listed is the same outside and inside."""
+
+    mic: Annotated[Port | None, described("The outside port of the coordinator.")] = None
+    ic: Annotated[Port | None, described("The outside port of the site relay.")] = None
+    ws: Annotated[Port | None, described("The outside port of the web role.")] = None
+    agent: Annotated[Port | None, described("The outside port of the server agent.")] = None
+
+
+class PublicAddress(_Struct, frozen=True):
+    """The name or address under which other sites reach a server, with its forwarded ports."""
+
+    address: Annotated[str, described("A DNS name or an IP address.")]
+    ports: Annotated[PublicPorts, described("The forwarded ports that have another number outside.")] = (
+        PublicPorts()
+    )
+
+
 class SourceServer(model.Server, frozen=True):
     """A server in the top-level `servers` section of a `tiercast/2` document."""
 
+    public: Annotated[
+        str | PublicAddress | None,
+        described(
+            "The DNS name or IP address under which other sites reach this server. In the form `HOST:PORT`, the port is the outside port of the coordinator."
+        ),
+    ] = None
     variables: Annotated[Variables, described("Variables for the roles on this server.")] = {}
 
 

@@ -26,7 +26,11 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     """
     active = turn.active.document.servers
     old = {
-        name: tuple(_old(active[name], goal))
+        name: tuple(
+            (alias, address)
+            for alias, address in _old(active[name], goal)
+            if model.AUTO not in {address, goal.interfaces.get(alias)}  # no server connects to `auto`
+        )
         for name, goal in draft.servers.items()
         if name in active and active[name] != goal
     }
@@ -65,7 +69,8 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     if any(
         old_addresses and name not in changing for name, old_addresses in old.items()
     ):  # the migration is in progress
-        gates += kinds.running(turn.observed) if changing else kinds.settled(turn.observed)
+        moved = [name for name, old_addresses in old.items() if old_addresses]
+        gates += kinds.running(turn.observed) if changing else kinds.settled(turn.observed.about(moved))
     if servers != draft.servers:
         draft = msgspec.structs.replace(draft, servers=servers)
     return kinds.Proposal(draft, tuple(gates), notes=tuple(notes))
@@ -139,7 +144,7 @@ def _addresses_in_use(
     """
     known = {
         address
-        for live in turn.observed.live
+        for live in turn.observed.about([name]).live
         if name in live.document.servers
         for address in _contact_addresses(live.document.servers[name], turn.active.document.servers[name])
     }

@@ -11,13 +11,13 @@ migration's goal.
 """
 
 import datetime as dt
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, Protocol
 
 import msgspec
 
 from coordinator import names, role
-from coordinator.config import document_pair, expansion, model
+from coordinator.config import document_pair, expansion, model, networks
 from coordinator.config.changes import transition
 from coordinator.config.rules import versions
 
@@ -59,6 +59,22 @@ class Observed(msgspec.Struct, frozen=True):
     def holders(self) -> Servers:
         """Return the servers that may still have a document older than the active one."""
         return frozenset(server for live in self.live[1:] for server in live.servers)
+
+    def about(self, targets: Collection[names.ServerName]) -> "Observed":
+        """Return the state of only those servers that may connect to the interface addresses of `targets`."""
+
+        def relevant(document: model.Document, servers: Collection[names.ServerName]) -> Servers:
+            dialling = networks.dialling(document, targets)
+            return frozenset(servers) if dialling is None else dialling.intersection(servers)
+
+        older = [(live, relevant(live.document, live.servers)) for live in self.live[1:]]
+        live = (
+            msgspec.structs.replace(one, servers=servers)
+            for one, servers in older
+            if servers or not one.servers
+        )
+        unready = {server: self.unready[server] for server in relevant(self.live[0].document, self.unready)}
+        return msgspec.structs.replace(self, live=(self.live[0], *live), unready=unready)
 
 
 class Gate(msgspec.Struct, frozen=True):

@@ -35,8 +35,8 @@ def join_address(old: model.Document, new: model.Document) -> str:
     join tokens. A joining server must then use the new address. Return an empty string if the existing join tokens
     still work.
     """
-    before = [_written(parent) for parent in topology.coordinator_parents(_bare(old))]
-    after = [_written(parent) for parent in topology.coordinator_parents(_bare(new))]
+    before = [_written(parent) for parent in topology.coordinators_from(_bare(old), None)]
+    after = [_written(parent) for parent in topology.coordinators_from(_bare(new), None)]
     return after[0] if after and not {*before} & {*after} else ""
 
 

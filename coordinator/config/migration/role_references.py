@@ -45,7 +45,8 @@ def _value(turn: kinds.Turn, placed: expansion.PlacedRole, reference: str) -> st
     the reference does not resolve there, use the migration's goal document.
     """
     values = (
-        expansion.value_of(expanded.roles, placed.name, reference) for expanded in (turn.active, turn.goal)
+        expansion.value_of(expanded.roles, placed.name, reference, expanded.document)
+        for expanded in (turn.active, turn.goal)
     )
     return next((value for value in values if value), "")
 

@@ -17,12 +17,13 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     postponed = waiting.keys() - taken_addresses.exchanged(waiting)
     stay = {name: active.servers[name] for name in postponed if name in active.servers}
     known = {
-        name
+        name: holder
         for live in turn.observed.live[1:]
-        for name in taken_addresses.waits(live.document, draft)
+        for name, holder in taken_addresses.waits(live.document, draft).items()
         if draft.servers[name] != active.servers.get(name)
     }
-    gates = kinds.settled(turn.observed) if known - waiting.keys() else ()
+    holders = [holder for name, holder in known.items() if name not in waiting]
+    gates = kinds.settled(turn.observed.about(holders)) if holders else ()
     if stay:
         draft = msgspec.structs.replace(draft, servers={**draft.servers, **stay})
     for name in sorted(postponed - stay.keys()):

@@ -18,6 +18,8 @@ from coordinator.config import (
     core_params,
     document_pair,
     expansion,
+    model,
+    networks,
     old_addresses,
     references,
     taken_addresses,
@@ -54,6 +56,8 @@ class Obstacle(msgspec.Struct, frozen=True):
     """If the obstacle concerns an older document than the active one, the servers that still have that document."""
     lifted: bool = True
     """Whether the obstacle can be bypassed by overriding its rule."""
+    concerns: frozenset[names.ServerName] | None = None
+    """The only servers for which it matters whether they still have the older document, or None for all servers."""
 
 
 def obstacles(between: document_pair.Pair) -> Iterator[Obstacle]:
@@ -119,7 +123,12 @@ def _exchanged_addresses(between: document_pair.Pair) -> Iterator[Obstacle]:
             ", ".join(servers),
             f"{', '.join(servers)} would exchange their addresses, so each would have to wait for another to release its address",
             (f"give {servers[0]} an unused address, and apply", "then apply this document"),
+            concerns=_dialling(between, *servers),
         )
+
+
+def _dialling(between: document_pair.Pair, *servers: names.ServerName) -> frozenset[names.ServerName] | None:
+    return networks.dialling(between.old.document, servers)
 
 
 def _addresses(between: document_pair.Pair) -> Iterator[Obstacle]:
@@ -141,9 +150,11 @@ def _addresses(between: document_pair.Pair) -> Iterator[Obstacle]:
             else ()
         )
         for alias, (before, after) in sorted(moved.items()):
-            if before in still_served:
+            if before in still_served or model.AUTO in {before, after}:  # no server connects to `auto`
                 continue
-            yield _address(name, alias, before, after)
+            yield msgspec.structs.replace(
+                _address(name, alias, before, after), concerns=_dialling(between, name)
+            )
 
 
 def _address(name: names.ServerName, alias: str, before: str, after: str) -> Obstacle:

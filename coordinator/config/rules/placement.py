@@ -211,7 +211,7 @@ def _addresses(
     for name, server in document.servers.items():
         for alias, text in server.interfaces.items():
             path = ("servers", name, "interfaces", alias)
-            if (address := _address(text, path, collector)) is not None:
+            if text != model.AUTO and (address := _address(text, path, collector)) is not None:
                 yield path, address
         for alias, texts in server.former.items():
             for index, text in enumerate(texts):
@@ -226,7 +226,7 @@ def _address(text: str, path: findings.Path, collector: findings.Findings) -> _A
             "S14",
             path,
             f"{text[:80]!r} is not an IP address",
-            "write an IPv4 or IPv6 address such as 10.1.0.11 or fd00::11; host names are not supported",
+            "write an IPv4 or IPv6 address such as 10.1.0.11 or fd00::11; a host name belongs in `public`",
         )
         return None
 

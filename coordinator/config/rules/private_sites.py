@@ -1,6 +1,14 @@
 """Static rules for sites with a private network: nothing outside such a site may depend on its addresses."""
 
-from coordinator.config import core_params, expansion, findings, networks, references, standby
+from coordinator.config import (
+    core_params,
+    expansion,
+    findings,
+    networks,
+    public_addresses,
+    references,
+    standby,
+)
 from coordinator.config.rules import rule_input
 
 _HINT = "move the role to a site with a routed network, or remove `network: private`"
@@ -17,9 +25,10 @@ def reachable(scope: rule_input.Scope, collector: findings.Findings) -> None:
     for placed in (*expansion.programs(scope.expanded), *scope.expanded.seconds):
         for reference in placed.references:
             target = scope.expanded.roles[references.role_of(reference)]
-            if reference.startswith("address:") and not networks.reaches(
-                scope.document, placed.site, target.site
-            ):
+            is_reachable = networks.reaches(scope.document, placed.site, target.site) or _is_public(
+                scope, target
+            )
+            if reference.startswith("address:") and not is_reachable:
                 _unreachable(scope, placed, target, collector)
     for contest in standby.contests(scope.expanded).values():
         sites = sorted({scope.places.get(instance.server, "") for instance in contest.instances})
@@ -36,6 +45,13 @@ def reachable(scope: rule_input.Scope, collector: findings.Findings) -> None:
                 message,
                 "place all instances on the same site",
             )
+
+
+def _is_public(scope: rule_input.Scope, placed: expansion.PlacedRole) -> bool:
+    return (
+        placed.server is not None
+        and public_addresses.of(scope.document.servers.get(placed.server)) is not None
+    )
 
 
 def _unreachable(
@@ -63,11 +79,14 @@ def _coordinators(scope: rule_input.Scope, collector: findings.Findings) -> None
                 "S14", ("sites", placed.site, "labels", networks.LABEL), message, "remove `network: private`"
             )
             return
-    addresses = {placed.address: placed.name for placed in coordinators}
+    addresses = {placed.address: placed.name for placed in coordinators if not _is_public(scope, placed)}
     for server in networks.private_servers(document).keys() & document.servers.keys():
         for interface, address in document.servers[server].interfaces.items():
             if address in addresses:
                 message = f"{address} is also the address of the coordinator {addresses[address]}, so the servers of this private site could not reach that coordinator"
                 collector.error(
-                    "S14", ("servers", server, "interfaces", interface), message, "choose another address"
+                    "S14",
+                    ("servers", server, "interfaces", interface),
+                    message,
+                    "choose another address, or give the coordinator's server a `public` address",
                 )

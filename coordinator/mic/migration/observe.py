@@ -59,7 +59,7 @@ async def observe(
         live=tuple(_live_without(stranded, live)),
         absent=offline,
         unenrolled=offline.difference(membership.by_name(ctx.state.content)),
-        unready=_unready(ctx),
+        unready={name: reason for name, reason in _unready(ctx).items() if name not in stranded},
         members=await plan.members(ctx),
         stranded=stranded,
         abandoned=tuple(_live_only_on(stranded & offline, live)),

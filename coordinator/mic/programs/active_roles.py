@@ -12,7 +12,7 @@ import anyio.abc
 import msgspec
 
 from coordinator import names
-from coordinator.config import expansion, standby, topology
+from coordinator.config import expansion, model, standby, topology
 from coordinator.host import logs
 from coordinator.mic.request import change_events, context, server_requests
 from coordinator.mic.state import failover, keys, leadership, membership
@@ -153,7 +153,10 @@ class ActiveRoles:
                 contacts[name] = records.Contact(name, admission.server_id, address)
             by_site: dict[names.SiteName, list[names.ServerName]] = {}
             for name, site in sorted(topology.places(document).items()):
-                by_site.setdefault(site, []).append(name)
+                if (
+                    expansion.control_address(document.servers[name]) != model.AUTO
+                ):  # voters connect to each other
+                    by_site.setdefault(site, []).append(name)
             self._fleet = content, expanded, electorate.Fleet(contacts, by_site, self._machine.can_vote)
         for server in [server for server, can_vote in self._machine.can_vote.items() if not can_vote]:
             if self._boot(server, self._fleet[2]) not in {None, self._boots.get(server)}:

@@ -91,8 +91,17 @@ def _expected_base(ctx: context.RequestContext, proposal: request.Proposal) -> N
 
 
 def _stranded_servers_exist(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+    """Check the names in `--strand`. A migration can also wait for a server that only an older or the new document
+    lists.
+    """
+    members = (
+        {signed.content.name for signed in ctx.state.content.admissions.values()} if proposal.stranded else ()
+    )
     for name in proposal.stranded:
-        if name not in ctx.state.document.servers:
+        if not any(
+            name in known
+            for known in (members, ctx.state.document.servers, proposal.requested.document.servers)
+        ):
             raise errors.UsageError(
                 f"there is no server {name[:64]!r}", hint="run `tiercast servers` to list the servers"
             )

@@ -195,7 +195,7 @@ def _health(
     view: convergence.Convergence, server: names.ServerId, ignored: frozenset[names.RoleName]
 ) -> decide.Health:
     facts = view.facts[server]
-    if server in view.excused:
+    if server in view.excused or view.keeps_newer(server):
         return _Health.MAINTENANCE
     if facts.links and view.defers(server):
         return _Health.WAITING  # a role that has failed on the earlier revision is no fault of the new one

@@ -97,7 +97,7 @@ def admission(ctx: context.RequestContext, name: names.ServerName, key_digest: s
     place = topology.place(current.document, name) if name else None
     state = objects.AdmissionState.PARKED if place is None else objects.AdmissionState.PLACED
     site = names.SiteName("") if place is None else place.site
-    parents = bootstrap.coordinator_addresses(current.expanded)
+    parents = bootstrap.coordinator_addresses(current.expanded, site)
     server_name = name or membership.unnamed(server_id)
     new = objects.Admission(0, 0, server_id, key_digest, state, server_name, site, parents)
     return membership.numbered(current.content, (new,))[0]

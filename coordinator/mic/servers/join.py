@@ -57,12 +57,12 @@ async def create(
             context.Change((*deletes, join_tokens.put(token)), ctx.state, (key_is_absent,), caller, detail)
         )
     line = _line(ctx, line_id)
-    return servers.LineMade(line_id, line.text, name, token.expires, _coordinator_addresses(ctx))
+    return servers.LineMade(line_id, line.text, name, token.expires, _coordinator_addresses(ctx, name))
 
 
-def _coordinator_addresses(ctx: context.RequestContext) -> tuple[str, ...]:
-    """Return the addresses of the coordinator's instances."""
-    result = topology.coordinator_parents(ctx.state.expanded)
+def _coordinator_addresses(ctx: context.RequestContext, server: str) -> tuple[str, ...]:
+    """Return the addresses at which a joining server reaches the coordinator's instances."""
+    result = topology.coordinators_of(ctx.state.expanded, names.ServerName(server))
     return tuple(written(parent.address, parent.port) for parent in result)
 
 

@@ -10,11 +10,12 @@ import msgspec
 from cryptography import exceptions, x509
 
 from coordinator import errors, names
-from coordinator.config import model
+from coordinator.config import model, public_addresses
 from coordinator.mic.request import context
 from coordinator.mic.servers import enroll
 from coordinator.propagation.parent import children
 from coordinator.propagation.protocol import messages
+from coordinator.support import endpoints
 from coordinator.trust import authority
 
 CERTIFICATE = "ws.certificate"
@@ -60,7 +61,7 @@ def issue(ctx: context.RequestContext, child: children.Child | None, data: bytes
             "the certificate signing request cannot be parsed", hint="send a PKCS #10 request in PEM format"
         ) from error
     places = addresses(ctx.state.document, child.admit.server)
-    host_names = (child.admit.server, "localhost")
+    host_names = (child.admit.server, "localhost", *public_names(ctx.state.document, child.admit.server))
     ca = ctx.deps.authority
     certificate = authority.issue_https(ca, enroll.public_pem(key), places, host_names, ctx.clock.wall())
     return Issued(certificate.decode(), ca.ca_pem.decode())
@@ -74,4 +75,12 @@ def addresses(document: model.Document, server: str) -> tuple[str, ...]:
     if known is None:
         return ()
     former = (address for some in known.former.values() for address in some)
-    return tuple(dict.fromkeys((*known.interfaces.values(), *former)))
+    public = public_addresses.of(known)
+    listed = dict.fromkeys((*known.interfaces.values(), *former, "" if public is None else public.host))
+    return tuple(filter(endpoints.is_address, listed))
+
+
+def public_names(document: model.Document | None, server: str) -> tuple[str, ...]:
+    """Return the server's public DNS name, if it has one."""
+    public = None if document is None else public_addresses.of(document.servers.get(names.ServerName(server)))
+    return () if public is None or endpoints.is_address(public.host) else (public.host.removesuffix("."),)

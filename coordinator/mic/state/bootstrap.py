@@ -8,7 +8,7 @@ was signed with the certificate authority's own key.
 import msgspec
 
 from coordinator import errors, limits, names
-from coordinator.config import core_params, expansion, model, topology
+from coordinator.config import expansion, model, topology
 from coordinator.domains import accounts
 from coordinator.propagation import mirror, signed_revision
 from coordinator.propagation.protocol import objects
@@ -89,9 +89,11 @@ def first_objects(
     )
 
 
-def coordinator_addresses(expanded: expansion.Expanded) -> tuple[objects.ParentAddress, ...]:
-    """Return the addresses of the document's coordinators, for use in a membership record."""
-    result = topology.services(expanded, core_params.MIC)
+def coordinator_addresses(
+    expanded: expansion.Expanded, site: names.SiteName | None = None
+) -> tuple[objects.ParentAddress, ...]:
+    """Return the addresses of the document's coordinators, for the membership record of a server at `site`."""
+    result = topology.coordinators_from(expanded, site)
     return tuple(
         objects.ParentAddress(parent.server, parent.address, parent.port or limits.PORT_MIC)
         for parent in result

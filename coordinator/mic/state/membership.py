@@ -8,6 +8,7 @@ does the server become unassigned. As long as a membership record says "placed",
 the server.
 """
 
+import functools
 from collections.abc import Iterable, Mapping
 
 import msgspec
@@ -92,7 +93,7 @@ def seated(content: mirror.Content, expanded: expansion.Expanded) -> tuple[objec
     of an unassigned server is also updated if the coordinator's addresses change.
     """
     places = topology.places(expanded.document)
-    parents = bootstrap.coordinator_addresses(expanded)
+    parents = functools.cache(functools.partial(bootstrap.coordinator_addresses, expanded))
     changed = []
     for admission in by_name(content).values():
         wanted = admission
@@ -100,7 +101,7 @@ def seated(content: mirror.Content, expanded: expansion.Expanded) -> tuple[objec
             placed = objects.AdmissionState.PLACED
             wanted = msgspec.structs.replace(admission, state=placed, site=places[admission.name])
         if wanted.state is not admission.state or admission.state is objects.AdmissionState.PARKED:
-            wanted = msgspec.structs.replace(wanted, parents=parents)
+            wanted = msgspec.structs.replace(wanted, parents=parents(wanted.site))
         if wanted != admission:
             changed.append(wanted)
     return numbered(content, tuple(changed))
@@ -124,7 +125,7 @@ def readmitted(
     place = topology.place(expanded.document, shown.name)
     if place is not None:
         shown = msgspec.structs.replace(shown, state=objects.AdmissionState.PLACED, site=place.site)
-    new = msgspec.structs.replace(shown, parents=bootstrap.coordinator_addresses(expanded))
+    new = msgspec.structs.replace(shown, parents=bootstrap.coordinator_addresses(expanded, shown.site))
     (new,) = numbered(content, (new,))
     if new.serial > shown.serial:
         return new

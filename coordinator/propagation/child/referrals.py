@@ -61,10 +61,13 @@ class Referrals:
         """
         if source not in self._named or not addresses:
             return False
+        # A server with a public address is listed twice, and a configured address says which one applies here.
+        known = {one.server for one in addresses if one.server and (one.address, one.port) in self._places}
         referred_parents = tuple(
             events.Parent(referral.server, referral.address, referral.port)
             for referral in addresses[: limits.REFERRALS]
-            if endpoints.is_address(referral.address)
+            if (endpoints.is_address(referral.address) or endpoints.is_host(referral.address))
+            and referral.server not in known
             and referral.port in _PORTS
             and (referral.address, referral.port) not in self._places
         )

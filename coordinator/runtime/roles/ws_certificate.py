@@ -19,7 +19,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
 from coordinator import effects, errors, role
-from coordinator.config import model
+from coordinator.config import expansion, model
 from coordinator.hop import mic_client, parent_requests
 from coordinator.host import disk, logs
 from coordinator.mic.servers import ws_certificate
@@ -49,11 +49,12 @@ class Pair(msgspec.Struct, frozen=True):
         parsed = x509.load_pem_x509_certificate(self.certificate)
         return parsed.not_valid_before_utc.timestamp(), parsed.not_valid_after_utc.timestamp()
 
-    def covers(self, addresses: Sequence[str]) -> bool:
-        """Return whether the certificate is valid for all these addresses."""
+    def covers(self, addresses: Sequence[str], host_names: Sequence[str] = ()) -> bool:
+        """Return whether the certificate is valid for all these addresses and host names."""
         parsed = x509.load_pem_x509_certificate(self.certificate)
         alt_names = parsed.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-        return {ipaddress.ip_address(item) for item in addresses} <= set(
+        has_names = set(host_names) <= set(alt_names.get_values_for_type(x509.DNSName))
+        return has_names and {ipaddress.ip_address(item) for item in addresses} <= set(
             alt_names.get_values_for_type(x509.IPAddress)
         )
 
@@ -87,7 +88,11 @@ class Certificate:
         document = accepted(self._context)
         known = () if document is None else ws_certificate.addresses(document, self._context.server)
         result = dict.fromkeys((self._context.address, *known))
-        return [item for item in result if _is_address(item)]
+        return [item for item in result if _is_address(item) and item != expansion.ANY_ADDRESS]
+
+    @property
+    def _public_names(self) -> tuple[str, ...]:
+        return ws_certificate.public_names(accepted(self._context), self._context.server)
 
     def kept(self) -> Pair | None:
         """Return the certificate and key that are saved on disk, or None if they are missing or no longer valid."""
@@ -122,7 +127,10 @@ class Certificate:
         if authority_keys.ca_pem.strip() != self._home.own.roots[-1].strip():
             return None
         key = certificates.new_key()
-        wall, host_names = self._context.clock.wall(), [self._context.server, "localhost"]
+        wall, host_names = (
+            self._context.clock.wall(),
+            [self._context.server, "localhost", *self._public_names],
+        )
         certificate_pem = authority.issue_https(
             authority_keys, certificates.public_pem(key), self.addresses, host_names, wall
         )
@@ -171,7 +179,7 @@ class Certificate:
         return (
             not is_from_current_ca
             or not pair.fresh(self._context.clock.wall())
-            or not pair.covers(self.addresses)
+            or not pair.covers(self.addresses, self._public_names)
         )
 
 

@@ -20,7 +20,7 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import backups
 from coordinator.artifacts import content, sources, store
-from coordinator.config import expansion, model, networks
+from coordinator.config import expansion, model, public_addresses
 from coordinator.host import backup_archive, clock, machine_addresses, settings, staging
 from coordinator.mic.state import consistency_check, keys
 from coordinator.runtime.server_commands import bootstrap, key_backup
@@ -154,7 +154,7 @@ def _own_address(given: str, server: model.Server) -> str:
     except errors.UsageError as error:
         if given:
             raise
-        if not (networks.public(server) and len(own) == 1):
+        if not (public_addresses.of(server) and len(own) == 1):
             raise errors.UsageError(
                 f"the lost server's address {error.message}",
                 hint="give this machine that address, or choose a new address with --address",

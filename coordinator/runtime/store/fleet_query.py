@@ -47,6 +47,7 @@ class Place(msgspec.Struct, frozen=True):
 
     server: names.ServerName
     address: str
+    port: int = limits.PORT_SHELL
 
     @property
     def title(self) -> str:
@@ -120,7 +121,7 @@ async def _query(
             finished.set()
 
     query_driver = driver.Driver(machine, driver.DriverEnv(clock, random, home.own), perform)
-    parent = events.Parent(place.server, place.address, limits.PORT_SHELL)
+    parent = events.Parent(place.server, place.address, place.port)
     try:
         query_driver.act(machine.machine.follow((parent,), clock.monotonic()))
         query_driver.start()

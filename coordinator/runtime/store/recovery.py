@@ -401,9 +401,10 @@ def _places(best: Source | None, home: server_state.Home) -> list[fleet_query.Pl
     own_name = None if own is None else own.content.name
     own_site = None if own_name is None else sites.get(own_name)
     return [
-        fleet_query.Place(server, expansion.control_address(document.servers[server]))
-        for server, site in sorted(sites.items())
-        if server != own_name and networks.reaches(document, own_site, site)
+        fleet_query.Place(agent.server, agent.address, agent.port)
+        for site in sorted(document.structure)
+        for agent in topology.agents(document, site, own_site)
+        if agent.server != own_name
     ]
 
 

@@ -1,0 +1,85 @@
+"""Static rules for a server's `public` address and for the address `auto` (rule S14)."""
+
+from collections.abc import Iterator
+
+from coordinator import names
+from coordinator.config import (
+    admin_access,
+    core_params,
+    expansion,
+    findings,
+    model,
+    networks,
+    public_addresses,
+    references,
+    topology,
+)
+from coordinator.config.rules import rule_input
+
+
+def public(scope: rule_input.Scope, collector: findings.Findings) -> None:
+    """Check that each public address is valid, and that no two coordinators have the same one."""
+    for name, server in scope.document.servers.items():
+        text = server.labels.get(public_addresses.LABEL)
+        if text is not None and public_addresses.parse(text) is None:
+            collector.error(
+                "S14",
+                ("servers", name, "labels", public_addresses.LABEL),
+                f"{text[:80]!r} is not a valid public address",
+                "write a DNS name in ASCII or an IP address, such as hq.acme.example or 203.0.113.7:17401",
+            )
+    owners: dict[tuple[str, int | None], names.RoleName] = {}
+    for placed in scope.expanded.by_type.get(core_params.MIC, ()):
+        if placed.server is not None and public_addresses.of(scope.document.servers.get(placed.server)):
+            host, port = endpoint = expansion.endpoint(scope.document, placed, None)
+            if owners.setdefault(endpoint, placed.name) != placed.name:
+                collector.error(
+                    "S14",
+                    ("servers", placed.server, "labels", public_addresses.LABEL),
+                    f"the coordinators {owners[endpoint]} and {placed.name} both have the public address {host} with port {port}",
+                    "forward a separate outside port to each coordinator, and write it as HOST:PORT",
+                )
+
+
+def automatic(scope: rule_input.Scope, collector: findings.Findings) -> None:
+    """Check that only servers of private sites have the address `auto`, and that no other server needs to reach it."""
+    interfaces = [
+        (name, interface)
+        for name, server in scope.document.servers.items()
+        for interface, address in server.interfaces.items()
+        if address == model.AUTO
+    ]
+    if not interfaces:
+        return
+    private, reasons = networks.private_servers(scope.document), dict(_needs(scope))
+    for name, interface in interfaces:
+        reason, hint = reasons.get((name, interface)), "give the server a fixed address"
+        if name not in private:
+            reason, hint = "it is not on a private site", f"{hint}, or set `network: private` on its site"
+        if reason is not None:
+            message = f"{name} cannot have the address `auto`, because {reason}"
+            collector.error("S14", ("servers", name, "interfaces", interface), message, hint)
+
+
+def _needs(scope: rule_input.Scope) -> Iterator[tuple[tuple[names.ServerName | None, str], str]]:
+    """Yield each interface to which another machine connects, with the reason."""
+    document, expanded = scope.document, scope.expanded
+    for placed in (*expansion.programs(expanded), *expanded.seconds):
+        for reference in placed.references:
+            target = expanded.roles[references.role_of(reference)]
+            if reference.startswith("address:") and placed.running and target.server != placed.server:
+                reason = f"{placed.name} on {placed.server} connects to its role {target.name}"
+                yield (target.server, target.interface), reason
+        if placed.lease and placed.server is not None and placed.server in document.servers:
+            reason = f"the other instances of {placed.name} connect to it"
+            yield (placed.server, placed.interface), reason
+            yield (placed.server, expansion.control_interface(document.servers[placed.server])), reason
+    for way in admin_access.ways(expanded):
+        yield (
+            (way.server, expanded.roles[way.role].interface),
+            f"administrators connect to its web role {way.role}",
+        )
+    for relay in expanded.by_type.get(core_params.IC, ()):
+        servers = () if relay.site is None else topology.servers_of(document, relay.site)
+        if other := next((server for server in servers if server != relay.server), None):
+            yield (relay.server, relay.interface), f"{other} connects to its site relay {relay.name}"
