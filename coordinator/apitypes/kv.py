@@ -134,7 +134,7 @@ class Response(msgspec.Struct, frozen=True, kw_only=True):
 
 class Done(msgspec.Struct, frozen=True, kw_only=True):
     """The result of a write. If `repeated` is set, the request had already been executed earlier. The response then
-    reports the original outcome, but not the results of the individual operations.
+    reports the original outcome. It lacks the results of the individual operations if they can no longer be determined.
     """
 
     revision: int

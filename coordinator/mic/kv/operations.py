@@ -12,7 +12,7 @@ import anyio
 from coordinator import errors, limits
 from coordinator.apitypes import kv as asked_of
 from coordinator.mic.keyspace import ack_keys, key_access, transactions
-from coordinator.mic.kv import acks
+from coordinator.mic.kv import acks, replay
 from coordinator.mic.request import context
 from coordinator.mic.state import keys, leadership
 from coordinator.store import commands, port
@@ -223,9 +223,13 @@ async def txn(ctx: context.RequestContext, caller: context.Caller, arguments: as
     request = f"{access.holder}\0{arguments.request}" if arguments.request else ""
     result = await access.space.commit(branches, request)
     operations = arguments.success if result.succeeded else arguments.failure
+    results = result.responses
+    if result.repeated and request:
+        executed = branches.success if result.succeeded else branches.failure
+        results = await replay.responses(access.space.store, executed, result.revision)
     free_bytes = limits.KV_PAGE_BYTES
     responses = []
-    for operation, response in zip(operations, result.responses, strict=False):
+    for operation, response in zip(operations, results, strict=False):
         responses.append(_response(operation, response, arguments.encoding, free_bytes))
         free_bytes -= sum(len(item.key) + len(item.value) for item in responses[-1].items)
     return asked_of.Done(

@@ -9,12 +9,33 @@ import hashlib
 import msgspec
 
 from coordinator import errors, names
-from coordinator.apitypes import digests
+from coordinator.apitypes import base, digests
 from coordinator.mic.request import context
 from coordinator.mic.state import keys, records, state
 from coordinator.store import commands
 
 PREPARATIONS_KEPT = 16
+RESPONSES_KEPT = 4  # a retry follows within seconds, and a plan's text can have megabytes
+
+
+class _Responses(dict[tuple[str, str], base.Applied]):
+    """The responses to the last changes, by caller and idempotency key. The stored records lack the plan's text and
+    its warnings.
+    """
+
+
+def keep_response(ctx: context.RequestContext, caller: context.Caller, response: base.Applied) -> None:
+    """Keep the response to a committed change in memory, so that a retry gets all of it."""
+    if caller.request:
+        responses = ctx.component(_Responses)
+        responses[caller.name, caller.request] = response
+        if len(responses) > RESPONSES_KEPT:
+            del responses[next(iter(responses))]
+
+
+def kept_response(ctx: context.RequestContext, caller: context.Caller) -> base.Applied | None:
+    """Return the whole first response to a request that is known to be a retry, if this coordinator has sent it."""
+    return ctx.component(_Responses).get((caller.name, caller.request))
 
 
 def digest(caller: context.Caller, request: msgspec.Struct) -> str:

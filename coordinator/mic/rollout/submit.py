@@ -99,7 +99,7 @@ async def _submit(
     ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest
 ) -> base.Applied:
     if earlier := _earlier_response(ctx, caller, change):
-        return earlier
+        return idempotency.kept_response(ctx, caller) or earlier
     document = change.adopted
     if not (document or change.is_rollback or change.rotation):
         document = await _resolve(ctx, change.source)
@@ -108,7 +108,7 @@ async def _submit(
         if earlier := _earlier_response(
             ctx, caller, change
         ):  # the first attempt may have finished in the meantime
-            return earlier
+            return idempotency.kept_response(ctx, caller) or earlier
         txn = transaction.Transaction(ctx, caller, change.digest)
         record = ctx.state.latest_rollout.in_progress
         if change.rotation is not None:
@@ -128,6 +128,7 @@ async def _submit(
             )
         if not change.dry_run:
             await txn.commit()
+            idempotency.keep_response(ctx, caller, response)
         return response
 
 

@@ -267,7 +267,7 @@ def txn(source: str, form: str, *, detailed_exitcode: bool) -> int:
 
 def _branch(done: apitypes_kv.Done) -> Iterator[str]:
     yield f"{'success' if done.succeeded else 'failure'}, revision {done.revision}"
-    if done.repeated:
+    if done.repeated and not done.responses:
         yield "this transaction had already run; the values that it read are no longer available"
     for response in done.responses:
         if response.op == "delete":

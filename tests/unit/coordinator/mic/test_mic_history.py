@@ -214,6 +214,7 @@ async def test_a_full_disk_of_mic_refuses_a_change_before_anything_is_done(world
 async def test_a_repeated_request_is_answered_with_what_it_did_the_first_time(world: mic_world.World) -> None:
     served, _ = await world.open()
     _, first = await world.apply(served, builders.document(), request="same", if_revision=1)
+    assert await world.apply(served, builders.document(), request="same", if_revision=1) == ("", first)
     served, _ = await world.open()  # a new MIC knows it too
     _, again = await world.apply(served, builders.document(), request="same", if_revision=1)
     assert (again["version"], again["rollout"]) == (first["version"], first["rollout"])

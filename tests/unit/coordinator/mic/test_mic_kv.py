@@ -186,6 +186,31 @@ async def test_the_other_branch_is_taken_under_the_keys_as_they_are_when_it_is_d
         assert (await good(world, at, V.KV_GET, K.Range(key="no")))["items"] == []
 
 
+@pytest.mark.parametrize(
+    ("operations", "is_known"),
+    [
+        (("get a/1", "put a/1", "get a/1", "delete a/2", "get a/", "get a"), True),
+        (("get a/", "delete a/", "get a/", "delete b"), True),
+        (("put a/1", "get a/", "put a/2"), False),
+    ],
+)
+async def test_a_transaction_that_is_sent_again_reports_its_first_results_or_none(
+    operations, is_known
+) -> None:
+    async with served() as (world, at):
+        for key in ("a/1", "a/2"):
+            await good(world, at, V.KV_PUT, put(key, "old"))
+        steps = (
+            K.Operation(op=op, key=key, value="new", prefix=key.endswith("/"))
+            for op, key in map(str.split, operations)
+        )
+        asked = K.Txn(compare=(K.Compare(key="a/1"),), failure=tuple(steps), request="once")
+        first = await good(world, at, V.KV_TXN, asked)
+        await good(world, at, V.KV_PUT, put("a/2", "later"))
+        again = await good(world, at, V.KV_TXN, asked)
+        assert again == first | {"repeated": True} | ({} if is_known else {"responses": []})
+
+
 async def test_a_request_that_is_sent_again_is_done_once_and_another_one_under_its_id_is_refused() -> None:
     async with served() as (world, at):
         asked = K.Txn(success=(K.Operation(op="put", key="n", value="1"),), request="once")

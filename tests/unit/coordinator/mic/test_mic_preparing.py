@@ -133,7 +133,7 @@ async def test_a_request_that_is_sent_again_prepares_and_withdraws_once_also_at_
         code, first = await world.ask(at, V.PREPARE, wanted("one"), request="k1")
         assert code == ""
         code, again = await world.ask(at, V.PREPARE, wanted("one"), request="k1")
-        assert (code, again) == ("", {**first, "plan_text": ""})
+        assert (code, again) == ("", first)
         code, _taken = await world.ask(at, V.WITHDRAW, prepare.Withdraw(), request="k2")
         assert code == ""
     async with world.running() as (at, _tree):
