@@ -18,7 +18,7 @@ import msgspec
 from coordinator import errors, limits
 from coordinator.apitypes import kv
 from coordinator.client import local_socket
-from tiercast import client, leases, local, transactions
+from tiercast import client, items, leases, local, transactions
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -166,7 +166,7 @@ class Local:
                     while True:
                         line = local_socket.checked(await reader.readline())
                         has_responded = True
-                        yield msgspec.json.decode(line, type=kv.LocalChanges)
+                        yield items.in_batch(msgspec.json.decode(line, type=kv.LocalChanges))
             except OSError as error:
                 if not has_responded:
                     raise local_socket.unreachable(socket_path, error) from error

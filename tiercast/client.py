@@ -9,10 +9,10 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base, kv
-from coordinator.client import api_client, https, key_requests, selection
+from coordinator.client import api_client, key_requests, selection
 from coordinator.host import contexts
 from coordinator.support import decoding, wording
-from tiercast import leases, outcome, transactions, transport
+from tiercast import items, leases, outcome, transactions, transport
 
 _ALL_STEPS = -1
 
@@ -49,7 +49,7 @@ class Client:
         environment = {**os.environ, **{name: value for name, value in overrides.items() if value}}
         addresses = servers if isinstance(servers, str) else ",".join(servers)
         self._system, self._retry_s = selection.system(environment, context, addresses), retry
-        self._api = transport.Transport(https.HttpsClient(self._system), retry)
+        self._api = transport.Transport(transport.connect(self._system), retry)
 
     # --- keys ---------------------------------------------------------------------------------------------------------
 
@@ -64,18 +64,17 @@ class Client:
     def _read(self, key: str, *, prefix: bool) -> kv.Ranged:
         transactions.check_key(key)
         pages = [page for page, _ in key_requests.pages(self._api, {"key": key, "prefix": prefix})]
-        return kv.Ranged(
-            revision=pages[0].revision, items=tuple(item for page in pages for item in page.items)
-        )
+        found = tuple(item for page in pages for item in page.items)
+        return items.in_listing(kv.Ranged(revision=pages[0].revision, items=found))
 
     def put(self, key: str, value: str | bytes, *, lease: int = 0) -> int:
         """Set a key, and return the revision of the change. Raises `TooLargeError` if the value exceeds 1.5 MiB."""
         transactions.check_value_size(value)
-        return self.txn(success=[transactions.Put(key, value, lease)]).revision
+        return self._commit(transactions.request((), [transactions.Put(key, value, lease)], ())).revision
 
     def delete(self, key: str, *, prefix: bool = False) -> int:
         """Delete a key or all keys with a prefix, and return the revision of the change."""
-        return self.txn(success=[transactions.Delete(key, prefix)]).revision
+        return self._commit(transactions.request((), [transactions.Delete(key, prefix)], ())).revision
 
     def txn(
         self,
@@ -85,8 +84,15 @@ class Client:
     ) -> kv.Done:
         """Run a transaction atomically. If all conditions in `compare` are true, the operations in `success` run.
         Otherwise, the operations in `failure` run.
+
+        Raises `UnknownOutcomeError` if the response was lost and the results can no longer be determined.
         """
         request = transactions.request(compare, success, failure)
+        done = self._commit(request)
+        responses = transactions.responses(request, done)
+        return msgspec.structs.replace(done, responses=tuple(map(items.in_listing, responses)))
+
+    def _commit(self, request: kv.Txn) -> kv.Done:
         return self._api.post(f"{key_requests.KV}/txn", request).as_(kv.Done)
 
     def watch(self, key: str, *, prefix: bool = False, revision: int = 0) -> Iterator[Changes]:
@@ -115,7 +121,7 @@ class Client:
         try:
             batch = key_requests.poll(self._api.once(), key, revision, prefix=prefix) if revision else None
             if batch is not None and not batch.reset:
-                return Changes(batch.revision, batch.events)
+                return Changes(batch.revision, items.in_batch(batch).events)
             current = self._read(key, prefix=prefix)
         except errors.TiercastError as error:
             if not transport.is_temporary(error):
@@ -206,7 +212,7 @@ class Client:
         """
         from tiercast import rollouts  # noqa: PLC0415 only this method needs the types of rollouts and migrations
 
-        return rollouts.wait(applied, timeout, self._system, https.HttpsClient, self._add_address)
+        return rollouts.wait(applied, timeout, self._system, transport.connect, self._add_address)
 
     def _add_address(self, url: str) -> None:
         """Make a new address of the API the first address that this client tries. A migration that moves the API
@@ -215,7 +221,7 @@ class Client:
         system = self._system
         servers = (url, *(server for server in system.servers if server != url))
         self._system = contexts.Context(servers, system.ca, system.token)
-        self._api = transport.Transport(https.HttpsClient(self._system), self._retry_s)
+        self._api = transport.Transport(transport.connect(self._system), self._retry_s)
 
 
 def _check_migration(planned: base.Planned) -> None:

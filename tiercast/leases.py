@@ -15,7 +15,13 @@ from coordinator.apitypes import kv
 from coordinator.client import key_requests
 from tiercast import transactions, transport
 
-RENEWALS = 3  # per time to live
+RENEWALS = 3  # per time to live, at least
+FAILOVER_S = (
+    15.0  # a lease with a short time to live is renewed more often, to keep up to this much time in reserve
+)
+SHORTEST_INTERVAL_S = 1.0
+ATTEMPTS = 20  # per time to live, while no renewal succeeds
+_FINAL = (errors.NotFoundError, errors.NotAllowedError, errors.UnauthenticatedError)
 
 
 def _now() -> float:
@@ -24,7 +30,11 @@ def _now() -> float:
 
 
 class Lease:
-    """A lease that a background thread renews until it is revoked or lost."""
+    """A lease that a background thread renews until it is revoked or lost.
+
+    If a renewal takes unusually long, further attempts start beside it, each at the next address. A slow attempt still
+    counts when it succeeds, and an attempt that hangs delays no other.
+    """
 
     def __init__(self, api: transport.Transport, ttl_s: float) -> None:
         self._api = api
@@ -34,6 +44,8 @@ class Lease:
         self.id = api.post(f"{key_requests.KV}/leases", {"ttl_s": ttl_s}).as_(kv.Lease).lease
         self._ended = threading.Event()
         self._guarded: tuple[str, int] | None = None
+        self._check_due = self._took_s = 0.0
+        self._updating = threading.Lock()
         if self._until - _now() < ttl_s / 2:  # the grant took long, so most of that time was not the lease's
             self._until = _now() + ttl_s
             api.post(f"{key_requests.KV}/leases/{self.id}/keepalive")
@@ -56,10 +68,10 @@ class Lease:
         return not self.alive
 
     def guard(self, key: str, revision: int) -> None:
-        """Tie the lease to a key, so that the lease counts as lost once the key is deleted. Each renewal checks
-        that the key still exists. `revision` is the revision at which the key was created.
+        """Tie the lease to a key, so that the lease counts as lost once the key is deleted. The key is checked
+        `RENEWALS` times per time to live. `revision` is the revision at which the key was created.
         """
-        self._guarded = key, revision
+        self._guarded, self._check_due = (key, revision), _now() + self.ttl_s / RENEWALS
 
     def revoke(self) -> None:
         """Delete the lease and its keys. If no coordinator responds, the lease expires instead."""
@@ -68,23 +80,41 @@ class Lease:
             self._prompt.post(f"{key_requests.KV}/leases/{self.id}/revoke")
 
     def _keep_alive(self) -> None:
-        due = self._until - self.ttl_s + self.ttl_s / RENEWALS
-        while not self.wait_lost(due - _now()):
-            sent = _now()
-            try:
-                self._renew()
-            except errors.TiercastError as error:
-                if not transport.is_temporary(error):
-                    self._ended.set()
-                due = _now() + transport.PAUSE_S
-            else:
-                if self.alive:
-                    self._until, due = sent + self.ttl_s, sent + self.ttl_s / RENEWALS
+        attempts, next_attempt, until = 0, 0.0, self._until
+        while not self.wait_lost(max(self._due, next_attempt) - _now()):
+            if self._until != until:  # an attempt has succeeded in the meantime
+                attempts, until = 0, self._until
+                continue
+            threading.Thread(
+                target=self._renew, args=(attempts,), name=f"tiercast renewal {self.id}", daemon=True
+            ).start()
+            pause_s = max(self.ttl_s / ATTEMPTS, 2 * self._took_s)
+            attempts, next_attempt = (
+                attempts + 1,
+                _now() + min(pause_s, self.ttl_s / RENEWALS / 2, FAILOVER_S),
+            )
 
-    def _renew(self) -> None:
-        self._prompt.post(f"{key_requests.KV}/leases/{self.id}/keepalive")
-        if self._guarded is not None and not exists(self._prompt, *self._guarded):
+    @property
+    def _due(self) -> float:
+        """The time of the next renewal. On a slow line, renewals take at most half of the time."""
+        interval_s = max(SHORTEST_INTERVAL_S, self.ttl_s - FAILOVER_S, 2 * self._took_s)
+        return self._until - self.ttl_s + min(interval_s, self.ttl_s / RENEWALS)
+
+    def _renew(self, earlier_attempts: int) -> None:
+        api, sent = self._api.once(self.ttl_s, skip=earlier_attempts), _now()
+        try:
+            api.post(f"{key_requests.KV}/leases/{self.id}/keepalive")
+            with self._updating:
+                if self.alive and sent + self.ttl_s > self._until:
+                    self._until, self._took_s = sent + self.ttl_s, _now() - sent
+            if self._guarded is not None and _now() >= self._check_due:
+                if not exists(api, *self._guarded):
+                    self._ended.set()
+                self._check_due = sent + self.ttl_s / RENEWALS
+        except _FINAL:
             self._ended.set()
+        except errors.TiercastError:
+            pass  # the next attempt is already planned
 
     def __enter__(self) -> Self:
         return self
@@ -123,7 +153,7 @@ class Lock:
     @property
     def held(self) -> bool:
         """Whether this process holds the lock. If someone deletes the lock's key, this property becomes false only
-        at the next renewal of the lease.
+        after about a third of the time to live.
         """
         return self._is_first and self._lease is not None and self._lease.alive
 

@@ -8,7 +8,7 @@ import msgspec
 
 from coordinator.apitypes import kv
 from coordinator.client import local_socket
-from tiercast import transactions
+from tiercast import items, transactions
 
 
 class Local:
@@ -25,7 +25,7 @@ class Local:
     def read(self, key: str, *, prefix: bool = False) -> kv.LocalKeys:
         """Return one key or all keys with a prefix, together with the revision and the age of the local copy."""
         transactions.check_key(key)
-        return local_socket.read(self.path, key, prefix=prefix)
+        return items.in_listing(local_socket.read(self.path, key, prefix=prefix))
 
     def get(self, key: str) -> kv.Item | None:
         """Return a key with its value, or None if it does not exist."""
@@ -36,7 +36,7 @@ class Local:
         `reset` set. The watch continues after a restart of the server agent.
         """
         transactions.check_key(key)
-        return local_socket.watch(self.path, key, prefix=prefix)
+        return (items.in_batch(batch) for batch in local_socket.watch(self.path, key, prefix=prefix))
 
     def view(self, *, document: bool = False) -> dict[str, Any]:
         """Return the configuration that this server has accepted. If `document` is set, the result includes the

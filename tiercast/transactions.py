@@ -127,3 +127,19 @@ def request(compare: Sequence[Compare], success: Sequence[Operation], failure: S
         failure=tuple(map(_operation, failure)),
         encoding="base64",
     )
+
+
+def responses(sent: kv.Txn, done: kv.Done) -> tuple[kv.Response, ...]:
+    """Return the result of each operation that a transaction has run. Raises `UnknownOutcomeError` if the response to
+    a repeated request lacks those results.
+    """
+    operations = sent.success if done.succeeded else sent.failure
+    if done.responses or not done.repeated:
+        return done.responses
+    if all(operation.op == "put" for operation in operations):
+        return tuple(kv.Response(op="put") for _ in operations)
+    raise errors.UnknownOutcomeError(
+        f"the transaction ran its `{'success' if done.succeeded else 'failure'}` operations at revision {done.revision}, "
+        "but their results were lost",
+        hint="read the keys instead of running the transaction again",
+    )

@@ -11,9 +11,14 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base
-from coordinator.client import api_client, polling
+from coordinator.client import api_client, https, polling
+from coordinator.host import contexts
 
 PAUSE_S = 0.25
+SILENT_S = 5  # after which a server's machine counts as down; a short loss of packets is shorter
+REPEATABLE_S = 500.0  # the coordinator remembers an idempotency key for ten minutes
+_UNANSWERED = frozenset({"lost", errors.TimedOutError.code})
+"""The errors of a web role that has forwarded a request and received no response."""
 _TEMPORARY = polling.TEMPORARY | {errors.NeedsRecoveryError.code, errors.UnknownOutcomeError.code}
 _CLASSES = {
     kind.code: kind for kind in errors.TiercastError.__subclasses__() if kind.__module__ == errors.__name__
@@ -25,6 +30,11 @@ class InvalidDocumentError(errors.TiercastError):
 
     code = "invalid"
     faults: tuple[base.Fault, ...] = ()
+
+
+def connect(system: contexts.Context) -> api_client.Client:
+    """Return an HTTPS client that gives up on a silent server early, because the caller repeats its requests."""
+    return https.HttpsClient(system, silent_s=SILENT_S)
 
 
 def is_temporary(error: errors.TiercastError) -> bool:
@@ -58,8 +68,13 @@ class Transport:
     """An API client that retries temporary failures for `retry_s` seconds."""
 
     def __init__(
-        self, client: api_client.Client, retry_s: float, response_s: float = api_client.ANSWER_S
+        self,
+        client: api_client.Client,
+        retry_s: float,
+        response_s: float = api_client.ANSWER_S,
+        skip: int = 0,
     ) -> None:
+        self._skip = skip
         self._client = client
         self._retry_s = retry_s
         self._response_s = response_s
@@ -68,9 +83,11 @@ class Transport:
     def place(self) -> str:
         return self._client.place
 
-    def once(self, response_s: float = api_client.ANSWER_S) -> "Transport":
-        """Return a transport that makes a single attempt and waits `response_s` seconds for its response."""
-        return Transport(self._client, 0.0, response_s)
+    def once(self, response_s: float = api_client.ANSWER_S, skip: int = 0) -> "Transport":
+        """Return a transport that makes a single attempt and waits `response_s` seconds for its response.
+        The attempt tries the first `skip` addresses last.
+        """
+        return Transport(self._client, 0.0, response_s, skip)
 
     def call(self, ask: api_client.Ask) -> api_client.Answer:
         """Send a request, and retry temporary failures. Raises `TiercastError` if the request is rejected or the
@@ -79,16 +96,23 @@ class Transport:
         If an earlier attempt may have taken effect, the method raises `UnknownOutcomeError` instead of the last
         attempt's error.
         """
-        ask = msgspec.structs.replace(ask, patient=False, timeout_s=self._response_s)
+        ask = msgspec.structs.replace(
+            ask, patient=False, timeout_s=min(ask.timeout_s, self._response_s), skip=self._skip
+        )
         deadline = time.monotonic() + self._retry_s
         unknown_outcome: errors.TiercastError | None = None
         while True:
+            sent = time.monotonic()
             try:
                 return _reject_cached(self._client.call(ask))
             except errors.TiercastError as cause:
-                error = typed(cause)
+                error, is_unanswered = typed(cause), api_client.code_of(cause) in _UNANSWERED
+            if is_unanswered and ask.method != "GET":
+                error = errors.UnknownOutcomeError(
+                    f"{error.message}; the change may or may not have been made"
+                )
             if isinstance(error, errors.UnknownOutcomeError):
-                unknown_outcome = error
+                unknown_outcome, deadline = error, min(deadline, sent + REPEATABLE_S)
             if not is_temporary(error) or time.monotonic() + PAUSE_S > deadline:
                 raise unknown_outcome or error
             time.sleep(PAUSE_S)

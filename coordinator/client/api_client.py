@@ -66,6 +66,8 @@ class Ask(msgspec.Struct, frozen=True, kw_only=True):
     timeout_s: float = ANSWER_S
     patient: bool = True
     """Whether to retry a refused connection briefly. False if the caller retries and reports the failure itself."""
+    skip: int = 0
+    """The number of addresses to try last, so that concurrent attempts do not all wait for the same server."""
 
 
 def post(path: str, body: bytes, key: str) -> Ask:

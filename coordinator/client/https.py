@@ -8,6 +8,7 @@
 - Refused connections are retried briefly (see `retry`).
 """
 
+import errno
 import http.client
 import os
 import socket
@@ -82,7 +83,13 @@ class HttpsClient:
         clock: effects.Clock = clocks.SystemClock(),  # noqa: B008 it holds nothing
         sleep: Callable[[float], None] = time.sleep,
         environment: Mapping[str, str] = os.environ,
+        *,
+        silent_s: int = 0,
     ) -> None:
+        """Create the client. If `silent_s` is given, a request fails once the server's machine has been silent for
+        that many seconds, as it is after a power failure.
+        """
+        self._silent_s = silent_s
         self._clock, self._sleep = clock, sleep
         self._environment = environment
         self._servers = [address(server) for server in context.servers]
@@ -152,6 +159,8 @@ class HttpsClient:
         the reason in `failures`.
         """
         servers, reached = self._servers, False
+        first = ask.skip % len(servers)
+        servers = servers[first:] + servers[:first]
         while servers:
             retryable = []
             for host, port in servers:
@@ -173,6 +182,8 @@ class HttpsClient:
 
     def _request(self, connection: _Connection, ask: api_client.Ask) -> http.client.HTTPResponse:
         connection.sock.settimeout(ask.timeout_s)
+        if self._silent_s:
+            _detect_silence(connection.sock, self._silent_s)
         headers = {"Accept": api_client.JSON, "User-Agent": "tiercast", "Connection": "close", **ask.headers}
         if self._token:
             headers["Authorization"] = f"Bearer {self._token}"
@@ -184,6 +195,8 @@ class HttpsClient:
         body = response.read(ANSWER_BYTES + 1)
         if len(body) > ANSWER_BYTES:
             raise errors.ProtocolError(f"the system's response is too large (limit {ANSWER_BYTES} bytes)")
+        if response.length:  # the part of the announced length that has not arrived
+            raise ConnectionResetError(errno.ECONNRESET, "the response is incomplete")
         answer = api_client.answered(response.status, body, response.headers.get(api_client.AS_OF, ""))
         moved = self._add_address(response.headers.get(api_client.MOVED, ""))
         mode = compatibility.oldest(response.headers.get(compatibility.HEADER, ""))
@@ -202,6 +215,24 @@ class HttpsClient:
         if new_address not in self._servers:
             self._servers = [new_address, *self._servers]
         return moved
+
+
+def _detect_silence(connected: socket.socket, silent_s: int) -> None:
+    """Make the kernel probe an idle connection, and end the connection if the peer acknowledges nothing for `silent_s`
+    seconds. A busy server is not affected, because its kernel answers the probes.
+    """
+    connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    idle_s = max(1, silent_s // 2)
+    options = {
+        "TCP_KEEPIDLE": idle_s,
+        "TCP_KEEPALIVE": idle_s,  # the same option on macOS
+        "TCP_KEEPINTVL": 1,
+        "TCP_KEEPCNT": max(1, silent_s - idle_s),
+        "TCP_USER_TIMEOUT": 1000 * silent_s,  # also covers a request that was never acknowledged
+    }
+    for name, value in options.items():
+        if hasattr(socket, name):
+            connected.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
 def _validate_token(token: str) -> str:

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from coordinator.apitypes import kv
-from coordinator.client import api_client
+from coordinator.client import api_client, polling
 
 KV = f"{api_client.ADMIN}/kv"
 POLL_S = 25.0
@@ -22,6 +22,14 @@ def get(path: str, parameters: Mapping[str, object], *, patient: bool = True) ->
         name: str(value).lower() if isinstance(value, bool) else value for name, value in parameters.items()
     }
     return api_client.Ask(path=f"{KV}/{path}?{urllib.parse.urlencode(query)}", patient=patient)
+
+
+def _long_poll(
+    path: str, parameters: Mapping[str, object], wait_s: float, *, patient: bool = False
+) -> api_client.Ask:
+    """Build a request for which the server waits up to `wait_s` seconds. A server that takes much longer is frozen."""
+    ask = get(path, {**parameters, "wait": f"{round(wait_s, 1):g}s"}, patient=patient)
+    return msgspec.structs.replace(ask, timeout_s=wait_s + polling.SLACK_S)
 
 
 def pages(
@@ -59,8 +67,8 @@ def poll(client: api_client.Client, key: str, revision: int, *, prefix: bool) ->
     """Send one long poll for the changes of a key or prefix, starting at `revision`. If `revision` is 0, the
     response comes immediately and only reports the current revision.
     """
-    wanted = {"key": key, "prefix": prefix, "revision": revision, "wait": f"{POLL_S if revision else 0:g}s"}
-    return client.call(get("watch", wanted, patient=False)).as_(kv.Watched)
+    wanted = {"key": key, "prefix": prefix, "revision": revision}
+    return client.call(_long_poll("watch", wanted, POLL_S if revision else 0)).as_(kv.Watched)
 
 
 def delivery(
@@ -72,8 +80,9 @@ def delivery(
     deadline = now() + timeout_s
     while True:
         wait_s = min(POLL_S, max(0.0, deadline - now()))
-        wanted = {"key": key, "revision": revision, "wait": f"{wait_s:.1f}s"}
-        state = client.call(get("delivery", wanted)).as_(kv.Delivery)
+        state = client.call(
+            _long_poll("delivery", {"key": key, "revision": revision}, wait_s, patient=True)
+        ).as_(kv.Delivery)
         if not state.waiting or wait_s < POLL_S:
             return state
 
@@ -98,8 +107,8 @@ def await_turn(client: api_client.Client, queued: list[kv.Item], revision: int, 
     seconds. `queued` and `revision` are the results of `ahead`.
     """
     last = max(queued, key=lambda item: item.create_revision)
-    wanted = {"key": last.key, "encoding": last.encoding, "revision": revision + 1, "wait": f"{wait_s:.1f}s"}
-    client.call(get("watch", wanted, patient=False))
+    wanted = {"key": last.key, "encoding": last.encoding, "revision": revision + 1}
+    client.call(_long_poll("watch", wanted, wait_s))
 
 
 def text_of(data: bytes) -> str | None:

@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+import threading
 
 import msgspec
 import pytest
@@ -79,6 +80,55 @@ def test_a_lease_that_cannot_be_renewed_is_lost(failure):
     lease = client_of(Api({"lease": 1, "ttl_s": 0.3, "left_s": 0.3}, failure)).lease(0.3)
     assert lease.wait_lost(5)
     assert not lease.alive
+
+
+def test_a_renewal_that_hangs_does_not_delay_the_next_attempt_at_another_address():
+    renewed = threading.Event()
+
+    class FirstAddressHangs(Api):
+        def call(self, ask):
+            if ask.path.endswith("keepalive") and ask.skip:
+                renewed.set()
+            elif ask.path.endswith("keepalive"):
+                renewed.wait(15)
+            return super().call(ask)
+
+    with client_of(FirstAddressHangs({"lease": 1, "ttl_s": 10, "left_s": 10})).lease(10) as lease:
+        assert renewed.wait(9)
+        assert lease.alive
+
+
+def test_the_key_of_an_item_is_its_name_whatever_the_value_is():
+    item = {"key": "L2t2L2E=", "value": "/w==", "encoding": "base64"}
+    response = {
+        "revision": 1,
+        "items": [item],
+        "events": [{"type": "put", "item": item}],
+        "responses": [{"op": "get", "items": [item]}],
+    }
+    client = client_of(Api(response))
+    found = (
+        client.get("a"),
+        client.poll("a").events[0].item,
+        client.poll("a", revision=1).events[0].item,
+        client.txn(success=[tiercast.Get("a")]).responses[0].items[0],
+    )
+    assert {(one.key, one.name, one.data, isinstance(one, tiercast.Item)) for one in found} == {
+        ("/kv/a", "/kv/a", b"\xff", True)
+    }
+
+
+def test_a_repeated_transaction_never_returns_incomplete_results():
+    client = client_of(Api({"revision": 7, "repeated": True}))
+    assert client.delete("a") == 7
+    assert [response.op for response in client.txn(success=[tiercast.Put("a", "1")]).responses] == ["put"]
+    with pytest.raises(tiercast.UnknownOutcomeError):
+        client.txn(success=[tiercast.Get("a")])
+
+
+def test_a_write_that_a_web_role_has_forwarded_in_vain_has_an_unknown_outcome():
+    with pytest.raises(tiercast.UnknownOutcomeError):
+        client_of(Api(problem("lost"), problem("not_found"))).put("a", "1", lease=1)
 
 
 @pytest.mark.parametrize(

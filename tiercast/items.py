@@ -1,0 +1,36 @@
+"""Gives every item that the client returns the name of its key.
+
+The API encodes a key in base64 whenever it encodes the value, but a program needs the same `item.key` for every value.
+"""
+
+from typing import TypeVar
+
+import msgspec
+
+from coordinator.apitypes import kv
+
+_Listing = TypeVar("_Listing", kv.Ranged, kv.Response, kv.LocalKeys)
+_Batch = TypeVar("_Batch", kv.Watched, kv.LocalChanges)
+
+
+class NamedItem(kv.Item, frozen=True, kw_only=True):
+    """An item whose `encoding` applies only to its value."""
+
+    @property
+    def name(self) -> str:
+        return self.key
+
+
+def in_listing(listing: _Listing) -> _Listing:
+    """Return the result of a read with the names of its keys."""
+    return msgspec.structs.replace(listing, items=tuple(map(_named, listing.items)))
+
+
+def in_batch(batch: _Batch) -> _Batch:
+    """Return a batch of changes with the names of its keys."""
+    events = tuple(msgspec.structs.replace(event, item=_named(event.item)) for event in batch.events)
+    return msgspec.structs.replace(batch, events=events)
+
+
+def _named(item: kv.Item) -> kv.Item:
+    return NamedItem(**msgspec.structs.asdict(item) | {"key": item.name}) if item.encoding else item
