@@ -1,9 +1,12 @@
 """Programs at etcd's API: a certificate that stands for a token, or a token alone where the role says so."""
 
+import os
 import pathlib
 import ssl
+import sys
 
 import aiohttp
+import anyio
 import pytest
 
 from bench import ports
@@ -12,6 +15,7 @@ from coordinator.apitypes import base
 from coordinator.apitypes import people as apitypes_people
 from coordinator.trust import authority, certificates
 from tests.integration import test_etcd_api as shops
+from tests.support import manual
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration, pytest.mark.etcd]
 Verb = base.Verb
@@ -31,6 +35,18 @@ async def as_program(shop: shops.Shop, directory: pathlib.Path, *scopes: str) ->
     (directory / "ca.pem").write_text(answer["ca_pem"])
     shop.directory, shop.user = directory, ""
     return apitypes_people.Issued(**{**answer, "scopes": tuple(answer["scopes"])})
+
+
+async def test_the_python_example_of_the_manual_runs(tmp_path: pathlib.Path) -> None:
+    (example,) = manual.python_examples("reference/etcd.md")
+    async with shops.opened(tmp_path) as shop:
+        await as_program(shop, tmp_path / "app", "kv:/kv/app/:rw", "kv:/kv//locks/:rw")
+        program = example.replace("10.1.0.11", "127.0.0.1").replace("2379", str(shop.port))
+        environment = {**os.environ, "PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python"}
+        result = await anyio.run_process(
+            [sys.executable, "-c", program], cwd=tmp_path, env=environment, check=False
+        )
+    assert result.stdout == b"b'green'\n", result.stderr.decode()
 
 
 async def test_a_certificate_has_the_rights_of_its_token_and_ends_with_it(tmp_path: pathlib.Path) -> None:

@@ -1,12 +1,14 @@
 """Published keys and the Python client on real processes, with etcdctl at a branch through a line cut and a reboot."""
 
 import asyncio
+import concurrent.futures
 import contextlib
 import json
 import os
 import pathlib
 import shutil
 import subprocess
+import types
 
 import pytest
 import yaml
@@ -17,8 +19,8 @@ from coordinator.cli import exits
 from coordinator.host import settings
 from coordinator.runtime.store import inspect
 from tests.integration import town
-from tests.support import loaded_commands
-from tiercast import aio
+from tests.support import loaded_commands, manual
+from tiercast import aio, transport
 
 pytestmark = [
     pytest.mark.integration,
@@ -44,6 +46,7 @@ table ip published_keys {{
   }}
 }}
 """
+WEB_CUT = CUT.replace(f"ip saddr {NORTH}0/24 ip daddr {HEAD_OFFICE}", "tcp dport 8443")
 READER = """
 import json, os, socket, time
 with open(os.environ["TIERCAST_STATE"] + "/responses", "w") as responses:
@@ -93,8 +96,8 @@ def finished(command):
 
 
 @contextlib.contextmanager
-def line_cut():
-    subprocess.run(["nft", "-f", "-"], input=CUT, text=True, check=True)
+def line_cut(rules=CUT):
+    subprocess.run(["nft", "-f", "-"], input=rules, text=True, check=True)
     try:
         yield
     finally:
@@ -221,6 +224,56 @@ def test_the_client_runs_transactions_locks_and_elections(system):
     assert not client.txn([leadership.condition], [tiercast.Put("app/b", "2")]).succeeded
     with pytest.raises(tiercast.NotAllowedError):
         client.put("/config/x", "1")
+
+
+def test_the_examples_of_the_manual_run(system, monkeypatch):
+    client, printed = system.client, []
+    monkeypatch.chdir(system.world.root)
+    monkeypatch.setenv("TIERCAST_DIR", str(system.world.directory("north-b")))
+    shutil.copy("system.json", "system.yaml")
+
+    class StopError(Exception):
+        pass
+
+    def record(*values):
+        printed.append(values)
+        if any(isinstance(value, tuple) for value in values):  # the events of the endless local watch
+            raise StopError
+
+    def watch(*arguments, **options):
+        batches = client.watch(*arguments, **options)
+        yield next(batches)
+        client.put("app/logo", b"\x89PNG")
+        yield next(batches)
+        client.delete("app/logo")
+        yield next(batches)
+
+    names = {"print": record}
+    for example in manual.python_examples("reference/python-client.md"):
+        if "client.watch(" in example:
+            exec(example, watching := {"client": types.SimpleNamespace(watch=watch)})
+        else:
+            exec(example, names)
+    with pytest.raises(StopError):
+        asyncio.run(names["main"]())
+    assert watching["settings"]["/kv/app/greeting"] == b"hello"
+    assert "/kv/app/logo" not in watching["settings"]
+    assert names["result"].succeeded
+    assert [values[0] for values in printed[:2]] == ["hello", "n1"]
+    assert "/kv/flags/x" in printed[2][2]
+    assert printed[3][0] == "converged"
+
+
+def test_a_watch_notices_that_the_machine_of_its_web_role_is_silent(system, monkeypatch):
+    monkeypatch.setattr(transport, "SILENT_S", 2)
+    client = tiercast.Client()
+    revision = client.poll("quiet").revision + 1
+    with concurrent.futures.ThreadPoolExecutor() as threads:
+        poll = threads.submit(client.poll, "quiet", revision=revision)
+        sockets = ["ss", "-Hto", "state", "established", "dport", "8443"]
+        town.until(lambda: "keepalive" in finished(sockets).stdout, "the poll has been sent")
+        with line_cut(WEB_CUT):
+            assert poll.result(20) is None  # the poll itself lasts 25 s
 
 
 def test_asyncio_tasks_take_turns_at_a_lock_and_watch_locally(system):

@@ -7,18 +7,21 @@ import subprocess
 import sys
 import sysconfig
 
+import pydantic
 import pytest
 
 from bench.demo import addresses, cluster, observe
+from coordinator import role
+from nodeagent import testing
 from tests.integration import town as towns
-from tests.support import loaded_commands
+from tests.support import loaded_commands, manual
 
 pytestmark = pytest.mark.integration
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs" / "how-to" / "role-type.md").read_text(encoding="utf-8")
 FILE = re.compile(r"^`(ticker/[\w./]+)`.*?^```\w+\n(.*?)^```", re.MULTILINE | re.DOTALL)
-PYTHON = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
+EXAMPLES = manual.python_examples("how-to/role-type.md")
 ROLE = re.compile(r"^roles:\n  (ticker1: .*)$", re.MULTILINE)
 C1 = addresses.Place("c1", "central", "127.0.62.1")
 DOCUMENT = """
@@ -61,12 +64,21 @@ def environment(tmp_path: pathlib.Path) -> pathlib.Path:
 def run_their_tests(environment: pathlib.Path) -> None:
     """Those of the page and of the example, in their own environment."""
     written = environment.parent / "test_ticker.py"
-    (text,) = (text for text in PYTHON.findall(PAGE) if "import ticker" in text)
+    (text,) = (text for text in EXAMPLES if "import ticker" in text)
     written.write_text(text)
     for tests in (written, environment.parents[1] / "notice"):
         words = ["-m", "pytest", "-q", "-p", "no:cacheprovider", tests]
         ran = subprocess.run([environment / "python", *words], capture_output=True, text=True, check=False)
         assert ran.returncode == 0, ran.stdout + ran.stderr
+
+
+def test_the_pydantic_model_of_the_page_validates_the_parameters() -> None:
+    installed = {text for _, text in FILE.findall(PAGE)}
+    (text,) = (text for text in EXAMPLES if text not in installed and "import ticker" not in text)
+    exec(text, names := {"pydantic": pydantic})
+    kind = role.RoleType("ticker", names["TickerParams"], lambda: role.Role)
+    assert kind.read({"file": "/ticks"}).every_s == 1.0
+    assert len(testing.findings_of(kind, {"file": "ticks", "every_s": 0})) == 2
 
 
 def test_the_role_type_of_the_page_runs_and_takes_new_parameters_hot(

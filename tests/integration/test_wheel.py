@@ -34,6 +34,22 @@ TYPED = {
     "[y/N] ": "y\n",
 }
 """What the commands of the tour ask, and what a person answers."""
+TYPED_PROGRAM = """
+from typing import assert_type
+import tiercast
+from tiercast import aio
+
+async def main(client: tiercast.Client) -> None:
+    try:
+        assert_type(client.get_prefix("a")[0].data, bytes)
+        assert_type(next(client.watch("a")).events[0].item.key, str)
+        assert_type(client.txn().responses[0].deleted, int)
+        assert_type(client.status().version.revision, int)
+        assert_type(tiercast.Local().read("a").age_s, float)
+        assert_type(await aio.Client().get("a"), tiercast.Item | None)
+    except tiercast.ConflictError as error:
+        assert_type(error.hint, str)
+"""
 
 
 @pytest.fixture(scope="module")
@@ -84,6 +100,18 @@ def test_the_wheel_holds_every_example_and_prints_it(installed: pathlib.Path) ->
         name = path.stem.replace("_", "-")
         assert name in listed
         assert ran(installed, "tiercast", "example", name) == path.read_text(encoding="utf-8")
+
+
+def test_a_type_checker_sees_the_types_of_the_python_client(installed: pathlib.Path) -> None:
+    (installed / "program.py").write_text(TYPED_PROGRAM, encoding="utf-8")
+    options = [
+        "--strict",
+        "--cache-dir=/dev/null",
+        f"--python-executable={installed / 'python'}",
+    ]
+    command = [sys.executable, "-m", "mypy", *options, "program.py"]
+    result = subprocess.run(command, cwd=installed, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
 
 
 def test_the_wheel_holds_no_benchmark_results(installed: pathlib.Path) -> None:

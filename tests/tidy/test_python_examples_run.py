@@ -1,0 +1,18 @@
+"""Every page of the manual that has Python examples has a test that runs all of them."""
+
+from tests.support import manual
+
+TESTS = {
+    "how-to/role-type.md": "test_roles_page.py",
+    "reference/etcd.md": "test_etcd_api_programs.py",
+    "reference/python-client.md": "test_published_keys.py",
+}
+
+
+def test_each_page_with_python_examples_is_run_by_a_test():
+    pages = [str(path.relative_to(manual.DOCS)) for path in manual.DOCS.rglob("*.md")]
+    assert set(filter(manual.python_examples, pages)) == TESTS.keys()
+    for page, test in TESTS.items():
+        assert (
+            f'python_examples("{page}")' in (manual.DOCS.parent / "tests" / "integration" / test).read_text()
+        )
