@@ -92,6 +92,8 @@ IN_DOCUMENTS: Final = (
     # Standby groups
     *parameters(2, "process", "lease", "promote", "standby", "standby_on", "synced"),
     *parameters(4, "process", "position"),
+    *parameters(5, "process", "voters", readers=_SERVED),
+    *parameters(5, "job", "voters"),
 
     # Rollouts. No server receives the keys of protocol 4: `rollout_settings.portable` moves them into labels.
     *keys(2, "Document.rollout", "Rollout.stages", "Rollout.stage_time", "Rollout.keep"),

@@ -138,6 +138,22 @@ groups:
           summary: The key-value store is using {{ $value | humanizePercentage }} of its quota
           command: tiercast kv usage
 
+      - alert: TiercastGroupInactive
+        expr: max by (site, group) (tiercast_group_state{state="no_active"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: The standby group {{ $labels.group }} has no active instance
+          command: tiercast status
+
+      - alert: TiercastGroupUnprotected
+        expr: max by (site, group) (tiercast_group_state{state="unprotected"}) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: No standby of the group {{ $labels.group }} could take over
+          command: tiercast status
+
       - alert: TiercastJobFailed
         expr: max by (site, role) (tiercast_job_failed) == 1
         labels: {severity: warning}

@@ -16,6 +16,7 @@ from coordinator.apitypes import stages as apitypes_stages
 from coordinator.apitypes import steps as change_steps
 from coordinator.apitypes import verbs
 from coordinator.config import findings as faults
+from coordinator.support import group_states
 
 Verb = verbs.Verb
 
@@ -439,6 +440,10 @@ class StatusView(msgspec.Struct, frozen=True):
     failed_jobs: tuple[str, ...] = ()
     """The first 50 jobs whose last run did not succeed."""
     failed_jobs_count: int = 0
+    groups: tuple[group_states.Group, ...] = ()
+    """The standby groups, with the worst state first. At most 1,000 are listed."""
+    group_counts: Mapping[str, int] = {}
+    """The number of standby groups in each state."""
     last_backup_age_s: float | None = None
     """The age of the last complete backup in seconds, or null if no backup has been created."""
     newer_sites: Mapping[str, int] = {}

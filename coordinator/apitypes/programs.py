@@ -10,7 +10,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.apitypes import base
-from coordinator.support import program_messages
+from coordinator.support import group_states, program_messages
 
 ALL_LINES = 10**9
 LAST_LINES = 1000
@@ -72,6 +72,8 @@ class RoleDescribed(msgspec.Struct, frozen=True):
     """The role's parameters in the active revision, if they were requested. Values whose names suggest a secret
     are hidden.
     """
+    group: group_states.Group | None = None
+    """The state of the role's standby group."""
 
 
 class ReadLog(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

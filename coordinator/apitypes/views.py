@@ -9,7 +9,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.apitypes import base
-from coordinator.support import measurements
+from coordinator.support import group_states, measurements
 
 Counts = Mapping[str, int]
 
@@ -120,6 +120,8 @@ class RoleRow(msgspec.Struct, frozen=True):
     """The revision that the role's server last acknowledged."""
     online: bool = True
     """Whether the role's server is connected. If it is not, `state` is based on the server's last report."""
+    group: group_states.Group | None = None
+    """The state of the role's standby group."""
 
 
 class RolesView(msgspec.Struct, frozen=True):

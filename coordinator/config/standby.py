@@ -6,6 +6,7 @@ two servers under one name. A role belongs to at most one set, and stays in that
 server. The module is pure.
 """
 
+import fnmatch
 from collections.abc import Mapping
 
 import msgspec
@@ -14,6 +15,10 @@ from coordinator import names
 from coordinator.config import expansion, leases, references
 
 GROUP = expansion.GROUP
+STARTING, NEW_SECRET = "starting", "new secret"
+"""The two reasons for which a standby cannot be expected to be synced: the active instance is starting, or only one
+of the two instances has received a new secret so far.
+"""
 _LAST = 2**63
 
 
@@ -25,6 +30,18 @@ class Instance(msgspec.Struct, frozen=True, order=True):
 
     def __str__(self) -> str:
         return f"{self.role} on {self.server}"
+
+
+class Marker(msgspec.Struct, frozen=True, array_like=True):
+    """Identifies one copy of a program's data. A marker without an id means that the data is missing."""
+
+    id: str = ""
+    count: int = 0
+    """A counter that increases while the copy is in use, so that an old image of the copy can be recognised."""
+
+    def continues(self, earlier: "Marker") -> bool:
+        """Return whether this marker belongs to the same copy as `earlier`, and is at least as recent."""
+        return self.id == earlier.id and self.count >= earlier.count
 
 
 class Contest(msgspec.Struct, frozen=True):
@@ -41,6 +58,16 @@ class Contest(msgspec.Struct, frozen=True):
     """The server on which the document's structure places each role."""
     site: names.SiteName | None = None
     """The site of all instances, or None if they are on several sites."""
+    only_voters: tuple[str, ...] = ()
+    """The name patterns of the servers that may vote. If there are none, every server of the site may vote."""
+    excluded_voters: tuple[str, ...] = ()
+    incumbents: tuple[Instance, ...] = ()
+    """The instances that the previous revision already ran. Only `following` sets this field."""
+
+    def may_vote(self, server: names.ServerName) -> bool:
+        """Return whether the document lets a server that runs no instance of the set vote."""
+        is_named = not self.only_voters or any(fnmatch.fnmatchcase(server, one) for one in self.only_voters)
+        return is_named and not any(fnmatch.fnmatchcase(server, one) for one in self.excluded_voters)
 
     @property
     def grouped(self) -> bool:
@@ -78,6 +105,20 @@ def remaining(expanded: expansion.Expanded, name: str, holder: names.RoleName) -
     return _contest(name, roles[:1]) if roles else None
 
 
+def following(contest: Contest, previous: expansion.Expanded) -> Contest:
+    """Return a standby set together with those of its instances that the revision `previous` already ran."""
+    incumbents = tuple(one for one in contest.instances if role_of(previous, one) is not None)
+    return msgspec.structs.replace(contest, incumbents=incumbents)
+
+
+def role_of(expanded: expansion.Expanded, instance: Instance) -> expansion.PlacedRole | None:
+    """Return the role of an instance, or None if the document does not run that program on that server."""
+    for placed in expanded.by_server.get(instance.server, ()):
+        if placed.name == instance.role and placed.enabled and placed.type == references.PROCESS:
+            return placed
+    return None
+
+
 def name_of(placed: expansion.PlacedRole) -> str:
     """Return the name of the standby set to which an instance belongs."""
     return placed.contest or f"{GROUP}{placed.group}"
@@ -94,9 +135,17 @@ def _contest(name: str, roles: list[expansion.PlacedRole]) -> Contest:
     lease_s = max(leases.seconds(placed.lease or leases.FOR_EVER, leases.LEASE_S) for placed in ordered)
     homes = {placed.name: _instance(placed).server for placed in ordered if not placed.second}
     sites = {placed.site for placed in ordered}
-    return Contest(
-        name, tuple(addresses), addresses, lease_s, homes, sites.pop() if len(sites) == 1 else None
-    )
+    site = sites.pop() if len(sites) == 1 else None
+    only, excluded = _voter_patterns(ordered, "only"), _voter_patterns(ordered, "exclude")
+    return Contest(name, tuple(addresses), addresses, lease_s, homes, site, only, excluded)
+
+
+def _voter_patterns(roles: list[expansion.PlacedRole], key: str) -> tuple[str, ...]:
+    """Collect one list of the parameter `voters` from all roles of a set. Malformed values are ignored."""
+    choices = (placed.params.get("voters") for placed in roles)
+    lists = (choice.get(key) for choice in choices if isinstance(choice, Mapping))
+    patterns = (one for listed in lists if isinstance(listed, list | tuple) for one in listed)
+    return tuple(dict.fromkeys(one for one in patterns if isinstance(one, str)))
 
 
 def _instance(placed: expansion.PlacedRole) -> Instance:

@@ -239,6 +239,10 @@ def ask_server(directory: str | None, verb: str, data: bytes = b"") -> bytes:
 
 
 def _show(result: dict[str, Any]) -> None:
+    import msgspec  # noqa: PLC0415 as above
+
+    from coordinator.support import group_states  # noqa: PLC0415 as above
+
     click.echo(f"server    {result['server']} ({result['state']}, site {result['site'] or '-'})")
     click.echo(
         f"accepted  {result['accepted']} {result['digest'][:12]} {result['level']} {result['outcome']}"
@@ -258,6 +262,8 @@ def _show(result: dict[str, Any]) -> None:
         until = dt.datetime.fromtimestamp(result["certificate_until"], dt.UTC).date()
         expiry_label = "EXPIRED" if result["certificate_expired"] else "until"
         click.echo(f"identity  {expiry_label} {until}")
+    for group in msgspec.convert(result.get("groups", ()), tuple[group_states.Group, ...]):
+        click.echo(f"group     {group.group}: {group.summary}")
     for node in result["nodes"]:
         click.echo(
             f"worker    {node['node']}  {node['state']}  pid {node['pid']}  restarts {node['restarts']}"

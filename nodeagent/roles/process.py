@@ -141,7 +141,7 @@ class ProcessRole:
 
     async def stop(self) -> None:
         """Stop the program, and return once all of its processes have exited."""
-        context = self._program.context
+        context, began_s = self._program.context, anyio.current_time()
         if self._activity is not None:
             self._activity.end()
         if self._keeper is not None:
@@ -155,7 +155,7 @@ class ProcessRole:
         if context.stopping() == exits.REQUEST:
             finished.forget(self._program)
         if self._activity is not None:
-            self._activity.ended()
+            await self._activity.ended(anyio.current_time() - began_s)
         self._program.files.discard()
 
     def report(self) -> role.Report:
@@ -190,8 +190,9 @@ class ProcessRole:
     def _start_activity(self, present: duty.Part) -> activity.Activity:
         context = self._program.context
         hands = activity.Hands(
-            self._current, self._run_program, self._end_program, self._kill_program, context.changed
-        )
+            self._current, self._run_program, self._end_program, self._kill_program, context.changed,
+            lambda: self._watch.machine.report.health is role.Health.HEALTHY,
+        )  # fmt: skip
         self._activity = activity.Activity(hands, present)
         context.background(self._activity.run)
         return self._activity
@@ -330,6 +331,8 @@ class ProcessRole:
         current = self._program
         if self._wanted is machine.Wanted.STOPPED:
             raise OSError("the start of the program was cancelled")
+        if self._activity is not None:
+            self._activity.check_data()
         self._tree.reset()
         self._record.begin()
         try:
@@ -355,7 +358,7 @@ class ProcessRole:
         unrequested = run_record.unasked(self._program.params, ended.status)
         self._record.end(self._stop_reason if self._tree.stop_requested else unrequested, ended.status)
         if self._activity is not None and self._activity.exited(
-            ended.status, requested=self._tree.stop_requested
+            ended.status, requested=self._tree.stop_requested, is_hung=self._stop_reason == exits.PROBE
         ):
             self._request_stop(exits.CRASH)  # a restart could give the standby an empty copy of the data
 

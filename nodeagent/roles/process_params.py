@@ -89,6 +89,15 @@ class Limits(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True)
     """The CPU limit as a percentage of one processor. For example, `50%` is half of one processor."""
 
 
+class Voters(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Selects the voters of a standby group by server name. In a name, `*` stands for any text."""
+
+    only: Words = ()
+    """If set, only these servers may vote."""
+    exclude: Words = ()
+    """These servers do not vote."""
+
+
 def _described(text: str) -> msgspec.Meta:
     return msgspec.Meta(description=text)
 
@@ -237,6 +246,12 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
             "How long the active instance of a `group` keeps running without contact with a majority of the group's voters, before another instance takes over. `0s` means indefinitely. The default is 30s."
         ),
     ] = None
+    voters: Annotated[
+        Voters | None,
+        _described(
+            "Which servers of the site vote on the lease of a `group`, besides the servers of its instances."
+        ),
+    ] = None
 
     @property
     def restart_policy(self) -> str:
@@ -313,7 +328,7 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
             secret_params.check(self.secrets, self.environment, commands(self))
 
     def _check_standby(self) -> None:
-        for name in ("synced", "promote", "position", "standby_on", "lease"):
+        for name in ("synced", "promote", "position", "standby_on", "lease", "voters"):
             if self.standby is None and getattr(self, name) is not None:
                 raise ValueError(
                     f"the parameter {name} requires standby, which is not set; "
@@ -328,7 +343,7 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
 
 QUIET = (
     *("check", "applied", "health", "start_timeout", "post_stop", "start_after", "drift"),
-    *("standby", "synced", "promote", "position", "standby_on", "lease"),
+    *("standby", "synced", "promote", "position", "standby_on", "lease", "voters"),
 )
 """The parameters that affect only how Tiercast manages the program, and that the program itself does not see."""
 
@@ -343,14 +358,12 @@ def hot(old: role.Params, new: role.Params) -> bool:
     """
     assert isinstance(old, ProcessParams)
     assert isinstance(new, ProcessParams)
-    reloaded = msgspec.structs.replace(old, **{name: getattr(new, name) for name in QUIET})
-    if new.reload is not None and secret_params.differ_in_files_only(
-        old.secrets, new.secrets, new.environment
-    ):
-        reloaded = msgspec.structs.replace(reloaded, secrets=new.secrets)
-    return reloaded == new or (
-        new.reload is not None and msgspec.structs.replace(reloaded, files=new.files) == new
-    )
+    visible = set(changed(old, new)).difference(QUIET)
+    if new.reload is not None:
+        visible.discard("files")
+        if secret_params.differ_in_files_only(old.secrets, new.secrets, new.environment):
+            visible.discard("secrets")
+    return not visible
 
 
 def changed(old: ProcessParams, new: ProcessParams) -> tuple[str, ...]:

@@ -10,20 +10,29 @@ import contextlib
 import math
 import os
 import pathlib
-from collections.abc import Iterable, Sequence
+import secrets
+from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
+from msgspec.structs import replace
 
 from coordinator import names
+from coordinator.config import standby
 from coordinator.host import logs, procfs, settings
 from coordinator.propagation.failover import voting
 from coordinator.propagation.protocol import activity
 from coordinator.support import redaction
 from nodeagent.servershell import node
-from nodeagent.supervision import active_state, machine
+from nodeagent.supervision import active_state, exits, instance_data, machine
 from nodeagent.supervision.active_state import Mode
 
 _LOG = logs.Log("servershell.active")
+_WORDS = {
+    Mode.ACTIVE: activity.ACTIVE,
+    Mode.CHANGING: activity.UNKNOWN,
+    Mode.STANDBY: activity.STANDBY,
+    Mode.STOPPED: activity.STOPPED,
+}
 
 
 class Home(msgspec.Struct, frozen=True):
@@ -87,8 +96,9 @@ def write(layout: settings.Layout, present: Sequence[Home], order: voting.Order)
     """
     until_s = 0.0 if math.isinf(order.until_s) else order.until_s
     grant = active_state.Grant(
-        Mode(order.mode), order.follows, until_s, procfs.boot_id(), order.fence, order.handover, order.spare
-    )
+        Mode(order.mode), order.follows, until_s, procfs.boot_id(), order.fence, order.handover, order.spare,
+        order.marker, order.lease_s, order.excuse,
+    )  # fmt: skip
     try:
         for folder in _folders(layout, present, order.role):
             folder.mkdir(mode=0o700, exist_ok=True)
@@ -112,28 +122,69 @@ def withdraw(layout: settings.Layout, present: Sequence[Home], role: names.RoleN
             (folder / active_state.FOLDER / f"{role}.grant").unlink()
 
 
-def state(layout: settings.Layout, present: Sequence[Home], role: names.RoleName) -> activity.Told:
+def has_grant(layout: settings.Layout, present: Sequence[Home], role: names.RoleName) -> bool:
+    """Return whether a role has been told a failover mode that has not been withdrawn."""
+    return any(
+        (one / active_state.FOLDER / f"{role}.grant").exists() for one in _folders(layout, present, role)
+    )
+
+
+def state(
+    layout: settings.Layout,
+    present: Sequence[Home],
+    role: names.RoleName,
+    directory: str | None = None,
+    due: Callable[[activity.Told], standby.Marker | None] | None = None,
+) -> activity.Told:
     """Return the failover state of a role's instance on this server. If several worker processes report a state for
     the role, prefer active, then changing, then standby, then stopped.
+
+    `directory` is the role's parameter of that name, or None if that is unknown. If `due` is given, the
+    state includes the data's marker, and the marker that `due` returns is written first.
     """
-    states = {state.mode: state for state in active_state.states(layout.nodes, role)}
-    was_active = os.path.lexists(layout.state / role / active_state.FENCE)
-    for mode, word in (
-        (Mode.ACTIVE, activity.ACTIVE),
-        (Mode.CHANGING, activity.UNKNOWN),
-        (Mode.STANDBY, activity.STANDBY),
-        (Mode.STOPPED, activity.STOPPED),
-    ):
-        if (reported := states.get(mode)) is not None:
-            ago_s = active_state.now_s() - reported.synced_s if reported.synced_s else -1.0
-            return activity.Told(
-                role, word, ago_s, reported.detail, reported.crashed, reported.stop_problem, reported.position,
-                was_active, reported.follows,
-            )  # fmt: skip
-    may_run = any(not home.stopped and (role in home.roles or not home.roles) for home in present)
-    problem = active_state.INTERRUPTED if os.path.lexists(layout.state / role / active_state.RUNNING) else ""
-    word = activity.UNKNOWN if may_run else activity.STOPPED
-    return activity.Told(role, word, stop_problem=problem, was_active=was_active)
+    states, folder = {one.mode: one for one in active_state.states(layout.nodes, role)}, layout.state / role
+    reported = next((states[mode] for mode in _WORDS if mode in states), None)
+    if reported is not None:
+        ago_s = active_state.now_s() - reported.synced_s if reported.synced_s else -1.0
+        told = activity.Told(
+            role, _WORDS[reported.mode], ago_s, reported.detail, reported.crashed, reported.stop_problem,
+            reported.position, follows=reported.follows, planned=reported.planned, starting=reported.starting,
+            failing=reported.failing,
+        )  # fmt: skip
+        directory = directory if reported.directory is None else reported.directory
+    else:
+        may_run = any(not home.stopped and (role in home.roles or not home.roles) for home in present)
+        told = activity.Told(role, activity.UNKNOWN if may_run else activity.STOPPED)
+        if (stop := instance_data.read_stop(folder)) is not None:
+            told = replace(told, stop_problem=stop.problem, position=stop.position, planned=True)
+        elif os.path.lexists(folder / active_state.RUNNING):
+            told = replace(told, stop_problem=active_state.INTERRUPTED)
+    told = replace(told, was_active=os.path.lexists(folder / active_state.FENCE))
+    if due is None:
+        return told
+    data = instance_data.Data(folder, directory)
+    has_run = told.was_active or data.has_content() or exits.place(str(layout.logs / f"{role}.log")).exists()
+    return _marked(data, replace(told, marker=data.marker(), has_run=has_run), due)
+
+
+def _marked(
+    data: instance_data.Data, told: activity.Told, due: Callable[[activity.Told], standby.Marker | None]
+) -> activity.Told:
+    """Write the marker that is due, and return the instance's state with that marker. A standby whose data cannot
+    be marked does not count as synced.
+    """
+    assert told.marker is not None
+    marker = due(told)
+    if marker is not None and not marker.id:
+        marker = standby.Marker(secrets.token_hex(8), 1)
+    try:
+        if marker is not None or told.marker.id:  # the file also notes when the first data appears
+            data.mark(marker or told.marker)
+    except OSError as error:
+        if not told.marker.id:
+            return replace(told, synced_ago_s=-1.0, detail=f"cannot mark the data: {redaction.reason(error)}")
+        return told
+    return told if marker is None else replace(told, marker=marker)
 
 
 def _folders(layout: settings.Layout, present: Sequence[Home], role: names.RoleName) -> list[pathlib.Path]:

@@ -25,6 +25,7 @@ from coordinator.propagation.parent import authorization, publisher, requests
 from coordinator.propagation.protocol import events as hop
 from coordinator.propagation.protocol import messages, objects, orders, server_status
 from coordinator.propagation.transfer import encoding
+from coordinator.support import group_states
 from nodeagent.servershell import acks, events, node, node_set, placement, running, status
 
 Input = hop.Input | events.NodeInput
@@ -104,6 +105,8 @@ class Shell:
         )  # nodes get the accepted version once no unwanted node runs
         self.below = publisher.Publisher(me.cluster, me.server_id, nothing_yet, shelf, self._gate_local)
         self.asks = requests.Asks()
+        self.groups: tuple[group_states.Group, ...] = ()
+        """The state of this server's standby groups, which the caller keeps up to date."""
         self._joined = joined
         self._epoch = names.Epoch(boot, 0)
         self._refused: tuple[names.Version, names.Digest, intake.Refusal] | None = None
@@ -620,6 +623,7 @@ class Shell:
             certificate_expired=self._papers.expired,
             public_key=self._papers.public_key,
             program=program.VERSION,
+            groups=self.groups,
         )
 
     # --- the server's own ack --------------------------------------------------------------------------------------

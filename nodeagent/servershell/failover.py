@@ -7,6 +7,8 @@ A *failover set* consists of the active instance of a program and its standbys.
   other voters.
 - If a server's programs refer to a set on the same site, the server polls the servers of that set. The server
   therefore learns of a failover even while the coordinator is unreachable.
+- While the coordinator is unreachable, the servers of a set that the running revision defines find each other in the
+  same way.
 """
 
 from collections.abc import Container, Iterable
@@ -20,7 +22,7 @@ from coordinator import errors, names
 from coordinator.config import active_references, expansion, standby
 from coordinator.hop import driver, streams, voter_links
 from coordinator.host import logs, settings
-from coordinator.propagation.failover import records
+from coordinator.propagation.failover import protection, records, site
 from coordinator.propagation.protocol import activity
 from coordinator.support import redaction
 from nodeagent.servershell import active_roles, core, votes
@@ -31,6 +33,10 @@ CHANGING_S = 0.25
 FOLLOW_RETRY_S = 20.0
 """The delay between attempts to poll a server that has never responded. Such a server may run an older release
 that does not support failover votes.
+"""
+LEAVE_S = 14.0
+"""How long a stopping server waits for its active instances to hand over, and for its vote to be withdrawn. This is
+a little longer than the checks of a switchover may take.
 """
 _LOG = logs.Log("servershell.failover")
 
@@ -74,7 +80,7 @@ class Failover:
         async with anyio.create_task_group() as tasks:
             while True:
                 self._wake = anyio.Event()
-                await self.votes.advance()
+                await self._advance()
                 self._withdraw_grants()
                 self._connect(tasks)
                 self._advanced, advanced = anyio.Event(), self._advanced
@@ -84,9 +90,41 @@ class Failover:
                     for participant in self.votes.participants.values()
                     if participant.record.settings.members
                 ]
-                pause_s = CHANGING_S if any(participant.is_changing for participant in live) else EVERY_S
+                is_urgent = self.votes.is_leaving or any(participant.is_changing for participant in live)
+                pause_s = CHANGING_S if is_urgent else EVERY_S
                 with anyio.move_on_after(pause_s if live or self._followed else None):
                     await self._wake.wait()
+
+    async def leave(self) -> None:
+        """Keep voting after the worker processes have stopped, until the failover sets can do without this server."""
+        self.votes.is_leaving = True
+        self.notify()
+        with anyio.move_on_after(LEAVE_S):
+            while not all(
+                site.may_exit(one, active_state.now_s()) for one in self.votes.participants.values()
+            ):
+                await self._advanced.wait()
+
+    async def _advance(self) -> None:
+        machine, revision = self._machine, self.votes.revision
+        own, expanded = machine.admission, machine.expanded
+        if own is None or expanded is None:
+            self.votes.revision = None
+        else:
+            is_known = revision is not None and revision.expanded is expanded and revision.server == own.name
+            known = revision.own_site if revision is not None and is_known else _site(expanded, own.name)
+            own_site = msgspec.structs.replace(known, revoked=machine.intake.keyring.revoked)
+            number = machine.running.content.version.revision
+            self.votes.revision = votes.Revision(
+                own.name, number, expanded, own_site if machine.placed else site.Site()
+            )
+        self.votes.is_leaving = self.votes.is_leaving or machine.crew.is_stopping
+        await self.votes.advance()
+        machine.groups = tuple(
+            protection.describe(one.record, one.view(active_state.now_s()), self.votes.own_site.name)
+            for _name, one in sorted(self.votes.participants.items())
+            if one.local_instances()
+        )
 
     async def respond_to_coordinator(self, decisions: activity.Decisions) -> activity.Answer:
         """Handle the coordinator's message about which instances are active, and return this server's response. The
@@ -99,10 +137,12 @@ class Failover:
             reports = records.decode(decisions.reports)
             before = [participant.vote for participant in self.votes.participants.values()]
             self.votes.from_coordinator(own.name, reports)
-            await self.votes.advance()
+            await self._advance()
             if before != [participant.vote for participant in self.votes.participants.values()]:
                 self.notify()
-            data = await self.votes.reports(report.vote.record.name for report in reports)
+            data = await self.votes.reports(
+                (*(report.vote.record.name for report in reports), *self.votes.held)
+            )
             answer = activity.Answer(active_state.now_s(), (), reports=data)
         if decisions.followed is None:
             return answer
@@ -118,7 +158,8 @@ class Failover:
             request = msgspec.msgpack.decode(data, type=Request)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise errors.ProtocolError("cannot read the failover request that another server sent") from error
-        if self.votes.from_server(sender, records.decode(request.reports)):
+        is_invited = self.votes.invited(request.sets)
+        if self.votes.from_server(sender, records.decode(request.reports)) or is_invited:
             self.notify()
         return await self.votes.reports(request.sets)
 
@@ -148,8 +189,10 @@ class Failover:
         self._shared = {contact: list(sets) for contact, sets in self._followed.items()}
         for name, participant in self.votes.participants.items():
             for contact in participant.record.settings.contacts if participant.local_instances() else ():
-                if contact.server != participant.me:
+                if contact.server != participant.me and contact.address:
                     self._shared.setdefault(contact, []).append(name)
+            for contact in site.strangers(participant, self.votes.own_site, active_state.now_s()):
+                self._shared.setdefault(contact, []).append(name)
         for contact in self._shared.keys() - self._connected:
             self._connected.add(contact)
             tasks.start_soon(self._keep_connected, contact)
@@ -178,7 +221,7 @@ class Failover:
 
     async def _keep_connected(self, contact: records.Contact) -> None:
         assert self._env.own is not None
-        has_responded, is_reported = bool(contact.server_id), False
+        has_responded, is_reported = bool(contact.server_id) or contact not in self._followed, False
         while contact in self._shared:
             try:
                 connection = await voter_links.connect(contact, self._env.own, self._env.local_address)
@@ -203,7 +246,10 @@ class Failover:
             reports = records.decode(await voter_links.exchange(connection, msgspec.msgpack.encode(request)))
             self._check(connection.peer.server_id)
             if not contact.server_id:
-                await self._note_holders(reports, sets)
+                await self._note_holders(reports, self._followed.get(contact, ()))
+                identified = msgspec.structs.replace(contact, server_id=connection.peer.server_id)
+                if self.votes.from_address(identified, reports):
+                    self.notify()
             elif self.votes.from_server(contact.server_id, reports):
                 self.notify()
             await advanced.wait()
@@ -220,3 +266,14 @@ class Failover:
             return await anyio.to_thread.run_sync(
                 lambda: active_roles.follow(self._layout, active, complete=complete)
             )
+
+
+def _site(expanded: expansion.Expanded, server: names.ServerName) -> site.Site:
+    """Describe a server's own site. Only the roles of that site are inspected, unless it has a failover set."""
+    document = expanded.document
+    for name, servers in document.structure.items():
+        if server in servers and any(one.lease for other in servers for one in expanded.by_server[other]):
+            addresses = {other: expansion.control_address(document.servers[other]) for other in servers}
+            contests = {title: one for title, one in standby.contests(expanded).items() if one.site == name}
+            return site.Site(name, addresses, contests)
+    return site.Site()

@@ -58,6 +58,11 @@ class Crew:
         times = (self._stop_order_deadline, *(item.deadline for item in self.nodes.values()))
         return [due for due in times if due is not None]
 
+    @property
+    def is_stopping(self) -> bool:
+        """Whether the server has been asked to stop."""
+        return self._stopping
+
     def plan(self, planned: Iterable[topology.Node]) -> None:
         """Set the worker processes that the accepted document wants on this server."""
         by_name = {entry.name: entry for entry in planned}

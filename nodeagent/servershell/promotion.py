@@ -55,7 +55,8 @@ def respond(own: votes.Votes, request: Request, now: float) -> Response:
     record, view = participant.record, participant.view(now)
     instance = standby.Instance(participant.me, names.RoleName(request.role))
     is_active = instance in view.seen and view.seen[instance].told.mode == activity.ACTIVE
-    is_chosen = record.holder == instance and participant.has_majority(now)
+    has_data = is_active or instance not in view.seen or view.seen[instance].has_data
+    is_chosen = record.holder == instance and participant.has_majority(now) and has_data
     if is_chosen:
         return Response(fence=record.fence, is_active=is_active, is_chosen=True)
     if refusal := _refusal(participant, instance, view):

@@ -217,6 +217,7 @@ class ServerShell:
                     tasks.start_soon(self._place.forks.close_when_idle)
                 ready()
                 await self._stopped.wait()
+                await self._failover.leave()
                 tasks.cancel_scope.cancel()
         finally:
             with anyio.CancelScope(shield=True):

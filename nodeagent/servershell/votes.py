@@ -18,8 +18,9 @@ import msgspec
 from msgspec.structs import replace
 
 from coordinator import names
+from coordinator.config import expansion, standby
 from coordinator.host import logs, settings
-from coordinator.propagation.failover import records, succession, voting
+from coordinator.propagation.failover import copies, placements, records, site, succession, voting
 from coordinator.propagation.protocol import activity
 from coordinator.support import redaction
 from nodeagent.servershell import active_roles
@@ -41,6 +42,15 @@ class Stored(msgspec.Struct, frozen=True):
     server_id: str = ""
 
 
+class Revision(msgspec.Struct, frozen=True):
+    """The revision that this server runs."""
+
+    server: names.ServerName
+    number: int
+    expanded: expansion.Expanded
+    own_site: site.Site
+
+
 class Votes:
     """Casts and stores this server's votes on which instance is active, for each failover set (a program with
     standbys) in which the server takes part.
@@ -58,6 +68,10 @@ class Votes:
         """The roles of this server that no longer belong to a failover set, but whose last grant is still on
         disk.
         """
+        self.revision: Revision | None = None
+        """The running revision, or None while the server has no document."""
+        self.is_leaving = False
+        """Whether the server is stopping."""
         self._layout, self._run, self._homes = layout, run, homes
         self._stored = _load(layout)
         if self._stored.server_id != server_id:  # the machine has joined again, possibly another system
@@ -69,12 +83,16 @@ class Votes:
         }
         self._roles: set[names.RoleName] = set()
         self._unwritable: set[str] = set()
+        self._markings: dict[tuple[str, names.RoleName], copies.Marking] = {}
         self._lock = anyio.Lock()
+
+    @property
+    def own_site(self) -> site.Site:
+        return site.Site() if self.revision is None else self.revision.own_site
 
     def from_coordinator(self, me: names.ServerName, reports: Iterable[records.Report]) -> None:
         """Process the coordinator's failover reports. If a report names a new failover set (a program with
-        standbys) that includes this server, the server starts to vote in that set. Only the coordinator can add the
-        server to a set in this way.
+        standbys) that includes this server, the server starts to vote in that set.
         """
         now = active_state.now_s()
         if me != self._server:
@@ -86,12 +104,52 @@ class Votes:
                 *(one.server for one in record.settings.contacts),
             ]
             if record.name not in self.participants and record.settings.members and me in servers:
-                self.participants[record.name] = voting.Participant(me, self._run, records.Vote(record), now)
+                self._take_part(record, now)
             if (participant := self.participants.get(record.name)) is not None:
                 self._suspended.discard(record.name)
                 if self.intents.get(record.name, succession.NO_INTENT).settings is not None:
                     del self.intents[record.name]
                 participant.receive(records.COORDINATOR, report, now)
+
+    def invited(self, sets: Iterable[str]) -> bool:
+        """Start to take part in those of `sets` that the running revision defines on this site, and that the
+        coordinator has not announced. Return whether there was such a set.
+        """
+        revision, is_new = self.revision, False
+        for name in sets if revision is not None else ():
+            contest, known = self.own_site.contests.get(name), self.participants.get(name)
+            if revision is None or contest is None or (known is not None and known.record.instances):
+                continue
+            roles = [one.role for one in contest.instances if one.server == revision.server]
+            if any(active_roles.has_grant(self._layout, self._homes(), role) for role in roles):
+                continue  # another set, or a coordinator of release 0.2.0, still controls the instance
+            if revision.server != self._server:
+                self._server, self.participants, known = revision.server, {}, None
+            self._take_part(
+                site.provisional(contest, None if known is None else known.record), active_state.now_s()
+            )
+            is_new = True
+        return is_new
+
+    def _take_part(self, record: records.Record, now: float) -> None:
+        me = names.ServerName(self._server)
+        self.participants[record.name] = voting.Participant(me, self._run, records.Vote(record), now)
+
+    def from_address(self, contact: records.Contact, reports: Iterable[records.Report]) -> bool:
+        """Process the reports of a server that has responded at the address that the document gives for
+        `contact.server`. Return whether this server has changed a vote as a result.
+        """
+        changed, now = False, active_state.now_s()
+        for report in reports:
+            participant = self.participants.get(report.vote.record.name)
+            if participant is None or contact.server_id == self._stored.server_id:
+                continue
+            if any(one.server == contact.server for one in site.strangers(participant, self.own_site, now)):
+                before = participant.vote
+                participant.identities = {**participant.identities, contact.server: contact.server_id}
+                participant.receive(contact.server, report, now)
+                changed = changed or participant.vote is not before
+        return changed
 
     def from_server(self, sender: names.ServerId, reports: Iterable[records.Report]) -> bool:
         """Process the failover reports from the server `sender`. Return whether this server has changed a vote as a
@@ -144,12 +202,15 @@ class Votes:
         instances which mode to run in, and read the states that they report.
         """
         async with self._lock:
+            self._follow_revision()
             now, work = active_state.now_s(), {}
             for name, participant in self.participants.items():
-                participant.tick(now, self.intents.get(name, succession.NO_INTENT))
-                roles = [instance.role for instance in participant.local_instances()]
+                own_id = names.ServerId(self._stored.server_id)
+                participant.identities = {**participant.identities, participant.me: own_id}
+                participant.is_leaving = self.is_leaving
                 if name not in self._suspended:
-                    work[name] = (participant, participant.orders(now), roles)
+                    site.tick(participant, self.own_site, self.intents.get(name, succession.NO_INTENT), now)
+                    work[name] = (participant, participant.orders(now), participant.record)
             local = {
                 local_instance.role
                 for voter in self.participants.values()
@@ -162,8 +223,12 @@ class Votes:
 
             def write() -> dict[str, tuple[activity.Told, ...]]:
                 return {
-                    name: tuple(active_roles.state(self._layout, homes, role) for role in roles)
-                    for name, (_participant, orders, roles) in work.items()
+                    name: tuple(
+                        self._state(homes, record, one)
+                        for one in record.instances
+                        if one.server == participant.me
+                    )
+                    for name, (participant, orders, record) in work.items()
                     if all(active_roles.write(self._layout, homes, order) for order in orders.items)
                 }
 
@@ -171,6 +236,47 @@ class Votes:
             self._unwritable = work.keys() - states.keys()
             for name, instances in states.items():
                 work[name][0].observe(work[name][1], instances)
+
+    def _follow_revision(self) -> None:
+        """Join the sets in which the running revision gives this server an instance, and forget the sets that were
+        never formed and that the revision no longer defines.
+        """
+        if self.revision is None:
+            return
+        me, contests = self.revision.server, self.own_site.contests
+        self.invited(
+            name for name, one in contests.items() if any(me == each.server for each in one.instances)
+        )
+        for name, participant in list(self.participants.items()):
+            record, heard = participant.record, participant.heard(records.COORDINATOR, active_state.now_s())
+            is_unformed = record.holder is None and record.instances and not record.settings.contacts
+            if is_unformed and name not in contests and heard is None:
+                del self.participants[name]
+
+    def _state(
+        self, homes: Sequence[active_roles.Home], record: records.Record, instance: standby.Instance
+    ) -> activity.Told:
+        """Read the state of a local instance, and mark its data if that is due. This method blocks."""
+        revision = self.revision
+        placed = None if revision is None else standby.role_of(revision.expanded, instance)
+        marking = self._markings.setdefault((record.name, instance.role), copies.Marking())
+
+        def described(told: activity.Told) -> activity.Told:
+            return (
+                told if revision is None else placements.described(told, record.name, placed, revision.number)
+            )
+
+        def due(told: activity.Told) -> standby.Marker | None:
+            return marking.due(record, instance, described(told), active_state.now_s())
+
+        directory = None if placed is None else str(placed.params.get("directory", ""))
+        return described(active_roles.state(self._layout, homes, instance.role, directory, due))
+
+    @property
+    def held(self) -> list[str]:
+        """Return the sets whose lease holder runs on this server."""
+        holders = ((name, one.record.holder, one.me) for name, one in self.participants.items())
+        return [name for name, holder, me in holders if holder is not None and holder.server == me]
 
     async def reports(self, sets: Iterable[str]) -> bytes:
         """Return this server's encoded reports for the failover sets in `sets`. Sets in which this server does

@@ -61,6 +61,12 @@ class Grant(msgspec.Struct, frozen=True):
     """Whether the instance takes part in a planned handover."""
     spare: bool = False
     """Whether a synced standby could take over if the active instance crashed."""
+    marker: standby.Marker | None = None
+    """If set, the program starts as the active instance only if its data has this marker."""
+    lease_s: float = 0.0
+    """The full length of a finite lease."""
+    excuse: str = ""
+    """For a standby, why it cannot be expected to be synced, such as `standby.STARTING`."""
 
 
 class State(msgspec.Struct, frozen=True):
@@ -82,6 +88,11 @@ class State(msgspec.Struct, frozen=True):
 
     Like `crashed` and `stop_problem`, the value is copied to the corresponding field of `activity.Told`.
     """
+    directory: str | None = None
+    """The `directory` with which the program runs. Role hosts before release 0.4.0 do not report it."""
+    planned: bool = False
+    starting: bool = False
+    failing: bool = False
 
 
 class Followed(msgspec.Struct, frozen=True):

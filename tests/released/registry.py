@@ -89,7 +89,7 @@ from nodeagent.servershell import (
     view_socket,
     votes,
 )
-from nodeagent.supervision import active_state, job_folder, ready_marks, spec
+from nodeagent.supervision import active_state, instance_data, job_folder, ready_marks, spec
 
 
 class Format(NamedTuple):
@@ -283,6 +283,8 @@ _JSON: dict[str, Any] = {
     "promotion response": promotion.Response,
     "grant of a role": active_state.Grant,
     "state of a role": active_state.State,
+    "marker of a role's data": instance_data.Marked,
+    "planned stop of a role": instance_data.PlannedStop,
 }
 _TOLD: dict[str, Any] = {
     "view": local_view.Outlook,

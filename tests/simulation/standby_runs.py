@@ -6,7 +6,8 @@ import random
 import sys
 import time
 
-from coordinator.propagation.failover import succession
+from coordinator.propagation.failover import copies, succession
+from nodeagent.roles.programs import duty
 from tests.simulation import standby_world
 from tests.simulation.standby_world import MIC, ViolationError
 
@@ -90,6 +91,7 @@ def move(world, chance):
         return
     places = list(world.places)
     free = [name for name in world.servers if all(name != place[0] for place in places)]
+    free = [name for name in free if not world.servers[name].drops_markers]
     if len(places) == 1:
         world.move((places[0][::-1],))
     elif free:
@@ -127,6 +129,84 @@ def force(world, chance):
     world.run(10)
 
 
+def _has_other_copy(world, server):
+    """Whether the system is calm, and an instance on another server has the data."""
+    is_calm = world.now - max(world.faulty_at, world.changed_at) > 20.0 and not world.replication_cuts
+    record = world.record
+    others = [one for one in (record.holder, *record.synced) if one is not None and one.server != server.name]
+    is_current = not any(one.is_older or one.drops_markers for one in world.servers.values() if one.programs)
+    return is_calm and others and is_current and not world.is_moving and record.successor is None
+
+
+def _lose_disk(world, chance, lose):
+    """One server loses its data, alone or in a power cut. What the other instances have must survive."""
+    world.heal()
+    world.run(25)
+    server = _server(world, chance)
+    if not _has_other_copy(world, server):
+        return
+    world.floor = min(one.data for one in world.programs() if one.duty.present != duty.STOPPED)
+    world.is_excused, everyone = True, chance.random() < 0.5
+    for name in world.servers if everyone else [server.name]:
+        world.power(name, on=False)
+    world.run(chance.choice((1, 5, 40)))
+    lose(server)
+    world.power(server.name, on=True)
+    world.changed_at = world.now
+    world.run(chance.choice((0, 30)))
+    world.heal()
+    world.changed_at = world.now
+    world.run(int(standby_world.RECOVERY_S) + 30)
+    world.floor = 0
+
+
+def wipe_disk(world, chance):
+    _lose_disk(world, chance, lambda server: [one.restore() for one in server.programs.values()])
+
+
+def replace_machine(world, chance):
+    _lose_disk(world, chance, lambda server: world.replace(server.name))
+
+
+def restore_image(world, chance):
+    """The image was taken before the last restart of the servers."""
+    images = {one: one.image() for one in world.programs()}
+    for server in world.servers.values():
+        for program in server.programs.values():
+            program.marking = copies.Marking()
+    _lose_disk(
+        world, chance, lambda server: [one.restore(images.get(one)) for one in server.programs.values()]
+    )
+
+
+def damage_data(world, chance):
+    """The program crashes at every start until it has copied the data of another instance."""
+    _lose_disk(
+        world,
+        chance,
+        lambda server: [vars(one).update(is_damaged=one.was_active) for one in server.programs.values()],
+    )
+
+
+def restart_program(world, _chance):
+    if (active := world.active()) is not None:
+        active.must_stop = True
+
+
+def stop_server(world, chance):
+    server = _server(world, chance)
+    if not server.is_older and not server.drops_markers:
+        world.stop(server.name)
+
+
+def change_lease(world, chance):
+    """Some servers keep their revision, as in a staged rollout or before a maintenance window."""
+    if world.mic_up and not world.is_moving and not any(one.is_older for one in world.servers.values()):
+        for server in world.servers.values():
+            server.is_held = chance.random() < 0.4
+        world.change(stop_s=chance.choice((2.0, 5.0, 20.0)))
+
+
 def heal(world, _chance):
     world.heal()
 
@@ -144,7 +224,8 @@ def _server(world, chance):
 WEIGHTS = {
     partition: 4, cut_one_link: 2, cut_replication: 2, lose_messages: 1, pause: 2, cut_power: 2,
     cut_all_power_and_restore_one: 1, restart_agent: 1, stop_mic: 1, restart_mic: 1, crash: 2, switch_over: 4, move: 4,
-    strand: 1, force: 1, heal: 5,
+    strand: 1, force: 1, heal: 5, wipe_disk: 1, replace_machine: 1, restore_image: 0.5, damage_data: 0.5,
+    restart_program: 1, stop_server: 2, change_lease: 2,
 }  # fmt: skip
 
 
@@ -159,11 +240,29 @@ def begin(seed):
         else tuple((name,) for name in order[: chance.choice((2, 2, 3))])
     )
     older = (chance.choice(servers),) if chance.random() < 0.1 else ()
-    world = standby_world.World(
-        servers, places, position=not older and chance.random() < 0.5, older=older, seed=seed
-    )
+    position, alone = not older and chance.random() < 0.5, chance.randrange(len(places))
+    is_new_group = len(places) > 1 and not older and chance.random() < 0.3
+    first = tuple(place if index == alone or not is_new_group else None for index, place in enumerate(places))
+    world = standby_world.World(servers, first, position=position, older=older, seed=seed)
+    for name in order[len(places) + (len(places) == 1) :]:
+        world.servers[name].drops_markers = chance.random() < 0.3
+    if is_new_group:
+        add_standbys(world, places, by_bundle=chance.random() < 0.5)
     world.run(chance.choice((6, 25, 25)))
     return world, chance
+
+
+def add_standbys(world, places, *, by_bundle):
+    """Give a role that has run alone its standbys. The role restarts, because its parameters change too."""
+    world.run(10)
+    if by_bundle:
+        world.partition([MIC])
+    world.change(places, stop_s=4.0)
+    for server in world.servers.values():
+        server.follow(world)
+    world.run(20)
+    if world.active() is None:
+        raise ViolationError("a new group has no active instance")
 
 
 def play(seed, counts=None):

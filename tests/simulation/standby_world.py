@@ -10,9 +10,21 @@ import itertools
 import math
 import random
 
-from coordinator.config import expansion, standby
+import msgspec
+from msgspec.structs import replace
+
+from coordinator.config import expansion, leases, standby
 from coordinator.config.migration import kinds, stateful
-from coordinator.propagation.failover import coordinating, electorate, records, succession, voting
+from coordinator.propagation.failover import (
+    coordinating,
+    copies,
+    electorate,
+    placements,
+    records,
+    site,
+    succession,
+    voting,
+)
 from coordinator.propagation.protocol import activity
 from nodeagent.roles.programs import duty
 from nodeagent.supervision import active_state
@@ -33,18 +45,23 @@ class ViolationError(AssertionError):
 
 
 @functools.cache
-def document(servers, places, *, position):
-    """`places` has the server of each role. A single role has `standby_on`, whose server follows its own."""
+def document(servers, places, *, position, stop_s=STOP_S):
+    """`places` has the server of each role. A single role has `standby_on`, whose server follows its own. A role
+    whose place is None does not exist.
+    """
     plain = builders.written(builders.document())
     plain["servers"] |= {name: {"interfaces": {"lan": f"10.2.0.1{name[1]}"}} for name in servers}
     north = {name: [] for name in servers} | {"n1": ["icn1", "web1"]}
     params = {
         "command": ["a"],
         "standby": ["b"],
-        "lease": f"{LEASE_S:g}s",
+        "lease": f"{stop_s + LEASE_S - STOP_S:g}s",
+        "stop": {"timeout": f"{stop_s:g}s"},
         **({"position": ["c"]} if position else {}),
     }
     for order, place in enumerate(places, 1):
+        if place is None:
+            continue
         role = {"type": "process", "group": "g", "order": order, "params": params}
         if len(places) == 1:
             role = {"type": "process", "params": {**params, "standby_on": place[1]}}
@@ -54,18 +71,46 @@ def document(servers, places, *, position):
     return builders.document(**plain)
 
 
+def as_release_0_3(report):
+    """Return a report without the fields that release 0.3.0 drops when it decodes one."""
+
+    def old(record):
+        return record and replace(record, copies=None, motive="")
+
+    vote = replace(report.vote, record=old(report.vote.record), proposal=old(report.vote.proposal))
+    instances = tuple(activity.Told(*msgspec.structs.astuple(one)[:9]) for one in report.instances)
+    return replace(report, vote=vote, instances=instances, departed=())
+
+
 class Program:
     """One instance with its role host. `data` has one bit for each write."""
+
+    DISK = ("data", "marker", "was_active", "data_marker", "has_run", "planned")
+    """What the state directory holds. `marker` is the fencing number of an interrupted run."""
 
     def __init__(self, server, role):
         self.server, self.instance = server, standby.Instance(server.name, role)
         self.grant, self.data, self.marker, self.was_active = None, 0, None, False
+        self.data_marker, self.has_run, self.planned = standby.Marker(), False, None
+        self.is_stale = False
+        """Whether the disk has been wiped or restored, and has not been synced since."""
+        self.is_damaged = self.must_stop = False
+        self.restart_host()
+
+    def image(self):
+        return {name: getattr(self, name) for name in self.DISK}
+
+    def restore(self, image=None):
+        """Replace the state directory with an image, or wipe it."""
+        vars(self).update(image or Program(self.server, self.instance.role).image())
+        self.is_stale, self.is_damaged = True, False
         self.restart_host()
 
     def restart_host(self):
         self.duty = duty.Duty(duty.STOPPED, self.server.boot_id, self.marker)
         self.stops_at, self.synced_at, self.connected_at = None, None, -math.inf
         self.stop_problem = "" if self.marker is None else active_state.INTERRUPTED
+        self.marking, self.must_stop = copies.Marking(), False
 
     @property
     def is_active(self):
@@ -76,10 +121,22 @@ class Program:
         placed = self.server.roles.get(self.instance.role)
         self.duty.take(self.grant)
         wanted = duty.STOPPED
-        if placed is not None:
-            wanted = self.duty.wanted(world.now, STOP_S, has_rivals=bool(placed.lease))
+        self.must_stop = self.must_stop and self.duty.present != duty.STOPPED
+        if placed is not None and not self.must_stop and not self.server.is_leaving:
+            stop_s = leases.seconds(placed.params["stop"]["timeout"], STOP_S)
+            wanted = self.duty.wanted(world.now, stop_s, has_rivals=bool(placed.lease))
+        required = None if self.grant is None else self.grant.marker
+        if (
+            wanted == duty.ACTIVE
+            and not self.is_active
+            and required
+            and not self.data_marker.continues(required)
+        ):
+            wanted = duty.STOPPED
         if self.is_active and (wanted != duty.ACTIVE or self.stops_at is not None):
             self._stop(world)
+        elif self.is_active and self.is_damaged:
+            self.crash(loses_data=False)
         elif wanted != self.duty.present:
             self.duty.enter(wanted)
             self.synced_at, self.connected_at, self.stop_problem = None, -math.inf, ""
@@ -87,9 +144,12 @@ class Program:
                 wanted == duty.ACTIVE or (self.was_active and wanted == duty.STOPPED),
                 None,
             )
+            if wanted != duty.STOPPED:
+                self.has_run, self.planned = True, self.planned if self.is_damaged else None
             if wanted == duty.ACTIVE:
                 self.marker = 0 if self.grant is None else self.grant.fence
-                world.activated(self)
+                if not self.is_damaged:
+                    world.activated(self)
 
     def _stop(self, world):
         followers = [one for one in world.programs() if one.duty.present.active == self.server.address]
@@ -104,13 +164,15 @@ class Program:
             self.stop_problem = "too slow" if self.stops_at > world.now + STOP_S else ""
             self._flush(world, followers)
         if world.now >= min(self.stops_at, self.duty.lease_s - duty.MARGIN_S):
-            self.stops_at, self.marker = None, self.marker if self.stop_problem else None
+            self.stops_at, self.marker = None, None
+            if self.must_stop or self.server.is_leaving or self.instance.role not in self.server.roles:
+                self.planned = (self.stop_problem, self.data.bit_length() if world.position else None)
             self.duty.enter(duty.STOPPED)
 
     def _flush(self, world, followers):
         for one in followers:
-            if world.replicates(self, one):
-                one.data = self.data
+            if world.replicates(self, one) and not self.is_damaged:
+                one.data, one.is_stale = self.data, False
             elif not world.position and not self.stop_problem:
                 self.stop_problem = "too slow" if one.calls_itself_synced(world) else ""
 
@@ -125,17 +187,33 @@ class Program:
 
     def told(self, world):
         present = self.duty.present
+        problem, position = self.planned or (
+            self.stop_problem,
+            self.data.bit_length() if world.position else None,
+        )
         return activity.Told(
             self.instance.role,
             activity.UNKNOWN if self.stops_at is not None else present.mode.value,
             -1.0 if self.synced_at is None else world.now - self.synced_at,
             "",
             self.duty.has_crashed and present == duty.STOPPED,
-            self.stop_problem,
-            self.data.bit_length() if world.position else None,
+            problem,
+            position,
             self.was_active,
             present.active,
         )
+
+    def inspected(self, world, record):
+        """What the agent reports, after it has marked the data."""
+        placed, server = self.server.roles.get(self.instance.role), self.server
+        told = replace(
+            self.told(world), marker=self.data_marker, has_run=self.has_run, planned=self.planned is not None,
+            starting=self.is_active and self.is_damaged, failing=self.duty.keeps_crashing and self.is_damaged,
+        )  # fmt: skip
+        told = placements.described(told, record.name, placed, server.revision)
+        if (marker := self.marking.due(record, self.instance, told, world.now)) is not None:
+            self.data_marker = marker if marker.id else standby.Marker(f"{self.instance} {world.now}", 1)
+        return replace(told, marker=self.data_marker)
 
 
 class Server:
@@ -146,6 +224,37 @@ class Server:
         self.up, self.paused, self.run, self.boot_id = True, False, 1, "1"
         self.intent = succession.NO_INTENT
         self.roles, self.programs, self.participants = {}, {}, {}
+        self.id, self.revision, self.site = name, 0, site.Site()
+        self.is_leaving = self.is_held = self.drops_markers = False
+        """Whether the server is stopping, whether it keeps its revision, and whether it votes like release 0.3.0."""
+
+    def follow(self, world):
+        """Run the active revision. A role whose `stop.timeout` changes is restarted."""
+        if self.revision == world.revision:
+            return
+        roles = {one.name: one for one in world.expanded.by_server[self.name] if "standby" in one.params}
+        for name, placed in roles.items():
+            old = self.roles.get(name, placed)
+            self.program(name).must_stop |= old.params["stop"] != placed.params["stop"]
+        self.roles, self.revision = roles, world.revision
+        self.site = site.Site(
+            "north", {name: one.address for name, one in world.servers.items()}, world.contests
+        )
+
+    def invited(self, world, name):
+        contest, known = self.site.contests.get(name), self.participants.get(name)
+        if contest is None or self.is_older or self.drops_markers or (known and known.record.instances):
+            return
+        if not any(self.program(one.role).grant for one in contest.instances if one.server == self.name):
+            vote = records.Vote(site.provisional(contest, known and known.record))
+            self.participants[name] = voting.Participant(self.name, self.run, vote, world.now)
+
+    def receive(self, name, sender, report, now):
+        self.participants[name].receive(sender, as_release_0_3(report) if self.drops_markers else report, now)
+
+    def report(self, name, now):
+        report = self.participants[name].report(now)
+        return as_release_0_3(report) if self.drops_markers else report
 
     @property
     def acts(self):
@@ -166,19 +275,24 @@ class Server:
     def grant(self, order):
         until_s = 0.0 if math.isinf(order.until_s) else order.until_s
         grant = Grant(
-            Mode(order.mode), order.follows, until_s, self.boot_id, order.fence, order.handover, order.spare
-        )
+            Mode(order.mode), order.follows, until_s, self.boot_id, order.fence, order.handover, order.spare,
+            order.marker, order.lease_s,
+        )  # fmt: skip
         self.program(order.role).grant = grant
 
     def advance(self, world):
+        for name, contest in self.site.contests.items():
+            if any(one.server == self.name for one in contest.instances):
+                self.invited(world, name)
         for participant in self.participants.values():
-            participant.tick(world.now, self.intent)
+            participant.identities = {**participant.identities, self.name: self.id}
+            participant.is_leaving = self.is_leaving
+            site.tick(participant, self.site, self.intent, world.now)
             orders = participant.orders(world.now)
             for order in orders.items:
                 self.grant(order)
-            participant.observe(
-                orders, tuple(self.program(one.role).told(world) for one in participant.local_instances())
-            )
+            programs = [self.program(one.role) for one in participant.local_instances()]
+            participant.observe(orders, tuple(one.inspected(world, participant.record) for one in programs))
 
     def answer(self, world, message):
         """Respond to the coordinator."""
@@ -195,9 +309,9 @@ class Server:
                 self.participants[record.name] = voting.Participant(
                     self.name, self.run, records.Vote(record), world.now
                 )
-            self.participants[record.name].receive(MIC, report, world.now)
+            self.receive(record.name, MIC, report, world.now)
         self.advance(world)
-        reports = tuple(self.participants[one.vote.record.name].report(world.now) for one in message.reports)
+        reports = tuple(self.report(one.vote.record.name, world.now) for one in message.reports)
         return activity.Answer(world.now, (), reports=records.encode(reports))
 
 
@@ -212,6 +326,7 @@ class World:
         self.places = places
         self.goal = document(servers, places, position=position)
         self.stranded, self.revoked = frozenset(), set()
+        self.stop_s, self.revision, self.expanded, self.maintenance = STOP_S, 0, None, set()
         self._activate(self.goal)
         self.mic_up, self.mic_run = True, 1
         self.mic = coordinating.Coordinator(1, {}, self.now)
@@ -222,7 +337,7 @@ class World:
         self.writes = self.required = self.floor = self.fence = self.switchovers = 0
         self.last_active, self.synced_for_certain = None, set()
         self.faulty_at = self.changed_at = self.active_at = self.now
-        self.is_excused = False
+        self.is_excused = self.was_stopped = False
 
     # --- the network ------------------------------------------------------------------------------------------------
 
@@ -248,8 +363,19 @@ class World:
     def _deliver(self, sender, receiver, name, report):
         participant = receiver.participants.get(name)
         contacts = () if participant is None or not receiver.acts else participant.record.settings.contacts
-        if any(contact.server == sender for contact in contacts):
-            participant.receive(sender, report, self.now)
+        if any((contact.server, contact.server_id) == sender for contact in contacts):
+            receiver.receive(name, sender[0], report, self.now)
+
+    def _discover(self, server, name):
+        """Poll the servers whose ids the record lacks."""
+        own = server.participants[name]
+        for contact in () if server.drops_markers else list(site.strangers(own, server.site, self.now)):
+            other = self.servers[contact.server]
+            if other.acts and self.connected(server.name, other.name):
+                other.invited(self, name)
+                if name in other.participants:
+                    own.identities = {**own.identities, other.name: other.id}
+                    own.receive(other.name, other.report(name, self.now), self.now)
 
     def _gossip(self):
         for server in self.servers.values():
@@ -257,21 +383,29 @@ class World:
                 continue
             server.advance(self)
             for name, own in server.participants.items():
-                report = own.report(self.now)
+                self._discover(server, name)
+                report = server.report(name, self.now)
                 for contact in own.record.settings.contacts if own.local_instances() else ():
                     other = self.servers[contact.server]
                     if other is server or not other.acts or not self.connected(server.name, other.name):
                         continue
-                    request = functools.partial(self._deliver, server.name, other, name, report)
+                    if other.id != contact.server_id:
+                        continue
+                    other.invited(self, name)
+                    request = functools.partial(self._deliver, (server.name, server.id), other, name, report)
                     if self._arrives(request) and name in other.participants:
-                        response = other.participants[name].report(self.now)
-                        self._arrives(functools.partial(self._deliver, other.name, server, name, response))
+                        sender, response = (other.name, other.id), other.report(name, self.now)
+                        self._arrives(functools.partial(self._deliver, sender, server, name, response))
 
     # --- the coordinator --------------------------------------------------------------------------------------------
 
     def _activate(self, active):
-        self.expanded = expansion.expand(active)
+        previous, self.expanded, self.revision = self.expanded, expansion.expand(active), self.revision + 1
         self.contests = standby.contests(self.expanded)
+        self.announced = {
+            name: one if previous is None else standby.following(one, previous)
+            for name, one in self.contests.items()
+        }
 
     def is_linked(self, server):
         return self.mic_up and server.acts and self.connected(MIC, server.name)
@@ -282,13 +416,15 @@ class World:
 
     def _coordinate(self):
         contacts = {
-            name: records.Contact(name, name, one.address)
+            name: records.Contact(name, one.id, one.address)
             for name, one in self.servers.items()
             if name not in self.revoked
         }
-        fleet = electorate.Fleet(contacts, {"north": tuple(self.servers)}, self.mic.can_vote)
+        fleet = electorate.Fleet(
+            contacts, {"north": tuple(self.servers)}, self.mic.can_vote, self.maintenance
+        )
         requests = {name: request for name, (request, until) in self.requests.items() if until > self.now}
-        contests = dict(self.contests)
+        contests = dict(self.announced)
         for name, one in self.mic.participants.items():
             holder = None if name in contests else one.record.holder
             if holder is not None and (left := standby.remaining(self.expanded, name, holder.role)):
@@ -298,7 +434,8 @@ class World:
         for name, server in self.servers.items():
             if not self.is_linked(server):
                 continue
-            server.roles = {one.name: one for one in self.expanded.by_server[name] if one.type == "process"}
+            if not server.is_held:
+                server.follow(self)
             if name in self.mic.sets_of and (not self.loss or self.chance.random() >= self.loss):
                 message = self.mic.message(name, server.run, self.now)
                 answer = server.answer(self, message)
@@ -322,12 +459,17 @@ class World:
             kinds.Turn(self.expanded, expansion.expand(self.goal), observed), self.goal
         )
         skips_steps = proposal.document == self.goal and not proposal.notes  # rule D4 rejects that
-        if all(gate.is_open for gate in proposal.gates) and not skips_steps:
+        is_new = proposal.document != self.expanded.document
+        if all(gate.is_open for gate in proposal.gates) and not skips_steps and is_new:
             self._activate(proposal.document)
 
     @property
     def is_moving(self):
         return self.expanded.document != self.goal
+
+    @property
+    def has_record(self):
+        return bool(self.mic.participants) or any(one.participants for one in self.servers.values())
 
     @property
     def record(self) -> records.Record:
@@ -344,7 +486,7 @@ class World:
         return [one for server in self.servers.values() for one in server.programs.values()]
 
     def active(self):
-        return next((one for one in self.programs() if one.is_active), None)
+        return next((one for one in self.programs() if one.is_active and not one.is_damaged), None)
 
     def run(self, seconds):
         for _ in range(seconds):
@@ -364,10 +506,19 @@ class World:
         if self.mic_up and self.now % 2 and self.is_moving:
             self._migrate()
         self._serve()
+        for server in self.servers.values():
+            if server.is_leaving and server.acts and self._has_left(server):
+                self.power(server.name, on=False)
         if self.cuts or self.loss or not self.mic_up or not all(one.acts for one in self.servers.values()):
             self.faulty_at = self.now
         if self.now - max(self.active_at, self.changed_at) == RECOVERY_S and not self.loss:
             self._check_availability()
+
+    def _has_left(self, server):
+        if any(one.duty.present != duty.STOPPED for one in server.programs.values()):
+            return False
+        may_exit = all(site.may_exit(one, self.now) for one in server.participants.values())
+        return may_exit or self.now >= server.is_leaving + STOP_S + 14.0
 
     def _is_deciding(self):
         known = [
@@ -399,11 +550,12 @@ class World:
 
     def _replicate(self, program, programs):
         sources = (one for one in programs if one.server.address == program.duty.present.active)
-        source = next((one for one in sources if one.is_active), None)
+        source = next((one for one in sources if one.is_active and not one.is_damaged), None)
         followed = next(one for one in self.servers.values() if one.address == program.duty.present.active)
         pair = frozenset((followed.name, program.server.name))
         if source is not None and self.replicates(source, program):
             program.data, program.connected_at = source.data, self.now
+            program.is_stale = program.is_damaged = False
         elif followed.up and pair not in self.cuts and pair not in self.replication_cuts:
             program.connected_at = -math.inf  # the connection was closed
         if program.server.acts and program.calls_itself_synced(self):
@@ -416,7 +568,10 @@ class World:
         for other in self.programs():
             if other is not program and other.is_active:
                 raise ViolationError(f"two active instances: {other.instance} and {program.instance}")
-        cause, last = self.record.cause, self.last_active
+        cause, last = self.record.cause if self.has_record else "", self.last_active
+        if program.is_stale and self.writes and cause != succession.FORCED:
+            raise ViolationError(f"{program.instance} became active by {cause} without its data")
+        program.is_stale = False
         is_unplanned = self.is_excused or (cause in UNPLANNED and self.faulty_at >= self.active_at - LEASE_S)
         if (self.floor | (0 if is_unplanned else self.required)) & ~program.data:
             raise ViolationError(f"acknowledged writes are lost: {program.instance} became active by {cause}")
@@ -435,6 +590,7 @@ class World:
         self.fence, self.required, self.floor = max(fence, self.fence), program.data, 0
         self.changed_at = self.now
         self.last_active, self.is_excused, self.synced_for_certain = program.instance, False, set()
+        self.was_stopped = False
 
     def _check_availability(self):
         record = self.record
@@ -452,6 +608,13 @@ class World:
             *((*record.synced, *self.synced_for_certain) if may_fail_over else ()),
         }:
             if record.member(instance) is None or instance.role not in self.servers[instance.server].roles:
+                continue
+            program = self.servers[instance.server].program(instance.role)
+            if (
+                program.is_stale
+                or program.is_damaged
+                or (instance not in {record.holder, *record.synced} and self.was_stopped)
+            ):
                 continue
             for majority in itertools.combinations(voters, len(voters) // 2 + 1):
                 together = {instance.server, *majority}
@@ -482,13 +645,34 @@ class World:
         self._activate(active)
 
     def move(self, places):
-        self.places, self.goal = places, document(tuple(self.servers), places, position=self.position)
+        self.places = places
+        self.goal = document(tuple(self.servers), places, position=self.position, stop_s=self.stop_s)
+
+    def change(self, places=None, stop_s=None):
+        """Add or remove roles, or change `stop.timeout` together with the lease."""
+        self.stop_s = stop_s or self.stop_s
+        self.move(places or self.places)
+        self._activate(self.goal)
+
+    def stop(self, name):
+        """Run `tiercast server stop`."""
+        if self.servers[name].acts and not self.servers[name].is_leaving:
+            self.servers[name].is_leaving, self.was_stopped = self.now, True
+
+    def replace(self, name):
+        """Expel a server, and let an empty machine join under the same name."""
+        old, new = self.servers[name], Server(name, is_older=False)
+        new.id, new.boot_id, self.faulty_at = f"{name} {self.now}", str(self.now), self.now
+        for role in old.programs:
+            new.program(role).restore()
+        self.servers[name] = new
 
     def power(self, name, *, on):
         server = self.servers[name]
         if on != server.up:
             self.faulty_at = self.now
             server.up, server.paused, server.boot_id = on, False, str(self.now)
+            server.is_leaving = False
             server.restart_agent(self.now)
             for program in server.programs.values():
                 program.restart_host()
@@ -496,7 +680,10 @@ class World:
     def heal(self):
         self.cuts, self.replication_cuts, self.loss = set(), set(), 0.0
         for name, server in self.servers.items():
-            server.paused = False
+            server.paused = server.is_held = False
+            if server.is_leaving:
+                server.is_leaving = False  # its agent is restarted before it has exited
+                server.restart_agent(self.now)
             self.power(name, on=True)
         if not self.mic_up:
             self.restart_mic()

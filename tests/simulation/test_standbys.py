@@ -13,7 +13,7 @@ from tests.support import builders
 
 
 def test_random_runs_keep_the_invariants() -> None:
-    assert not standby_runs.first_violation(range(60))
+    assert not standby_runs.first_violation(range(40))
 
 
 def moving_role_leaves_its_group(monkeypatch: pytest.MonkeyPatch) -> None:

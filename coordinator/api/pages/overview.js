@@ -74,11 +74,18 @@ function siteCard({ sites }) {
   sites.length > SITES && h("p", {}, h("a", { href: "#/sites" }, `Show all ${count(sites.length, "site")}`)));
 }
 
+function groupBanner({ groups = [], group_counts: counts = {} }, state, tone, problem) {
+  const lines = groups.filter((group) => group.state === state).slice(0, 5).map(({ group, reason }) => `${group}: ${reason}`);
+  return lines.length > 0 && banner(tone, `${count(counts[state], "standby group")} ${problem}`, lines);
+}
+
 function notices(state) {
   return [
     live.coordinator !== "active" && banner("warn", "The coordinator is unreachable", [["Servers keep running their current configuration. This page shows the last known state", live.since && [", from ", time(live.since / 1000)], "."]]),
     state.coordinator !== "active" && banner("bad", `The coordinator ${state.coordinator}`, [["Changes are rejected while the coordinator is in this state. To see what to do, run ", h("code", {}, "tiercast status"), "."]]),
     failureBanner(unconverged(state), failedCount(state)),
+    groupBanner(state, "no_active", "bad", "without an active instance"),
+    groupBanner(state, "unprotected", "warn", "without a standby that could take over"),
     state.failed_jobs_count > 0 && banner("bad", `The last run of ${count(state.failed_jobs_count, "job")} failed`, [listing(state.failed_jobs, state.failed_jobs_count)], linkButton("List the jobs", "#/jobs", "main")),
     state.remarked_count > 0 && banner("warn", `${count(state.remarked_count, "server")} with warnings`, state.remarked.map(({ server, reason }) => [link("server", server), `: ${reason}`])),
     state.parked.length > 0 && banner("busy", `${count(state.parked.length, "unassigned server")}`, ["A server runs no roles until the document assigns it to a site."], linkButton("Review", "#/join")),

@@ -13,6 +13,7 @@ const EXIT_CAUSES = {
   crash: "Crashed", change: "Parameters changed", probe: "Health check failed", request: "Restart requested", stop: "Stopped", done: "Finished",
   lost: "Worker process or machine went down",
 };
+const GROUP_STATES = { protected: "Protected", unprotected: "Unprotected", no_active: "No active instance", unknown: "Unknown" };
 const SECRET_PIN = /^secrets\..+\.pin$/; // the coordinator adds this to refer to a version of the secret
 
 // Lists nested parameters as [dotted path, value].
@@ -45,9 +46,15 @@ function summary(role, restart) {
   ];
 }
 
-function history({ exits, instances = [], waits, failure }) {
+function groupFacts(group) {
+  if (!group) return [];
+  const voters = [...group.voters, group.coordinator_votes && "coordinator"].filter(Boolean);
+  return [["State", GROUP_STATES[group.state] ?? group.state], ["Reason", group.reason], ["Voters", voters.join(", ")]];
+}
+
+function history({ exits, instances = [], waits, failure, group }) {
   return [
-    instances.length > 0 && card("Standby group", facts([["Waiting for", waits], ["Last switchover failed", failure]]),
+    instances.length > 0 && card("Standby group", facts([...groupFacts(group), ["Waiting for", waits !== group?.reason && waits], ["Last switchover failed", failure]]),
       table("Instances", ["Role", "State", "Server"], instances.map(({ role, server, does }) => [link("role", role), does === "active" ? badge(does) : does, link("server", server)]))),
     exits.length > 0 && card("Recent exits", table("Recent exits", ["Time", "Cause", "Exit status", "Ran for", "Last output"], exits.map((exit) =>
       [time(exit.at), EXIT_CAUSES[exit.why] ?? exit.why, exit.signal || String(exit.status ?? "unknown"), age(exit.ran_s), exit.said.length > 0 && h("pre", { class: "wrapped" }, exit.said.join("\n"))]))),

@@ -13,7 +13,7 @@ from coordinator.cli.commands import status
 from coordinator.cli.output import artifact_text, printing
 from coordinator.client import api_client
 from coordinator.config import selection
-from coordinator.support import wording
+from coordinator.support import group_states, wording
 
 _STRUCTURED = frozenset({"json", "yaml"})
 
@@ -114,7 +114,7 @@ def roles(selector: selection.Selector, kind: str, form: str) -> int:
     console = session.current()
     whole = fleet.pages(console.client(), "roles", selector, {"type": kind})
     view = msgspec.convert({**whole, "next": ""}, views.RolesView)
-    wide = form == "wide"
+    wide, has_groups = form == "wide", any(item.group for item in view.roles)
     rows = [
         (
             item.role,
@@ -124,6 +124,7 @@ def roles(selector: selection.Selector, kind: str, form: str) -> int:
             item.server,
             *([item.node] if wide else ()),
             *([", ".join(item.artifacts)] if view.artifacts else ()),
+            *([_group_cell(item)] if has_groups else ()),
             item.reason,
         )
         for item in view.roles
@@ -136,6 +137,7 @@ def roles(selector: selection.Selector, kind: str, form: str) -> int:
         "SERVER",
         *(["NODE"] if wide else ()),
         *(["ARTIFACTS"] if view.artifacts else ()),
+        *(["GROUP"] if has_groups else ()),
         "REASON",
     )
     _print(console, form, whole, (head, rows))
@@ -144,10 +146,23 @@ def roles(selector: selection.Selector, kind: str, form: str) -> int:
             console.message(f"{name}: {counted(counts)}")
         if view.artifacts:
             console.message(artifact_text.versions(view.artifacts))
+        for group in dict.fromkeys(item.group for item in view.roles if item.group):
+            if wide or group.state != group_states.PROTECTED:
+                console.message(session.clean(f"group {group.group}: {group.summary}"))
     empty_list.explain(console, console.client(), selector, is_empty=not rows)
     if kind and (not rows or "," in kind):
         empty_list.explain_type(console, console.client(), kind)
     return exits.Exit.OK
+
+
+def _group_cell(row: views.RoleRow) -> str:
+    """Format a role's standby group, as in `cache (active, protected)`."""
+    group = row.group
+    if group is None:
+        return ""
+    is_active = (group.active, group.active_server) == (row.role, row.server)
+    part = "active, " if is_active else "standby, " if group.active else ""
+    return f"{group.group} ({part}{group.label})"
 
 
 def _tree(console: session.Session, nodes: Sequence[views.NodeRow]) -> Iterator[str]:

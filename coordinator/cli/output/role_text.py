@@ -41,7 +41,12 @@ def described(console: session.Session, view: programs.RoleDescribed) -> Iterato
         facts["restarts"] = restarts(view)
     if view.instances:
         facts["peers"] = ", ".join(f"{one.role} on {one.server} {one.does}" for one in view.instances)
-    if view.waits:
+    if view.group is not None:
+        facts["group"] = f"{view.group.group}: {view.group.label}" + (
+            view.group.reason and f" ({view.group.reason})"
+        )
+        facts["voters"] = view.group.voter_names
+    if view.waits and (view.group is None or view.waits != view.group.reason):
         facts["waits"] = view.waits
     yield from (f"  {name + ':':<10}{session.clean(value)}" for name, value in facts.items())
     if view.exits:

@@ -12,8 +12,9 @@ import msgspec
 from coordinator.apitypes import base, holds
 from coordinator.cli.output import printing, rollouts
 from coordinator.host import durations
-from coordinator.support import wording
+from coordinator.support import group_states, wording
 
+GROUPS_SHOWN = 3
 SITES_SHOWN = 20  # with more sites, the converged ones become one line
 NAMED = 10  # servers listed below the sites
 SITE_HEAD = ("SITE", "STATE", "READY", "OTHERS")
@@ -138,6 +139,7 @@ def remarks(view: base.StatusView, *, every: bool) -> Iterator[str]:
     yield from _failed_jobs(view)
     yield from hold_lines(view.holds)
     yield from _compatibility(view)
+    yield from _groups(view, every=every)
     yield from _dependent_groups(view)
     if view.left_out:
         yield f"{wording.and_more(view.left_out, 'server')}; see `tiercast servers`"
@@ -184,6 +186,23 @@ def _after_recovery(view: base.StatusView) -> Iterator[str]:
             f"artifacts that the coordinator lacks: {wording.listing(view.missing_artifacts)}; they are fetched "
             "from a site relay that has them, or you can upload them again"
         )
+
+
+def _groups(view: base.StatusView, *, every: bool) -> Iterator[str]:
+    """Yield a line for each standby group that needs attention, and count the others. If there are only a few
+    groups, each of them gets a line.
+    """
+    is_short = every or len(view.groups) <= GROUPS_SHOWN
+    notable = (group_states.NO_ACTIVE, group_states.UNPROTECTED)
+    shown = view.groups if is_short else [one for one in view.groups if one.state in notable][:NAMED]
+    for group in shown:
+        yield f"group {group.group}: {group.summary}"
+    if len(shown) < sum(view.group_counts.values()):
+        counts = (
+            (group_states.Group("", state).label, number) for state, number in view.group_counts.items()
+        )
+        listed = ", ".join(f"{label}: {number}" for label, number in counts)
+        yield f"standby groups: {listed}; see `tiercast status -o wide`"
 
 
 def _dependent_groups(view: base.StatusView) -> Iterator[str]:

@@ -1,30 +1,58 @@
-"""Warns if a change makes a program instance active or turns it into a standby. This can happen even if the
+"""Finds the changes to standby sets that put data at risk. Such a change can affect an instance even if the
 instance's own role does not change. The module is pure.
 """
 
 from collections.abc import Iterator
 
 from coordinator.config import expansion, references, standby
+from coordinator.config.rules import change_rules
 from coordinator.support import wording
 
 
 def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
-    """Yield warnings about changes to standby sets. There is one warning for each instance that leaves its set, and
-    one for each set that combines previously independent instances.
+    """Yield a warning for each instance that leaves its set, and for each set whose instances get another
+    `directory`.
     """
-    before, after = standby.contests(old), standby.contests(new)
-    if not before and not after:
-        return
-    old_sets, new_sets = _sets(old), _sets(new)
+    before = standby.contests(old)
+    new_sets = _sets(new) if before else {}
     for contest in before.values():
         yield from _leaving(contest, new_sets)
+        moved = [
+            one
+            for one in contest.instances
+            if one in new_sets and _directory(old, one) != _directory(new, one)
+        ]
+        if moved:
+            yield (
+                f"the `directory` of {_listed(moved)} changes. An instance with a new directory has no data until it has synced "
+                "with the active instance, so change the standbys first, for example with `--stages 1,rest`"
+            )
+
+
+def obstacles(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[change_rules.Obstacle]:
+    """Yield an obstacle for each set that combines instances with independent data (rule D14)."""
+    after = standby.contests(new)
+    old_sets = _sets(old) if after else {}
     for contest in after.values():
         running = [instance for instance in contest.instances if instance in old_sets]
         if len({old_sets[instance] for instance in running}) > 1:
-            yield (
-                f"{_listed(running)} have not been replicating each other's data. The first of these instances that is active stays active; "
-                "the others restart as its standbys, which replaces their data"
+            title = standby.title(contest.name)
+            yield change_rules.Obstacle(
+                "D14",
+                title,
+                f"{_listed(running)} would form the group {title}, but they have not been replicating each other's data; "
+                "only one of them would stay active, and the data of the others would be replaced",
+                (
+                    "set `enabled: false` for the roles whose data may be replaced, and apply",
+                    "then apply this document; the role that kept running becomes the active instance",
+                ),
             )
+
+
+def _directory(expanded: expansion.Expanded, instance: standby.Instance) -> object:
+    placed = standby.role_of(expanded, instance)
+    directory = "" if placed is None else placed.params.get("directory", "")
+    return directory if isinstance(directory, str) and directory.startswith("/") else ""
 
 
 def _sets(expanded: expansion.Expanded) -> dict[standby.Instance, str]:
@@ -44,7 +72,7 @@ def _leaving(contest: standby.Contest, new_sets: dict[standby.Instance, str]) ->
         if staying and instance not in new_sets and contest.homes.get(instance.role) == instance.server:
             yield (
                 f"{instance} stops. If it is the active instance, a synced standby ({_listed(staying)}) becomes active "
-                "without a check that it has received the last writes; run `tiercast switchover` first to verify that the standby has those writes"
+                "only if it has received the last writes; run `tiercast switchover` first, which keeps the group available if that check fails"
             )
 
 

@@ -143,6 +143,7 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
         return Plan("unchanged", difference, warnings=of_keys, absent=offline_outcomes)
     unreadable = tuple(versions.obstacles(before, expanded, catalogue, older or {}))
     obstacles = _obstacles(inputs, catalogue, members) + _stranded(outcomes) + unreadable
+    obstacles += tuple(standby_changes.obstacles(before, expanded))
     refusals, warnings = _apply_overrides(obstacles, target.overrides, today)
     warnings += data_warnings + of_keys
     warnings += tuple(Warned("standby", text) for text in standby_changes.warnings(before, expanded))

@@ -1,7 +1,7 @@
 """Builds the system's metrics from the state in memory, and fetches a single server's metrics from that server.
 
-No system metric has a label per server, so the number of series grows only with the sites, the role types and
-the scheduled jobs.
+No system metric has a label per server, so the number of series grows only with the sites, the role types,
+the standby groups and the scheduled jobs.
 """
 
 from collections import Counter
@@ -15,11 +15,11 @@ from coordinator.mic.programs import places
 from coordinator.mic.request import context, server_requests
 from coordinator.mic.request import rollout as request_rollout
 from coordinator.mic.servers import unplaced
-from coordinator.mic.state import server_counts
+from coordinator.mic.state import failover, server_counts
 from coordinator.mic.views import lists, status
 from coordinator.propagation import convergence, operations
 from coordinator.store import port
-from coordinator.support import measurements
+from coordinator.support import group_states, measurements
 from coordinator.trust import certificates
 
 COUNTED = 200  # servers asked for one answer; the next answer goes on with the others
@@ -56,6 +56,7 @@ async def metrics(
             *_of_rollout(ctx),
             _of_roles(roles),
             *_of_programs(ctx),
+            *_of_groups(ctx),
             *listing.metrics(ctx),
             *_of_store(ctx, store),
         )
@@ -136,6 +137,35 @@ def _of_servers(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     yield _values("site_servers_ready", "Number of converged servers in a site", "site", ready)
     text = "Time since the coordinator last heard from a site; 0 while one of its servers is connected or in maintenance"
     yield _values("site_contact_age_seconds", text, "site", contact)
+
+
+def _of_groups(ctx: context.RequestContext) -> Iterator[measurements.Family]:
+    groups = [({"site": one.site, "group": one.group}, one) for one in ctx.component(failover.Board).states()]
+    if not groups:
+        return
+    yield _labelled(
+        "group_state",
+        "Whether a standby group is in this state",
+        [
+            ({**labels, "state": state}, one.state == state)
+            for labels, one in groups
+            for state in group_states.WORST_FIRST
+        ],
+    )
+    yield _labelled(
+        "group_active_info",
+        "The active instance of a standby group",
+        [
+            ({**labels, "role": one.active, "server": one.active_server}, 1)
+            for labels, one in groups
+            if one.active
+        ],
+    )
+    yield _labelled(
+        "group_voters",
+        "Number of voters of a standby group, including the coordinator",
+        [(labels, len(one.voters) + one.coordinator_votes) for labels, one in groups],
+    )
 
 
 def _is_heard(facts: convergence.Facts) -> bool:

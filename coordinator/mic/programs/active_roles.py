@@ -14,11 +14,12 @@ import msgspec
 from coordinator import names
 from coordinator.config import expansion, model, standby, topology
 from coordinator.host import logs
+from coordinator.mic.programs import group_events, live_groups
 from coordinator.mic.request import change_events, context, server_requests
 from coordinator.mic.state import failover, keys, leadership, membership
 from coordinator.mic.state import records as stored
 from coordinator.propagation import operations
-from coordinator.propagation.failover import coordinating, electorate, older, records, succession
+from coordinator.propagation.failover import coordinating, electorate, older, protection, records, succession
 from coordinator.propagation.protocol import activity, orders
 from coordinator.store import commands
 from coordinator.support import redaction
@@ -31,7 +32,7 @@ SETS_PER_COMMIT = 30
 """The maximum number of standby groups per commit, which keeps a transaction below the store's limit on
 operations.
 """
-EVENT = "failover"
+EVENT = group_events.KIND
 _LOG = logs.Log("mic.active")
 
 
@@ -46,7 +47,8 @@ class ActiveRoles:
         self._ctx = ctx
         self._machine = coordinating.Coordinator(0, {}, 0.0)
         self._stored: dict[str, records.Vote] = {}
-        self._contests: tuple[expansion.Expanded, Mapping[str, standby.Contest]] | None = None
+        self._events = group_events.GroupEvents(ctx)
+        self._revisions = live_groups.LiveGroups(ctx)
         self._fleet: tuple[object, object, electorate.Fleet] | None = None
         self._boots: dict[names.ServerName, int] = {}
         self._polled_at: dict[names.ServerName, float] = {}
@@ -64,8 +66,7 @@ class ActiveRoles:
         """
         if not self.recalled:
             await self._load_votes(ctx.may_change())
-        is_new = self._contests is None or self._contests[0] is not ctx.state.expanded
-        if is_new or anyio.current_time() >= self._next_turn:
+        if self._revisions.have_changed or anyio.current_time() >= self._next_turn:
             await self.turn(tasks)
             self._next_turn = anyio.current_time() + (TURN_S if self._machine.sets_of else EVERY_S)
         return max(0.0, self._next_turn - anyio.current_time())
@@ -74,8 +75,8 @@ class ActiveRoles:
         """Make the failover decisions, store them, and start the polls that are due. Raises the error of the store
         if the commit fails.
         """
+        contests = await self._current_contests()
         machine, board, now = self._machine, self._ctx.component(failover.Board), self._ctx.clock.monotonic()
-        contests = self._current_contests()
         if not contests and not machine.participants:
             return
         fleet = self._current_fleet()
@@ -96,6 +97,7 @@ class ActiveRoles:
             self._polling.add(server)
             self._polled_at[server] = now
             tasks.start_soon(self._poll, fleet.contacts[server], boot, message)
+        await self._events.record(board.groups)
 
     def _publish(self, contests: Mapping[str, standby.Contest], fleet: electorate.Fleet) -> None:
         """Make the state of the standby groups available to migrations and to requests."""
@@ -115,20 +117,32 @@ class ActiveRoles:
                 waits[name] = reason
             if name in contests and (reason := electorate.limitation(contests[name], record, fleet)):
                 limitations[name] = (contests[name].site, reason)
-        if (instances, waits, limitations) != (board.instances, board.waits, board.limitations):
-            board.instances, board.waits, board.limitations = instances, waits, limitations
+        groups = {
+            name: protection.describe(record, view, (contests[name].site or "") if name in contests else "")
+            for name, (record, view) in board.sets.items()
+        }
+        if (instances, waits, limitations, groups) != (
+            board.instances,
+            board.waits,
+            board.limitations,
+            board.groups,
+        ):
+            board.instances, board.waits, board.limitations, board.groups = (
+                instances,
+                waits,
+                limitations,
+                groups,
+            )
             ctx.views_changed()
 
     # --- the document and the servers -------------------------------------------------------------------------------
 
-    def _current_contests(self) -> Mapping[str, standby.Contest]:
-        """Return the standby groups of the active document. A group that was removed from the document is included
+    async def _current_contests(self) -> Mapping[str, standby.Contest]:
+        """Return the standby groups that servers are told to run. A group that was removed from the document is included
         as long as one of its instances still exists.
         """
-        expanded = self._ctx.state.expanded
-        if self._contests is None or self._contests[0] is not expanded:
-            self._contests = expanded, standby.contests(expanded)
-        contests = dict(self._contests[1])
+        formed = {name for name, one in self._machine.participants.items() if one.record.instances}
+        contests, expanded = dict(await self._revisions.contests(formed)), self._ctx.state.expanded
         for name, participant in self._machine.participants.items():
             record = participant.record
             holder = record.holder or next(iter(record.synced), None)
@@ -161,7 +175,11 @@ class ActiveRoles:
         for server in [server for server, can_vote in self._machine.can_vote.items() if not can_vote]:
             if self._boot(server, self._fleet[2]) not in {None, self._boots.get(server)}:
                 del self._machine.can_vote[server]  # its agent has restarted, possibly with a newer release
-        return self._fleet[2]
+        excused, known = self._ctx.master.convergence.excused, self._fleet[2].contacts
+        maintenance = {
+            name for name in self._machine.sets_of if name in known and known[name].server_id in excused
+        }
+        return msgspec.structs.replace(self._fleet[2], maintenance=maintenance)
 
     def _boot(self, server: names.ServerName, fleet: electorate.Fleet) -> int | None:
         """Return the boot counter of a server's agent, or None if the server has not reported."""

@@ -86,6 +86,7 @@ def _build_description(
         instances=instances,
         failure=ctx.component(failover.Board).failure(record.name),
         fence=record.fence,
+        group=ctx.component(failover.Board).groups.get(record.name),
         voters=tuple(voter for voter in record.settings.voters if voter != records.COORDINATOR),
         waits=ctx.component(failover.Board).waits.get(standby.name_of(placed), "") if instances else "",
     )

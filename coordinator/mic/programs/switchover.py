@@ -76,12 +76,13 @@ def _contest(ctx: context.RequestContext, caller: context.Caller, group: str) ->
     roles = [one for one in expanded.roles.values() if sites is None or one.site in sites]
     contests = standby.contests(expanded)
     contest = contests.get(f"{standby.GROUP}{group}") or contests.get(group)
-    for name, (record, _view) in ctx.component(
+    for name, (record, view) in ctx.component(
         failover.Board
     ).sets.items():  # a set that has lost all but one instance
         if contest is None and standby.title(name) == group and record.holder is not None:
             left = standby.remaining(expanded, name, record.holder.role)
-            contest = left if left is not None and record.holder not in left.instances else None
+            has_data = record.holder not in view.seen or view.seen[record.holder].has_data
+            contest = None if left is None or (record.holder in left.instances and has_data) else left
     if contest is not None and {one.role for one in contest.instances} <= {one.name for one in roles}:
         return contest
     if any(one.group == group for one in roles):

@@ -9,6 +9,7 @@ import msgspec
 from coordinator import names
 from coordinator.config import standby
 from coordinator.propagation.failover import records, succession
+from coordinator.support import group_states
 
 
 class Pending(msgspec.Struct, frozen=True):
@@ -36,6 +37,15 @@ class Board(msgspec.Struct):
     requests: dict[str, Pending] = {}
     retries: set[str] = set()
     """The standby groups whose failed handover to another instance is to be retried."""
+    groups: dict[str, group_states.Group] = {}
+
+    def states(self, sites: Container[str] | None = None) -> list[group_states.Group]:
+        """Return the state of each standby group, worst first. If `sites` is not None, only the groups at those sites
+        are included.
+        """
+        return sorted(
+            (one for one in self.groups.values() if sites is None or one.site in sites), key=group_states.rank
+        )
 
     def dependent_groups(self, sites: Container[str] | None) -> dict[str, str]:
         """Return the standby groups that depend on the coordinator, each with the reason. The active instance of

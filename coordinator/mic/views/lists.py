@@ -19,6 +19,7 @@ from coordinator.config import selection
 from coordinator.mic.artifacts import usage
 from coordinator.mic.request import context, visibility
 from coordinator.mic.servers import unplaced
+from coordinator.mic.state import failover
 from coordinator.mic.views import placement_index, status
 from coordinator.propagation import convergence, role_states
 from coordinator.propagation.protocol import messages
@@ -188,9 +189,16 @@ async def roles(ctx: context.RequestContext, caller: context.Caller, request: vi
     )
     versions = usage.versions(uses[key] for key in matching if key in uses)
     page = tuple(_with_artifacts(row, uses.get((row.server, row.role))) for row in page)
+    page = tuple(_with_group(ctx, row) for row in page)
     return views.RolesView(
         ctx.state.version, total, counted, page, next_cursor, versions, _unmatched(ctx, caller, request)
     )
+
+
+def _with_group(ctx: context.RequestContext, row: views.RoleRow) -> views.RoleRow:
+    placed = ctx.state.expanded.roles.get(names.RoleName(row.role))
+    group = None if placed is None else ctx.component(failover.Board).groups.get(placed.contest)
+    return row if group is None else msgspec.structs.replace(row, group=group)
 
 
 def _with_artifacts(row: views.RoleRow, use: usage.Use | None) -> views.RoleRow:

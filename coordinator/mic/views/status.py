@@ -236,15 +236,16 @@ async def status(
         sites = {site: servers for site, servers in sites.items() if site in only}
     wanted = sorted(name_lists.split(request.site) or sites)
     _require_sites(wanted, sites)
-    entry = current.rollouts.get(current.rollout)
+    entry, record = current.rollouts.get(current.rollout), current.latest_rollout.in_progress
     budget = _ListingBudget(DETAILED if request.details or request.not_converged else 0)
     site_views = tuple(_site(ctx, names.SiteName(site), sites, (request, budget)) for site in wanted)
     parked = () if request.site or only is not None else unplaced.views(ctx)
     expelled = () if request.site or only is not None else _expelled(ctx)
     remarked, following = _servers_with_warnings(ctx, frozenset(wanted)), _next_revision(ctx)
-    record = ctx.state.latest_rollout.in_progress
     failed_jobs = ctx.component(job_table.Table).failed(current.expanded, frozenset(wanted))
     old_workers = _with_old_workers(ctx, wanted, sites)
+    board, shown_sites = ctx.component(failover.Board), wanted if only is not None or request.site else None
+    groups = board.states(shown_sites)
     return base.StatusView(
         version=current.version,
         digest=current.content.digest,
@@ -267,9 +268,9 @@ async def status(
         programs=_programs(ctx, wanted, sites),
         trial=confirmation(ctx, record) if record is not None and record.awaits_confirmation else None,
         holds=verbs.views(ctx)[:NAMED],
-        dependent_groups=ctx.component(failover.Board).dependent_groups(
-            wanted if only is not None or request.site else None
-        ),
+        dependent_groups=board.dependent_groups(shown_sites),
+        groups=tuple(groups[:DETAILED]),
+        group_counts=dict(collections.Counter(group.state for group in groups)),
         compatibility=ctx.mode(),
         old_workers=tuple(old_workers[:NAMED]),
         old_workers_count=len(old_workers),

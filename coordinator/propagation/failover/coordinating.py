@@ -71,11 +71,16 @@ class Coordinator:
             contest = contests.get(name)
             if contest is not None or participant.record.instances:
                 record = participant.record
+                servers = (*record.settings.voters, *(instance.server for instance in record.instances))
+                participant.identities = {
+                    server: fleet.contacts[server].server_id for server in servers if server in fleet.contacts
+                }
                 settings = _unshared(electorate.settings(contest, participant, fleet, now), record, owners)
                 dead = frozenset(
                     instance.server for instance in record.instances if instance.server not in fleet.contacts
                 )
-                intent = succession.Intent(settings, requests.get(name), dead, name in retries)
+                incumbents = () if contest is None else contest.incumbents
+                intent = succession.Intent(settings, requests.get(name), dead, name in retries, incumbents)
                 electorate.tick(participant, intent, fleet, now)
             for server in self._servers(participant.record, contest, fleet):
                 self.sets_of.setdefault(server, []).append(name)
@@ -105,8 +110,10 @@ class Coordinator:
             )
         sent_records = {sent_report.vote.record.name: sent_report.vote.record for sent_report in sent.reports}
         for report in reports:
-            if report.vote.record.name in sent_records:
-                self.participants[report.vote.record.name].receive(server, report, now)
+            participant = self.participants.get(report.vote.record.name)
+            # An offline site may have formed a set that the coordinator has dissolved in the meantime.
+            if participant and (participant.record.name in sent_records or not participant.record.instances):
+                participant.receive(server, report, now)
         self._informed |= {
             (server, name, record.version) for name, record in sent_records.items() if not record.instances
         }

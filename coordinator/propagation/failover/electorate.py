@@ -9,9 +9,11 @@ The servers of a site vote if all of these conditions hold:
 
 If the number of voting servers is even, the coordinator votes too. If any condition does not hold, the coordinator
 decides alone.
+
+The members and the lease follow the revisions that the servers report, which can differ from the active document.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -25,6 +27,8 @@ SERVERS = 5
 """The maximum number of voting servers. More voters would add traffic without protecting against any likely
 failure.
 """
+ABSENT_S = 30.0
+"""A server that nobody has heard for this long is no longer a voter. The server votes again when it returns."""
 
 
 class Fleet(msgspec.Struct, frozen=True):
@@ -35,6 +39,8 @@ class Fleet(msgspec.Struct, frozen=True):
     by_site: Mapping[names.SiteName, Sequence[names.ServerName]]
     can_vote: Mapping[names.ServerName, bool]
     """For each server that has responded, whether its Tiercast release supports voting."""
+    maintenance: Container[names.ServerName] = ()
+    """The servers that are in maintenance."""
 
 
 def candidates(
@@ -50,7 +56,7 @@ def candidates(
         for server in (*known, *on_site):
             if len(servers) >= SERVERS:
                 break
-            if server in fleet.contacts and fleet.can_vote.get(server, True):
+            if server in fleet.contacts and fleet.can_vote.get(server, True) and contest.may_vote(server):
                 servers[server] = None
     return tuple(servers)
 
@@ -63,15 +69,37 @@ def settings(
     """
     record = coordinator.record
     old = record.settings
-    if contest is None or len(contest.instances) == 1:
-        members = old.members if contest is None else _members(contest)
-        servers = tuple(member.instance.server for member in members)
-        alone = records.Settings(members, _contacts(servers, record, fleet))
+    listed = () if contest is None else members(contest)
+    wanted = (*listed, *_lingering(listed, coordinator, fleet, now))
+    if len(wanted) < 2:
+        remaining = old.members if contest is None else listed
+        servers = tuple(member.instance.server for member in remaining)
+        alone = records.Settings(remaining, _contacts(servers, record, fleet))
         return records.Settings((), old.contacts) if _is_over(contest, coordinator, fleet, now) else alone
+    if contest is None or len(listed) < 2:
+        sites = (site for site, servers in fleet.by_site.items() if wanted[0].instance.server in servers)
+        site = next(sites, None) if record.is_site_run else None
+        voters = tuple(voter for voter in old.voters if voter != records.COORDINATOR)
+        contest = standby.Contest(record.name, (), {}, old.lease_s, site=site, only_voters=voters)
+    return settings_of(contest, wanted, coordinator, fleet, now)
+
+
+def settings_of(
+    contest: standby.Contest,
+    wanted: tuple[records.Member, ...],
+    participant: voting.Participant,
+    fleet: Fleet,
+    now: float,
+) -> records.Settings:
+    """Return the settings of a failover set with the members `wanted`. `contest` supplies the site, the choice of
+    voters, and the lease of the instances whose servers do not report one.
+    """
+    record, lease_s = participant.record, _lease_s(contest, participant, now)
+    instances = tuple(member.instance for member in wanted)
+    contest = msgspec.structs.replace(contest, instances=instances, lease_s=lease_s)
     servers = candidates(contest, record, fleet)
-    contacts = _contacts(servers, record, fleet)
-    voters = _voters(contest, servers, coordinator, fleet, now)
-    return records.Settings(_members(contest), contacts, voters, contest.lease_s or records.INDEFINITE)
+    voters = _voters(contest, servers, participant, fleet, now)
+    return records.Settings(wanted, _contacts(servers, record, fleet), voters, lease_s or records.INDEFINITE)
 
 
 def tick(coordinator: voting.Participant, intent: succession.Intent, fleet: Fleet, now: float) -> None:
@@ -101,13 +129,51 @@ def limitation(contest: standby.Contest, record: records.Record, fleet: Fleet) -
     return "its servers have not yet reached each other"
 
 
-def _members(contest: standby.Contest) -> tuple[records.Member, ...]:
-    members = []
+def members(contest: standby.Contest) -> tuple[records.Member, ...]:
+    """Return the members of a failover set according to one revision."""
+    result = []
     for instance in contest.instances:
         home = contest.homes.get(instance.role, instance.server)
         moves_to = None if home == instance.server else standby.Instance(home, instance.role)
-        members.append(records.Member(instance, contest.addresses[instance], moves_to))
-    return tuple(members)
+        result.append(records.Member(instance, contest.addresses[instance], moves_to))
+    return tuple(result)
+
+
+def _lingering(
+    listed: tuple[records.Member, ...], coordinator: voting.Participant, fleet: Fleet, now: float
+) -> Iterator[records.Member]:
+    """Yield the members that the document no longer lists, but whose servers may still run them as members."""
+    record, instances = coordinator.record, {member.instance for member in listed}
+    for member in record.settings.members if record.holder is not None else ():
+        if member.instance in instances:
+            continue
+        server, seen = member.instance.server, coordinator.view(now).seen.get(member.instance)
+        is_expected = server in fleet.contacts and coordinator.absent_s(server, now) < ABSENT_S
+        if is_expected if seen is None else seen.told.placement == activity.MEMBER:
+            yield member
+
+
+def _lease_s(contest: standby.Contest, participant: voting.Participant, now: float) -> float:
+    """Return the longest finite lease that the running revision of any instance specifies, or 0 for an indefinite
+    lease. Each instance then has enough time to stop before its lease expires.
+    """
+    record, seen = participant.record, participant.view(now).seen
+    default_s, current_s = (
+        0.0 if one == records.INDEFINITE else one for one in (contest.lease_s, record.settings.lease_s)
+    )
+    if record.holder is None:
+        return default_s
+    if record.holder not in seen:
+        return current_s
+    if seen[record.holder].told.placement == activity.PLAIN:
+        return 0.0  # the program would not stop if its lease expired
+    leases_s = [current_s for instance in record.synced if instance not in seen]
+    leases_s += [
+        one.told.lease_s if one.told.placement else default_s
+        for one in seen.values()
+        if one.told.placement != activity.ABSENT
+    ]
+    return max(leases_s, default=current_s)
 
 
 def _contacts(
@@ -136,12 +202,16 @@ def _voters(
     """Choose the voters of a failover set.
 
     A server is added as a voter only if its failover reports reach the server of the active instance. A change of
-    voters therefore never makes the active instance lose its lease.
+    voters therefore never makes the active instance lose its lease. A server is removed if it is stopping or has been
+    absent for `ABSENT_S`, or if it is in maintenance and runs no instance.
     """
     record, instance_servers = coordinator.record, {instance.server for instance in contest.instances}
     old = record.settings.voters
-    holder_report = None if record.holder is None else coordinator.heard(record.holder.server, now)
-    if holder_report is None:
+    if record.holder is None:
+        return old
+    is_local = record.holder.server == coordinator.me
+    holder_report = coordinator.report(now) if is_local else coordinator.heard(record.holder.server, now)
+    if holder_report is None or record.holder.server in holder_report.departed:
         return old
     if (
         contest.site is None
@@ -152,7 +222,11 @@ def _voters(
     usable = [
         server
         for server in servers
-        if server in fleet.contacts and (server in old or server in holder_report.hears)
+        if server in fleet.contacts
+        and (server in old or server in holder_report.hears)
+        and server not in holder_report.departed
+        and coordinator.absent_s(server, now) < ABSENT_S
+        and (server in instance_servers or server not in fleet.maintenance)
     ]
     if not record.is_site_run and not instance_servers <= set(usable):
         return old
@@ -175,13 +249,15 @@ def _is_over(
     seen = view.seen.get(record.holder)
     if seen is None:
         return contest is None and (view.lapsed or record.holder.server not in fleet.contacts)
+    if contest is None and not seen.has_data:  # such a holder gets no lease
+        return seen.told.placement == activity.ABSENT and seen.told.mode == activity.STOPPED
     if not seen.current or seen.lease_left_s != records.INDEFINITE:
         return False
     return contest is None or (record.holder in contest.instances and seen.told.mode == activity.ACTIVE)
 
 
 def _is_majority_gone(coordinator: voting.Participant, fleet: Fleet, now: float) -> bool:
-    """Return whether so many failover voters were revoked or downgraded that the remaining voters cannot form a
+    """Return whether so many failover voters were revoked, replaced or downgraded that the remaining voters cannot form a
     majority.
 
     The result is False while any remaining voter is unreachable.
@@ -190,6 +266,11 @@ def _is_majority_gone(coordinator: voting.Participant, fleet: Fleet, now: float)
     left = [
         voter
         for voter in voters
-        if voter == records.COORDINATOR or (voter in fleet.contacts and fleet.can_vote.get(voter, True))
+        if voter == records.COORDINATOR
+        or (
+            voter in fleet.contacts
+            and fleet.can_vote.get(voter, True)
+            and not coordinator.is_successor(voter)
+        )
     ]
     return 2 * len(left) <= len(voters) and set(left) <= set(coordinator.reachable(now))

@@ -14,6 +14,8 @@ COORDINATOR = names.ServerName("")
 """The name under which the coordinator votes. No server has this name."""
 INDEFINITE = math.inf
 """The duration of a lease that never expires."""
+FIRST, FORCED = "first start", "forced switchover"
+"""The two causes for which an instance becomes the holder whatever data it has."""
 
 Era = tuple[int, str]
 Version = tuple[Era, int]
@@ -41,6 +43,16 @@ class Contact(msgspec.Struct, frozen=True, array_like=True):
     server: names.ServerName
     server_id: names.ServerId
     address: str
+
+
+class Copy(msgspec.Struct, frozen=True, array_like=True):
+    """The data that an instance had when it was last known to be active or synced."""
+
+    instance: standby.Instance
+    server_id: names.ServerId
+    """The machine on which the data was."""
+    marker: standby.Marker | None
+    """The data's marker, or None if the server's release keeps no markers."""
 
 
 class Settings(msgspec.Struct, frozen=True, array_like=True):
@@ -95,6 +107,10 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     """
     failure: str = ""
     """Why the last handover was abandoned. A planned move to another instance is not retried while this is set."""
+    copies: tuple[Copy, ...] | None = None
+    """The data of the lease holder and of the synced standbys. Release 0.3.0 drops this field and the next one."""
+    motive: str = ""
+    """Why `successor` takes over, unless the handover is a switchover or a move."""
 
     @property
     def version(self) -> Version:
@@ -126,6 +142,10 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
             if member.instance == instance:
                 return member
         return None
+
+    def copy_of(self, instance: standby.Instance) -> Copy | None:
+        """Return the data that is recorded for an instance, if any."""
+        return next((copy for copy in self.copies or () if copy.instance == instance), None)
 
 
 class Vote(msgspec.Struct, frozen=True, array_like=True):
@@ -165,6 +185,10 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
     lease_left_s: float = 0.0
     """The remaining time of the lease, if the lease holder runs on the sender's server and has been given the
     lease.
+    """
+    departed: tuple[names.ServerName, ...] = ()
+    """The servers that are stopping or have stopped cleanly, as far as the sender knows. The sender lists itself
+    while it stops.
     """
 
 

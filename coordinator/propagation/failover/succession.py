@@ -11,19 +11,18 @@ set, the new holder does not wait. That applies in these cases:
 - The earlier holder has left the set, and the new holder is already active.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
 import msgspec
 from msgspec.structs import replace
 
 from coordinator import names
 from coordinator.config import standby
-from coordinator.propagation.failover import records
+from coordinator.propagation.failover import copies, records
 from coordinator.propagation.protocol import activity
 from coordinator.support import wording
 
-SYNCED_S = 5.0
-"""A standby counts as synced for this long after its `synced` command last succeeded."""
+SYNCED_S = activity.SYNCED_S
 BEHIND_S = 10.0
 """If a standby stays unsynced for this long while the lease holder is active, the standby may no longer take
 over.
@@ -44,9 +43,9 @@ have issued higher tokens.
 """
 
 SYNCED = "synced"
-FIRST, FAILOVER, CRASH, HANDOVER = "first start", "failover", "crash", "switchover"
-FORCED, RESTART, EXPELLED = "forced switchover", "abandoned switchover", "revoked server"
-REMOVAL = "removal of the active instance"
+FIRST, FAILOVER, CRASH, HANDOVER = records.FIRST, "failover", "crash", "switchover"
+FORCED, RESTART, EXPELLED = records.FORCED, "abandoned switchover", "revoked server"
+REMOVAL, LOST_DATA, SHUTDOWN = "removal of the active instance", "missing data", "server stop"
 
 
 class Seen(msgspec.Struct, frozen=True):
@@ -60,6 +59,9 @@ class Seen(msgspec.Struct, frozen=True):
     cut_off: bool
     """Whether the instance's server has lost its connection to the lease holder's server."""
     lease_left_s: float
+    server_id: names.ServerId = names.ServerId("")
+    has_data: bool = True
+    """Whether the instance has the data that the record attributes to it."""
 
 
 class View(msgspec.Struct, frozen=True):
@@ -80,6 +82,8 @@ class View(msgspec.Struct, frozen=True):
     """During a handover, how long ago the lease holder was first seen to have stopped."""
     unsteady: frozenset[standby.Instance] = frozenset()
     """The instances that were unreachable, or cut off from the lease holder, during the last `STEADY_S` seconds."""
+    departed: frozenset[names.ServerName] = frozenset()
+    """The servers that are stopping or have stopped cleanly."""
 
 
 class Request(msgspec.Struct, frozen=True):
@@ -108,6 +112,8 @@ class Intent(msgspec.Struct, frozen=True):
     """Servers that an administrator has revoked."""
     retry: bool = False
     """Whether to retry a planned move to another instance after it has failed."""
+    incumbents: tuple[standby.Instance, ...] = ()
+    """For a new set, the instances that ran before the set was formed."""
 
 
 NO_INTENT = Intent()
@@ -137,6 +143,20 @@ def forced(record: records.Record, to: standby.Instance) -> records.Record:
     return replace(_with_new_holder(record, to, FORCED, alone=alone), fence=record.fence + FENCE_LEAP)
 
 
+def first_holder(record: records.Record, view: View, *, is_cautious: bool = False) -> records.Record:
+    """Return the record with the first lease holder of a set, or `record` itself if none can be chosen yet.
+
+    If `is_cautious` is set, the previous revision may be unknown, so an instance is not preferred merely because it
+    was active at some time.
+    """
+    instances = _first_choice(record, view, is_cautious=is_cautious)
+    if len(instances) != 1:
+        return record
+    chosen = _with_new_holder(replace(record, synced=()), instances[0], FIRST, alone=True)
+    is_active = _state(instances[0], view) == activity.ACTIVE
+    return replace(chosen, former_lease_s=records.INDEFINITE) if is_active else chosen
+
+
 def mode(record: records.Record, instance: standby.Instance, state: str) -> str:
     """Return the mode that the failover record requires of an instance: `active`, `standby` or `stopped`. Return an
     empty string if the instance should stay in its current mode, `state`.
@@ -155,7 +175,7 @@ def mode(record: records.Record, instance: standby.Instance, state: str) -> str:
 
 def is_synced(told: activity.Told) -> bool:
     """Return whether the instance is a standby whose `synced` command has succeeded recently."""
-    return told.mode == activity.STANDBY and 0 <= told.synced_ago_s < SYNCED_S
+    return told.is_synced
 
 
 def states(record: records.Record, view: View) -> dict[standby.Instance, str]:
@@ -165,7 +185,7 @@ def states(record: records.Record, view: View) -> dict[standby.Instance, str]:
     result = {}
     for instance, seen in view.seen.items():
         is_starting = seen.told.mode == activity.ACTIVE and instance == record.holder and not record.started
-        may_take_over = instance in record.synced and is_synced(seen.told)
+        may_take_over = instance in record.synced and is_synced(seen.told) and seen.has_data
         result[instance] = SYNCED if may_take_over else activity.UNKNOWN if is_starting else seen.told.mode
     return result
 
@@ -177,13 +197,19 @@ def waits(record: records.Record, view: View, intent: Intent) -> str:
     holder = record.holder
     if holder is None:
         unknown = [one.instance for one in record.settings.members if _state(one.instance, view) == "unknown"]
-        return f"{unknown[0]} has not reported whether it is active" if unknown else ""
+        if unknown:
+            return f"{unknown[0]} has not reported whether it is active"
+        rivals = _first_choice(record, view, is_cautious=True)
+        listed = wording.listing(map(str, rivals))
+        return f"{listed} have run before, and it is not known whose data is current" if rivals[1:] else ""
     if holder not in view.seen and not view.lapsed:
         return f"{holder.server} is offline, and {holder.role} may still be active there"
     if record.successor is not None:
         return _handover_state(record, holder, view)
     if holder not in view.seen or record.member(holder) is None:
         return f"{holder} is gone, and no reachable standby is known to be synced"
+    if not view.seen[holder].has_data and _state(holder, view) != activity.ACTIVE:
+        return f"{holder} no longer has its data, and {record.failure or 'no reachable standby is known to have the data'}"
     wanted = _desired_successor(record, intent)
     if wanted is None:
         return ""
@@ -199,7 +225,9 @@ def loss_warning(record: records.Record, to: standby.Instance, view: View) -> st
     """Return a warning about the data that may be lost if `to` is made active by force."""
     holder = record.holder
     others = [one for one in record.instances if one != to and one not in view.seen]
-    if holder is None or holder == to:
+    if to in view.seen and not view.seen[to].has_data:
+        text = f"{to} does not have the group's data, and starts with whatever is on its disk, which may be nothing."
+    elif holder is None or holder == to:
         text = f"If another instance has been active since {to} was last synced or active, that instance's writes are lost."
     elif to in record.synced:
         text = f"{to} was synced recently, but the last writes that {holder} acknowledged may be lost."
@@ -224,40 +252,54 @@ def _with_new_holder(
 
     The record also lists the instances that may take over if the new holder fails to start:
 
-    - The previous holder may take over again, unless it has crashed.
+    - The previous holder may take over again, unless it has crashed or lost its data.
     - The synced standbys may take over, unless the change is a planned handover.
     """
-    previous = () if cause == CRASH or record.holder is None else (record.holder,)
+    previous = () if cause in {CRASH, LOST_DATA} or record.holder is None else (record.holder,)
     candidates = previous if cause == HANDOVER else (*record.synced, *previous)
     synced = tuple(instance for instance in dict.fromkeys(candidates) if instance != holder)
-    return replace(
+    changed = replace(
         record, holder=holder, fence=record.fence + 1, cause=cause, alone=alone, started=False,
-        synced=synced, successor=None, verify=False, failure="",
+        synced=synced, successor=None, verify=False, failure="", motive="",
     )  # fmt: skip
+    changed = replace(changed, copies=copies.noted(changed, ()))
+    return copies.without(changed, holder) if cause in {FIRST, FORCED} else changed
 
 
 def _choose_first_holder(record: records.Record, view: View, intent: Intent) -> records.Record:
-    """Choose the first lease holder of a failover set. An instance that is already active has priority, then an
-    instance that was active before, and then the preferred instance.
-    """
     if intent.settings is not None:
         settings = replace(intent.settings, voters=record.settings.voters)
         if settings != record.settings:
-            return replace(record, settings=settings, terms=record.terms + 1)
-    instances = [member.instance for member in record.settings.members]
+            incumbents = (record.synced or intent.incumbents) if settings.members else ()
+            return replace(record, settings=settings, terms=record.terms + 1, synced=incumbents)
     if intent.request is not None and intent.request.force:
-        return replace(forced(record, intent.request.to), alone=True)
-    active = [instance for instance in instances if _state(instance, view) == activity.ACTIVE]
-    if active:
-        return replace(
-            _with_new_holder(record, active[0], FIRST, alone=True), former_lease_s=records.INDEFINITE
-        )
-    if not instances or any(_state(instance, view) == activity.UNKNOWN for instance in instances):
-        return record
-    # Without a holder, `synced` lists the instance that a coordinator of release 0.2.0 chose.
-    previously_active = [instance for instance in instances if instance in record.synced]
-    previously_active += [instance for instance in instances if view.seen[instance].told.was_active]
-    return _with_new_holder(record, (previously_active or instances)[0], FIRST, alone=True)
+        # The new era outranks a holder that the site may have chosen while it was offline.
+        return replace(forced(record, intent.request.to), alone=True, era=(record.era[0] + 1, ""))
+    return first_holder(record, view)
+
+
+def _first_choice(record: records.Record, view: View, *, is_cautious: bool) -> list[standby.Instance]:
+    """Return the instance that must become the first lease holder. The result is empty while an instance that
+    matters has not reported, and has several instances if each of them may have the current data.
+
+    An instance that is already active has priority, then one that has run before, and then the preferred one.
+    """
+    instances = [member.instance for member in record.settings.members]
+    if active := [one for one in instances if _state(one, view) == activity.ACTIVE]:
+        return active[:1]
+    known = {one: view.seen[one].told for one in instances if _state(one, view) != activity.UNKNOWN}
+    # Without a holder, `synced` lists the instances of the previous revision, or the choice of a coordinator of
+    # release 0.2.0.
+    incumbents = [one for one in instances if one in record.synced]
+    if len(incumbents) == 1 and incumbents[0] in known and known[incumbents[0]].has_run:
+        return incumbents
+    if len(known) < len(instances):
+        return []
+    if proven := [one for one in incumbents if known[one].has_run is not False]:
+        return ([one for one in proven if known[one].was_active] or proven)[:1]
+    used = [one for one in instances if known[one].has_run or known[one].was_active]
+    once_active = [] if is_cautious else [one for one in used if known[one].was_active]
+    return once_active or used or (incumbents or instances)[:1]
 
 
 def _force(record: records.Record, view: View, intent: Intent) -> records.Record | None:
@@ -266,8 +308,8 @@ def _force(record: records.Record, view: View, intent: Intent) -> records.Record
         return None
     if record.holder not in view.seen or view.handover_s > FORCED_STOP_S:
         return forced(record, request.to)
-    if (record.successor, record.verify) != (request.to, False):
-        return replace(record, successor=request.to, verify=False)
+    if (record.successor, record.motive) != (request.to, FORCED):
+        return replace(record, successor=request.to, verify=False, motive=FORCED)
     return None
 
 
@@ -300,8 +342,15 @@ def _candidates(record: records.Record, view: View) -> list[standby.Instance]:
         for member in record.settings.members
         if member.instance in record.synced and member.instance in view.seen
     ]
-    electable = [instance for instance in reachable if view.seen[instance].electable]
-    return sorted(electable, key=lambda instance: view.seen[instance].told.synced_ago_s < 0)
+    able = [
+        instance
+        for instance in reachable
+        if (seen := view.seen[instance]).electable
+        and seen.has_data
+        and seen.told.placement != activity.ABSENT
+        and instance.server not in view.departed
+    ]
+    return sorted(able, key=lambda instance: view.seen[instance].told.synced_ago_s < 0)
 
 
 def _note_start(record: records.Record, view: View, _intent: Intent) -> records.Record | None:
@@ -313,11 +362,21 @@ def _note_start(record: records.Record, view: View, _intent: Intent) -> records.
     seen = None if record.holder is None else view.seen.get(record.holder)
     if record.started or seen is None or not seen.current or seen.told.mode != activity.ACTIVE:
         return None
-    return replace(record, started=True, alone=True, synced=())
+    assert record.holder is not None
+    started = replace(record, started=True, alone=True, synced=())
+    return replace(started, copies=copies.noted(started, _copies([record.holder], view)))
+
+
+def _copies(instances: list[standby.Instance], view: View) -> Iterator[records.Copy]:
+    """Yield the current data of those instances that have a marker, or whose release keeps no markers."""
+    for instance in instances:
+        told = view.seen[instance].told
+        if told.marker is None or told.marker.id:
+            yield records.Copy(instance, view.seen[instance].server_id, told.marker)
 
 
 def _note_sync(record: records.Record, view: View, _intent: Intent) -> records.Record | None:
-    """Update the list of synced standbys in the failover record.
+    """Update the list of synced standbys in the failover record, and the markers of their data and of the holder's.
 
     A program may still report itself as synced long after its replication connection has gone silent. A standby is
     therefore added only if its server is also in contact with the lease holder's server.
@@ -325,16 +384,21 @@ def _note_sync(record: records.Record, view: View, _intent: Intent) -> records.R
     holder = record.member(record.holder)
     if not record.started or record.successor is not None or holder is None:
         return None
-    is_active, synced = _state(holder.instance, view) == activity.ACTIVE, []
-    for member in record.settings.members:
-        seen = view.seen.get(member.instance)
-        if member.instance in record.synced:
-            stays = member.instance not in view.behind
-        else:
-            follows = seen is not None and not seen.cut_off and seen.told.follows in {"", holder.address}
-            stays = is_active and seen is not None and follows and is_synced(seen.told)
-        synced += [member.instance] if stays else []
-    return None if tuple(synced) == record.synced else replace(record, synced=tuple(synced))
+    proven: list[records.Copy] = []
+    if _state(holder.instance, view) == activity.ACTIVE:
+        source = view.seen[holder.instance]
+        following = [
+            instance
+            for instance, seen in view.seen.items()
+            if not seen.cut_off and seen.told.follows in {"", holder.address} and is_synced(seen.told)
+        ]
+        proven += _copies([holder.instance] if source.has_data else [], view)
+        proven += _copies([] if source.told.starting else following, view)
+    kept = {one for one in record.synced if one not in view.behind} | {copy.instance for copy in proven}
+    synced = tuple(one for one in record.instances if one in kept and one != holder.instance)
+    changed = replace(record, synced=synced)
+    changed = replace(changed, copies=copies.noted(changed, proven))
+    return None if (synced, changed.copies) == (record.synced, record.copies or ()) else changed
 
 
 def _configure(record: records.Record, view: View, intent: Intent) -> records.Record | None:
@@ -383,21 +447,50 @@ def _begin_handover(record: records.Record, view: View, intent: Intent) -> recor
     seen = None if record.holder is None else view.seen.get(record.holder)
     if record.successor is not None or seen is None or not seen.current:
         return None
-    if record.member(record.holder) is None:
-        candidates = _candidates(record, view)
-        return replace(record, successor=candidates[0]) if candidates else None
-    if seen.told.crashed:
-        # A standby that has restarted too has no better data than the holder.
-        running = [
-            instance for instance in _candidates(record, view) if view.seen[instance].told.synced_ago_s >= 0
-        ]
-        return replace(record, successor=running[0]) if running else None
+    if motive := _vacancy(record, seen, view):
+        return _give_way(record, seen, view, motive)
     wanted = _desired_successor(record, intent)
     if wanted is None or (intent.request is None and (record.failure or wanted in view.unsteady)):
         return None
     if seen.told.mode != activity.ACTIVE or _handover_obstacle(record, wanted, view):
         return None
-    return replace(record, successor=wanted, verify=True, failure="")
+    return replace(record, successor=wanted, verify=True, failure="", motive="")
+
+
+def _vacancy(record: records.Record, holder: Seen, view: View) -> str:
+    """Return why the lease holder cannot stay active although its server responds, or an empty string if it can."""
+    assert record.holder is not None
+    told = holder.told
+    if not holder.has_data and told.mode == activity.STOPPED:
+        return LOST_DATA
+    if record.member(record.holder) is None or told.placement == activity.ABSENT:
+        return REMOVAL
+    # Before release 0.4.0, a role host reports an unclean stop as a crash until it has started the program again.
+    if told.failing or (told.crashed and (record.started or record.cause != RESTART)):
+        return CRASH
+    is_stopping = record.holder.server in view.departed and told.placement != activity.PLAIN
+    return SHUTDOWN if is_stopping and record.settings.lease_s != records.INDEFINITE else ""
+
+
+def _give_way(record: records.Record, holder: Seen, view: View, motive: str) -> records.Record | None:
+    """Begin the handover from a lease holder that cannot stay active. If the holder was stopped on request, the
+    standby must pass the checks of a switchover.
+    """
+    told, candidates = holder.told, _candidates(record, view)
+    if motive == CRASH and not told.failing:
+        # A standby that has restarted too has no better data than the holder.
+        candidates = [one for one in candidates if view.seen[one].told.synced_ago_s >= 0]
+    if motive == SHUTDOWN:
+        # No standby stays listed, so that none takes over unchecked once the server is gone and its lease expires.
+        successor = next(iter(candidates), None)
+        changed = replace(record, successor=successor, verify=bool(successor), synced=(), motive=motive)
+        return changed if record.synced else None
+    if not candidates:
+        return None
+    is_old_image = not holder.has_data and told.marker is not None and bool(told.marker.id)
+    is_removed = told.placement == activity.ABSENT and holder.has_data
+    verify = (told.planned and not is_old_image) or is_removed
+    return replace(record, successor=candidates[0], verify=verify, motive=motive)
 
 
 def _handover_obstacle(record: records.Record, wanted: standby.Instance, view: View) -> str:
@@ -405,7 +498,10 @@ def _handover_obstacle(record: records.Record, wanted: standby.Instance, view: V
     seen = view.seen.get(wanted)
     if seen is None or not seen.electable:
         return f"{wanted.server} is offline"
-    if wanted not in record.synced or not is_synced(seen.told):
+    holder = None if record.holder is None else view.seen.get(record.holder)
+    if holder is not None and holder.told.placement == activity.PLAIN:
+        return f"{record.holder} still runs a revision in which it has no standby"
+    if wanted not in record.synced or not is_synced(seen.told) or not seen.has_data:
         return f"{wanted} is not synced with {record.holder}" + (
             f": {seen.told.detail}" if seen.told.detail else ""
         )
@@ -421,15 +517,31 @@ def _finish_handover(record: records.Record, view: View, _intent: Intent) -> rec
     status, problem = view.seen[holder].told, _unproven(record, view)
     if not problem:
         cause = CRASH if status.crashed else REMOVAL if record.member(holder) is None else FORCED
-        cause = HANDOVER if record.verify else cause
-        return _with_new_holder(record, successor, cause, alone=record.alone)
-    if view.stopped_s < PROOF_S and not (record.verify and (status.crashed or status.stop_problem)):
+        cause = record.motive or (HANDOVER if record.verify else cause)
+        # The report of a new machine does not show that the instance on the machine before it has stopped.
+        is_replaced = copies.is_replaced(record, holder, view.seen[holder].server_id)
+        must_wait = is_replaced and record.settings.lease_s != records.INDEFINITE
+        checked = replace(record, synced=()) if record.verify else record
+        return _with_new_holder(checked, successor, cause, alone=record.alone and not must_wait)
+    if view.stopped_s < PROOF_S and not (record.verify and _stop_problem(status)):
         return None
-    failure = f"the switchover to {successor} was abandoned, and {holder} was restarted: {problem}"
-    return replace(
-        _with_new_holder(record, holder, RESTART, alone=record.alone),
-        failure=failure if record.verify else "",
+    if not record.verify:
+        return _with_new_holder(record, holder, RESTART, alone=record.alone)
+    failure = (
+        f"{successor} did not take over from {holder}: {problem}"
+        if record.motive
+        else f"the switchover to {successor} was abandoned, and {holder} was restarted: {problem}"
     )
+    # The checks have failed, so no standby may take over until it has synced with the holder again.
+    restarted = _with_new_holder(replace(record, synced=()), holder, RESTART, alone=record.alone)
+    return replace(restarted, failure=failure)
+
+
+def _stop_problem(told: activity.Told) -> str:
+    """Return why the lease holder did not stop cleanly. A crash after a planned stop does not count, because the
+    program has not been ready since that stop.
+    """
+    return told.stop_problem or ("it crashed" if told.crashed and not told.planned else "")
 
 
 def _handover_state(record: records.Record, holder: standby.Instance, view: View) -> str:
@@ -458,11 +570,14 @@ def _unproven(record: records.Record, view: View) -> str:
     old, new = view.seen[holder].told, view.seen.get(successor)
     if new is None or record.member(successor) is None:
         return f"{successor} is unreachable"
+    if not new.has_data and record.motive != FORCED and (record.motive or record.verify):
+        return f"{successor} no longer has its data"
     if not record.verify:
         return ""
-    if old.crashed or old.stop_problem:
-        return f"{holder} did not stop cleanly ({old.stop_problem or 'it crashed'})"
-    if old.position is not None or new.told.position is not None:
+    if problem := _stop_problem(old):
+        return f"{holder} did not stop cleanly ({problem})"
+    # Before release 0.4.0, a role host measures no position when its role stops.
+    if old.position is not None or (new.told.position is not None and not record.motive):
         return _position_problem(holder, old, successor, new.told)
     if new.cut_off:
         return f"{successor.server} has lost its connection to {holder.server}"

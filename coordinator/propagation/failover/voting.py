@@ -14,14 +14,14 @@ Two rules ensure that two instances are never active at the same time:
 """
 
 import math
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterator, Mapping
 
 import msgspec
 from msgspec.structs import replace
 
 from coordinator import names
 from coordinator.config import standby
-from coordinator.propagation.failover import records, succession
+from coordinator.propagation.failover import copies, placements, records, succession
 from coordinator.propagation.protocol import activity
 
 FRESH_S = 5.0
@@ -48,6 +48,12 @@ class Order(msgspec.Struct, frozen=True):
     """Whether the instance takes part in a planned handover."""
     spare: bool = False
     """For the lease holder, whether a standby could take over after a crash."""
+    marker: standby.Marker | None = None
+    """For the lease holder, the marker that its data must have."""
+    lease_s: float = 0.0
+    """For the lease holder, the length of a finite lease."""
+    excuse: str = ""
+    """For a standby, why it cannot be expected to be synced."""
 
 
 class Orders(msgspec.Struct, frozen=True):
@@ -80,7 +86,16 @@ class Participant:
         """
         self.me = me
         self.vote = vote
+        self.identities: Mapping[names.ServerName, names.ServerId] = {}
+        """The current ids of servers, as far as they are known. A machine that has replaced a voter does not know
+        the promises of its predecessor, so it votes only once the record lists its id.
+        """
+        self.is_leaving = False
+        """Whether this server is stopping."""
         self._run = run
+        self._began = now
+        self._present_at: dict[names.ServerName, float] = {}
+        """When each server was last heard by this participant or by another one."""
         self._until_s = 0.0
         """When the lease expires, if the holder runs on this server."""
         self._passed_on_s = 0.0
@@ -98,6 +113,7 @@ class Participant:
         """
         self._majority_since = math.inf
         self._active_since = math.inf
+        self._active_at = now
         self._synced_at: dict[standby.Instance, float] = {}
         self._troubled_at: dict[standby.Instance, float] = {}
         """For each instance that has been seen, the last time at which it was unreachable or had no connection to
@@ -119,6 +135,12 @@ class Participant:
         is_starting = bool(record.settings.members) and not record.started
         return self.vote.promised != records.NO_BALLOT or record.successor is not None or is_starting
 
+    @property
+    def departed(self) -> tuple[names.ServerName, ...]:
+        """Return the servers whose latest report says that they are stopping."""
+        others = (server for server, received in self._heard.items() if server in received.report.departed)
+        return (self.me, *others) if self.is_leaving else tuple(others)
+
     # --- inputs -----------------------------------------------------------------------------------------------------
 
     def receive(self, sender: names.ServerName, report: records.Report, now: float) -> None:
@@ -127,6 +149,7 @@ class Participant:
         if previous is not None and report.stamp < previous.report.stamp and now - previous.at < FRESH_S:
             return
         self._heard[sender] = _Heard(report, now)
+        self._present_at |= dict.fromkeys((sender, *report.hears), now)
         peer_vote = report.vote
         if peer_vote.record.version > self.record.version:
             self._learn(peer_vote.record, now)
@@ -167,10 +190,25 @@ class Participant:
         """Force a new failover record without a majority, and increment `Record.era` so that the new record
         replaces all earlier records. `voter` becomes the only voter until the coordinator adds others.
         """
-        settings = replace(record.settings, voters=(voter,))
+        settings = self._with_only_voter(record.settings, voter)
         self._learn(
             replace(record, era=(record.era[0] + 1, self.me), settings=settings, terms=record.terms + 1), now
         )
+
+    def found(self, record: records.Record, now: float) -> None:
+        """Adopt the first record of a set that the coordinator has not formed, with this server as the only voter.
+        The record outranks the coordinator's record for the same set, but not a forced one.
+        """
+        era = (record.era[0] + bool(record.era[1]), self.me)
+        settings = self._with_only_voter(record.settings, self.me)
+        self._learn(replace(record, era=era, settings=settings, terms=record.terms + 1), now)
+
+    def _with_only_voter(self, settings: records.Settings, voter: names.ServerName) -> records.Settings:
+        contacts = {contact.server: contact for contact in settings.contacts}
+        if self.is_successor(voter):
+            address = contacts[voter].address if voter in contacts else ""
+            contacts[voter] = records.Contact(voter, self.identities[voter], address)
+        return replace(settings, contacts=tuple(contacts.values()), voters=(voter,))
 
     # --- outputs ----------------------------------------------------------------------------------------------------
 
@@ -186,22 +224,32 @@ class Participant:
         return records.Report(
             self.vote, (self._run, now), self._instances, self._observed == self.record.version,
             self.reachable(now), in_sync, self._is_cut_off(now), now < self._bound_s, self._backs,
-            max(0.0, self._passed_on_s - now),
+            max(0.0, self._passed_on_s - now), self.departed,
         )  # fmt: skip
 
     def orders(self, now: float) -> Orders:
         """Return instructions that tell each local program instance to be active, to be a standby or to stop."""
-        record, states = self.record, {status.role: status.mode for status in self._instances}
+        record, states = self.record, {status.role: status for status in self._instances}
         followed, orders = record.member(record.holder), []
         for instance in self.local_instances():
-            mode = succession.mode(record, instance, states.get(instance.role, ""))
+            told = states.get(instance.role)
+            mode = succession.mode(record, instance, "" if told is None else told.mode)
             handover = record.verify and instance in {record.holder, record.successor}
             if instance != record.holder:
                 follows = followed.address if followed is not None and mode == activity.STANDBY else ""
-                orders += [Order(instance.role, mode, follows, handover=handover)] if mode else []
-            elif mode == activity.STOPPED or self._until_s > now:
-                spare = self._has_spare(now)
-                orders.append(Order(instance.role, mode, "", self._until_s, record.fence, handover, spare))
+                excuse = self._excuse(told, now)
+                orders += (
+                    [Order(instance.role, mode, follows, handover=handover, excuse=excuse)] if mode else []
+                )
+                continue
+            mode = activity.STOPPED if self._holder_lacks_data() else mode
+            if mode == activity.STOPPED or (self._until_s > now and self._may_start(told, now)):
+                copy, lease_s = record.copy_of(instance), record.settings.lease_s
+                order = Order(
+                    instance.role, mode, "", self._until_s, record.fence, handover, self._has_spare(now),
+                    None if copy is None else copy.marker, 0.0 if lease_s == records.INDEFINITE else lease_s,
+                )  # fmt: skip
+                orders.append(order)
         return Orders(record.version, tuple(orders))
 
     def local_instances(self) -> tuple[standby.Instance, ...]:
@@ -223,6 +271,18 @@ class Participant:
         received = self._heard.get(server)
         return received.report if received is not None and now - received.at < FRESH_S else None
 
+    def silent_s(self, server: names.ServerName, now: float) -> float:
+        """Return for how long this participant has received no report from `server`."""
+        received = self._heard.get(server)
+        return now - (self._began if received is None else received.at)
+
+    def absent_s(self, server: names.ServerName, now: float) -> float:
+        """Return for how long no participant has heard from `server`. Only the time during which this participant
+        has reached a majority counts.
+        """
+        since = max(self._present_at.get(server, self._began), self._majority_since)
+        return 0.0 if server == self.me else max(0.0, now - since)
+
     def view(self, now: float) -> succession.View:
         """Return what this participant currently knows about the instances of the failover set. `succession.decide`
         uses the result to decide which instance should be active next.
@@ -234,19 +294,21 @@ class Participant:
                 expired.append(server)
             current = report.current and peer_record.version == record.version
             for status in report.instances:
-                electable = self._is_majority(report.hears)
-                seen[standby.Instance(server, status.role)] = succession.Seen(
-                    status, current, electable, report.cut_off, report.lease_left_s
-                )
+                instance, server_id = standby.Instance(server, status.role), self._identity(server)
+                seen[instance] = succession.Seen(
+                    status, current, self._is_majority(report.hears), report.cut_off, report.lease_left_s,
+                    server_id, copies.has_data(record, instance, status, server_id),
+                )  # fmt: skip
         lapsed = self._is_majority(expired) and now - self._majority_since >= SETTLE_S
-        behind = self._lagging_standbys(seen, now)
+        behind, departed = self._lagging_standbys(seen, now), frozenset(self.departed)
         if record.successor is None:
-            return succession.View(seen, lapsed, behind, unsteady=self._flapping_instances(seen, now))
+            unsteady = self._flapping_instances(seen, now)
+            return succession.View(seen, lapsed, behind, unsteady=unsteady, departed=departed)
         holder = None if record.holder is None else seen.get(record.holder)
         has_stopped = holder is not None and holder.current and holder.told.mode == activity.STOPPED
         self._stopped_at = min(self._stopped_at, now) if has_stopped else math.inf
         return succession.View(
-            seen, lapsed, behind, now - self._handover_at, max(0.0, now - self._stopped_at)
+            seen, lapsed, behind, now - self._handover_at, max(0.0, now - self._stopped_at), departed=departed
         )
 
     # --- agreeing on the next record --------------------------------------------------------------------------------
@@ -325,6 +387,7 @@ class Participant:
                 yield server, received.report.vote
 
     def _learn(self, new: records.Record, now: float) -> None:
+        new = copies.restored(new, self.record)
         old, self.vote, self._ballot = self.record, records.Vote(new), records.NO_BALLOT
         if (new.successor, new.fence) != (old.successor, old.fence):
             self._handover_at, self._stopped_at = now, math.inf
@@ -356,7 +419,7 @@ class Participant:
         time on that server's clock.
         """
         vote, record = self.vote, self.record
-        if record.holder is None or record.holder.server != server:
+        if record.holder is None or record.holder.server != server or self._holder_lacks_data():
             return
         if not record.alone and now < self._earlier_s:
             self._bound_s = self._longest_end(now)  # the holder is alive, so it is not to be replaced
@@ -394,7 +457,63 @@ class Participant:
 
     def _is_majority(self, servers: Container[names.ServerName]) -> bool:
         voters = self.record.settings.voters
-        return 2 * sum(voter in servers for voter in voters) > len(voters)
+        return 2 * sum(voter in servers and not self.is_successor(voter) for voter in voters) > len(voters)
+
+    def is_successor(self, server: names.ServerName) -> bool:
+        """Return whether another machine than the one in the record now has the name `server`."""
+        current = self.identities.get(server)
+        return current is not None and current != self._recorded_identity(server)
+
+    def _recorded_identity(self, server: names.ServerName) -> names.ServerId:
+        for contact in self.record.settings.contacts:
+            if contact.server == server:
+                return contact.server_id
+        return names.ServerId("")
+
+    def _identity(self, server: names.ServerName) -> names.ServerId:
+        return self.identities.get(server) or self._recorded_identity(server)
+
+    def _holder_state(self) -> activity.Told | None:
+        """Return the lease holder's latest known state, however old it is."""
+        holder = self.record.holder
+        if holder is None:
+            return None
+        received = self._heard.get(holder.server)
+        states = (
+            self._instances
+            if holder.server == self.me
+            else ()
+            if received is None
+            else received.report.instances
+        )
+        return next((told for told in states if told.role == holder.role), None)
+
+    def _holder_lacks_data(self) -> bool:
+        """Return whether the lease holder must not start, because it does not have its data. A program that is
+        still running is left alone, since it may have the only copy in its memory.
+        """
+        holder, told = self.record.holder, self._holder_state()
+        if holder is None or told is None or told.mode == activity.ACTIVE:
+            return False
+        return not copies.has_data(self.record, holder, told, self._identity(holder.server))
+
+    def _may_start(self, told: activity.Told | None, now: float) -> bool:
+        """Return whether the local lease holder may be given its lease. Its data must have been inspected first. A
+        server that is the only voter also listens for a moment after its start, in case it has been overridden.
+        """
+        settings = self.record.settings
+        if told is None or told.mode == activity.ACTIVE or settings.voters != (self.me,):
+            return told is not None
+        return now >= self._began + SETTLE_S or len(self.reachable(now)) >= len(settings.contacts)
+
+    def _excuse(self, own: activity.Told | None, now: float) -> str:
+        holder, told = self.record.holder, self._holder_state()
+        if own is None or holder is None or told is None or self.heard(holder.server, now) is None:
+            return ""
+        if placements.awaits_secret(own, told):
+            return standby.NEW_SECRET
+        is_starting = told.mode != activity.ACTIVE or told.starting
+        return standby.STARTING if is_starting and not told.failing and not self._holder_lacks_data() else ""
 
     def _recent_reports(self, now: float) -> Iterator[tuple[names.ServerName, records.Report]]:
         return (
@@ -409,14 +528,16 @@ class Participant:
         """Return the standbys that have been out of sync for longer than `succession.BEHIND_S`.
 
         The time starts again from zero whenever the lease holder is not known to be active, because a standby
-        cannot sync with a holder that is down.
+        cannot sync with a holder that is down. For the same reason, the time stands still while the holder starts.
         """
         holder = self.record.holder
         if holder is None or holder not in seen or seen[holder].told.mode != activity.ACTIVE:
             self._active_since = math.inf
             return frozenset()
         active_at = now if holder.server == self.me else self._heard[holder.server].at
-        self._active_since = min(self._active_since, active_at)
+        paused_s = max(0.0, active_at - self._active_at) if seen[holder].told.starting else 0.0
+        self._active_since, self._active_at = min(self._active_since + paused_s, active_at), active_at
+        self._synced_at = {one: min(at + paused_s, now) for one, at in self._synced_at.items()}
         for instance, one in seen.items():
             if succession.is_synced(one.told) and not one.cut_off:
                 self._synced_at[instance] = now

@@ -12,6 +12,7 @@ the lease and never extends it.
 import msgspec
 
 from coordinator import names
+from coordinator.config import standby
 from coordinator.propagation.protocol import orders
 
 KIND = "activity"
@@ -19,6 +20,17 @@ KIND = "activity"
 ACTIVE, STANDBY, STOPPED = "active", "standby", "stopped"
 UNKNOWN = "unknown"
 """The mode that is reported for an instance whose real mode is not known. Such an instance may be active."""
+SYNCED_S = 5.0
+"""A standby counts as synced for this long after its `synced` command last succeeded."""
+
+MEMBER, OUTSIDE, PLAIN, ABSENT = "member", "outside", "plain", "absent"
+"""What the revision that a server runs says about an instance of a failover set.
+
+MEMBER: the instance belongs to the set.
+OUTSIDE: the role has a `standby` command, but does not belong to the set.
+PLAIN: the role has no `standby` command, so it runs whether or not it has a lease.
+ABSENT: the server does not run the role.
+"""
 
 
 class Decision(msgspec.Struct, frozen=True, array_like=True):
@@ -91,6 +103,32 @@ class Told(msgspec.Struct, frozen=True, array_like=True):
     """For a standby, the address of the active instance that it replicates from. Older Tiercast releases do not
     report this address.
     """
+    marker: standby.Marker | None = None
+    """The marker that is stored with the instance's data. Releases before 0.4.0 report neither this field nor the
+    following ones.
+    """
+    has_run: bool | None = None
+    """Whether the program has ever run on this machine."""
+    planned: bool = False
+    """Whether the instance was stopped on request while it was active, and has not been ready since. If so,
+    `stop_problem` and `position` describe that stop.
+    """
+    starting: bool = False
+    """Whether the active program has not been ready since its last start."""
+    failing: bool = False
+    """Whether the active program keeps crashing."""
+    placement: str = ""
+    """What the server's running revision says about the instance, such as `MEMBER`."""
+    lease_s: float = 0.0
+    """The lease that the running revision specifies. The value 0 stands for an indefinite lease."""
+    revision: int = 0
+    secrets: int = 0
+    """A checksum of the names and versions of the role's secrets."""
+
+    @property
+    def is_synced(self) -> bool:
+        """Return whether the instance is a standby whose `synced` command has succeeded recently."""
+        return self.mode == STANDBY and 0 <= self.synced_ago_s < SYNCED_S
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True):

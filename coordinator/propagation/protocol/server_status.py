@@ -2,6 +2,8 @@
 
 import msgspec
 
+from coordinator.support import group_states
+
 
 class RoleStatus(msgspec.Struct, frozen=True):
     role: str
@@ -50,3 +52,5 @@ class Status(msgspec.Struct, frozen=True):
     certificate_expired: bool = False
     public_key: str = ""
     program: str = ""
+    groups: tuple[group_states.Group, ...] = ()
+    """The standby groups that have an instance on this server, as this server sees them."""

@@ -13,7 +13,7 @@ SPREAD_MAX_S = 24 * 3600.0
 TIMEOUT_MAX_S = 30 * 24 * 3600.0
 SERVICE_ONLY = (
     *("reload", "applied", "ready", "health", "restart", "drift"),
-    *("standby", "synced", "promote", "standby_on", "lease"),
+    *("standby", "synced", "promote", "standby_on", "lease", "voters"),
 )
 """The parameters of `process` that only make sense for a program that keeps running."""
 _DEFAULTS = process_params.ProcessParams(command=("true",))

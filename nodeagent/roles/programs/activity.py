@@ -8,6 +8,8 @@ Invariants:
 - If another instance could be active, this instance does not start without a grant.
 - An active instance exits before its lease expires. If the worker process gets no CPU time to stop the program, the
   kernel kills the program.
+- The program does not start as the active instance unless its data has the marker that the grant names.
+- A stop that Tiercast has requested never counts as a crash, however the program ends.
 - If the program might be active, the state file never reports it as a standby or as stopped.
 """
 
@@ -19,13 +21,14 @@ from collections.abc import Awaitable, Callable
 import anyio
 import msgspec
 
-from coordinator import effects, role
+from coordinator import effects, limits, role
+from coordinator.config import standby
 from coordinator.host import compatibility, logs, procfs
 from coordinator.support import redaction, units
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import captured, duty, program, watching
 from nodeagent.roles.programs.duty import ACTIVE, STOPPED, Part
-from nodeagent.supervision import active_state, lease_timer, machine
+from nodeagent.supervision import active_state, instance_data, lease_timer, machine
 from nodeagent.supervision.active_state import Mode
 
 LOOK_S = 0.2
@@ -33,6 +36,8 @@ SYNCED_EVERY_S = 1.0
 COMMAND_S = 10.0
 FIRST_SYNC_S = 15.0
 """How long a new standby may take to get in sync before it is reported as degraded."""
+OUT_OF_SYNC_S = 20.0
+"""How long a standby that has been synced may stay out of sync before it is reported as degraded."""
 PROMOTE_TRIES = 5
 """The number of failed `promote` attempts after which the standby is stopped and started again with `command`."""
 _LOG = logs.Log("process.activity")
@@ -47,6 +52,7 @@ class Hands(msgspec.Struct, frozen=True):
     """Stops the program, kills it after the given number of seconds, and returns once all its processes have exited."""
     kill: Callable[[], None]
     changed: Callable[[], None]
+    is_ready: Callable[[], bool] = lambda: True
 
 
 class Activity:
@@ -69,7 +75,13 @@ class Activity:
         self._group = 0
         """The process group of the running program."""
         self._marked: int | None = None
-        self._entered_s = self._synced_s = 0.0
+        self._replication = duty.Replication(active_state.now_s())
+        self._spawned_s = self._ready_s = 0.0
+        """When the running program was started, and when it first became ready."""
+        self._is_interrupted = interrupted is not None
+        """Whether the program's last run as the active instance ended without a request."""
+        self._planned = None if present == ACTIVE else instance_data.read_stop(self._directory)
+        """The role's last planned stop, until the program has been ready again."""
         self._detail = ""
         self._stop_problem = "" if interrupted is None else active_state.INTERRUPTED
         self._position = duty.UNKNOWN_POSITION
@@ -88,7 +100,8 @@ class Activity:
         """Whether the `synced` command has recently confirmed that this standby has all the data of the active
         instance.
         """
-        return bool(self._synced_s) and active_state.now_s() - self._synced_s < 3 * SYNCED_EVERY_S
+        synced_s = self._replication.synced_s
+        return bool(synced_s) and active_state.now_s() - synced_s < 3 * SYNCED_EVERY_S
 
     def command(self, params: process_params.ProcessParams) -> effects.Command:
         """Return the command that starts the program: `standby` if the instance is a standby, and otherwise
@@ -104,6 +117,11 @@ class Activity:
         """
         if self.problem:
             return role.Report(role.Health.DEGRADED, "not_promoted", self.problem)
+        if self.present == STOPPED and self._lacks_data():
+            detail = (
+                "the data of this instance is missing or outdated, so the instance does not become active"
+            )
+            return role.Report(role.Health.DEGRADED, "data_missing", detail)
         if self.present.mode is not Mode.STANDBY:
             waiting = role.Report(
                 role.Health.PROGRESSING, "waits_for_mic", "waiting for the active instance to be chosen"
@@ -113,14 +131,33 @@ class Activity:
         unanswered = has_check and self.synced and report.code in watching.UNANSWERED
         if report.health is not role.Health.HEALTHY and not unanswered:
             return report
-        if has_check and not self._synced_s:
-            is_late = active_state.now_s() - self._entered_s >= FIRST_SYNC_S
-            detail = f"{follows}, but has never been synced" + (f": {self._detail}" if self._detail else "")
-            return role.Report(
-                role.Health.DEGRADED if is_late else role.Health.PROGRESSING, "not_synced", detail
-            )
-        state = "" if not has_check else ", synced" if self.synced else ", not synced"
-        return role.Report(role.Health.HEALTHY, "standby", follows + state)
+        if not has_check or self.synced:
+            return role.Report(role.Health.HEALTHY, "standby", f"{follows}, synced" if has_check else follows)
+        if self._excuse() == standby.NEW_SECRET:
+            detail = f"{follows}, not synced until both instances have the new secret"
+            return role.Report(role.Health.HEALTHY, "standby", detail)
+        lag_s, cause = self._replication.lag_s(active_state.now_s()), self._detail and f": {self._detail}"
+        if not self._replication.synced_s:
+            health = role.Health.DEGRADED if lag_s >= FIRST_SYNC_S else role.Health.PROGRESSING
+            return role.Report(health, "not_synced", f"{follows}, but has never been synced{cause}")
+        if lag_s >= OUT_OF_SYNC_S:
+            return role.Report(role.Health.DEGRADED, "not_synced", f"{follows}, but is out of sync{cause}")
+        return role.Report(role.Health.HEALTHY, "standby", f"{follows}, not synced")
+
+    def _excuse(self) -> str:
+        return "" if self._duty.grant is None else self._duty.grant.excuse
+
+    def _lacks_data(self) -> bool:
+        """Return whether the instance has been chosen as the active one, but no longer has the data for which it was
+        chosen.
+        """
+        grant = self._duty.grant
+        if grant is None or grant.marker is None:
+            return False
+        return not self._data().marker().continues(grant.marker)
+
+    def _data(self) -> instance_data.Data:
+        return instance_data.Data(self._directory, self._hands.now().params.directory)
 
     # --- calls from the role ----------------------------------------------------------------------------------------
 
@@ -139,16 +176,25 @@ class Activity:
                 tasks.start_soon(self._enforce_lease)
                 await self._follow()
 
+    def check_data(self) -> None:
+        """Inspect the data before each start of the program. Raises `OSError` if the program must not start."""
+        if self.present != ACTIVE:
+            self._data().unmark_if_emptied()
+        elif self._lacks_data():
+            raise OSError("the data of the program is missing")
+
     def spawned(self, process: effects.ProcessId) -> None:
         """Record the program's process, which is the leader of its process group."""
-        self._group = process.pid
+        self._group, self._spawned_s, self._ready_s = process.pid, active_state.now_s(), 0.0
         self._set_timer()
 
-    def exited(self, status: int | None, *, requested: bool) -> bool:
+    def exited(self, status: int | None, *, requested: bool, is_hung: bool = False) -> bool:
         """Record that the program has exited, and return whether its restart must wait. The restart waits if the
-        active instance has crashed and a standby may take over.
+        active instance has crashed and a standby may take over. `is_hung` means that the program was stopped because
+        its probe had failed.
         """
-        self._group, self._synced_s, self._position = 0, 0.0, duty.UNKNOWN_POSITION
+        self._group, self._ready_s, self._position = 0, 0.0, duty.UNKNOWN_POSITION
+        self._replication = duty.Replication(active_state.now_s())
         if self.present != ACTIVE:
             return False
         number = process_params.signal_number(self._hands.now().params.stop.signal)
@@ -156,7 +202,10 @@ class Activity:
         is_tolerated = has_exited and compatibility.server_mode(self._hands.now().context.server_directory)
         is_clean = requested and (status in {0, -number, 128 + number} or bool(is_tolerated))
         self._stop_problem = "" if is_clean else f"the program {machine.describe(status)}"
-        return not is_clean and self._duty.crash()
+        self._is_interrupted = not is_clean and (is_hung or not requested)
+        if not self._is_interrupted and not self._duty.keeps_crashing:
+            self._forget_planned_stop()  # this stop is the more recent one
+        return self._is_interrupted and self._duty.crash()
 
     def end(self) -> None:
         """Stop reacting to the server agent's instructions (grants). The kernel still kills the program when its
@@ -169,10 +218,29 @@ class Activity:
         self.end()
         self._timer.cancel()
 
-    def ended(self) -> None:
-        """Note that the role has stopped and that no process of its program is left."""
+    async def ended(self, stop_s: float = 0.0) -> None:
+        """Note that the role has stopped after `stop_s` seconds, and that no process of its program is left. If the
+        program was active, record how it stopped, so that a standby can be checked before it takes over.
+        """
+        was_active = (self._directory / active_state.FENCE).exists() and not self._is_interrupted
         self._mark_stopped()
+        if was_active and self._planned is None:
+            words = self._hands.now().params.position
+            self._record_planned_stop(None if words is None else duty.UNKNOWN_POSITION)
+            if words is not None:
+                with anyio.move_on_after(limits.NODE_STOP_TIMEOUT_S - stop_s - duty.MARGIN_S):
+                    await self._measure(words)
+                    self._record_planned_stop(self._position)
         self._write_state(Mode.STOPPED)
+
+    def _record_planned_stop(self, position: int | None) -> None:
+        self._planned = instance_data.PlannedStop(self._stop_problem, position)
+        instance_data.write_stop(self._directory, self._planned)
+
+    def _forget_planned_stop(self) -> None:
+        if self._planned is not None:
+            self._planned = None
+            instance_data.write_stop(self._directory, None)
 
     # --- following the grant ----------------------------------------------------------------------------------------
 
@@ -186,11 +254,27 @@ class Activity:
                 self.problem, self._failed = "", 0
                 if wanted == ACTIVE:
                     self._prepare(wanted)  # a program that was already running gets its fencing number here
+                    self._note_readiness()
                 elif self._duty.in_handover or active_state.now_s() >= checked_s + SYNCED_EVERY_S:
                     checked_s = active_state.now_s()
                     await self._check_unless_changed()
                 self._write_state(wanted.mode)
             await anyio.sleep(SYNCED_EVERY_S if self.problem else LOOK_S)
+
+    def _note_readiness(self) -> None:
+        """Note when the active program becomes ready. A program that is still not ready after its `start_timeout`
+        counts as ready too, because it may accept writes although its probe fails.
+        """
+        now_s, timeout_s = active_state.now_s(), units.seconds(self._hands.now().params.start_timeout)
+        if (
+            self._group
+            and not self._ready_s
+            and (self._hands.is_ready() or now_s - self._spawned_s > timeout_s)
+        ):
+            self._ready_s = now_s
+            self._forget_planned_stop()
+        if self._ready_s and now_s - self._ready_s >= duty.RECOVERED_S:
+            self._duty.recovered()
 
     async def _enforce_lease(self) -> None:
         """Make sure that the active program never outlives its lease.
@@ -223,7 +307,9 @@ class Activity:
         self._read_grant()
         params = self._hands.now().params
         stop_s = units.seconds(params.stop.timeout)
-        return self._duty.wanted(active_state.now_s(), stop_s, has_rivals=params.lease is not None)
+        wanted = self._duty.wanted(active_state.now_s(), stop_s, has_rivals=params.lease is not None)
+        is_running = self._may_be_active and self._group
+        return STOPPED if wanted == ACTIVE and not is_running and self._lacks_data() else wanted
 
     async def _change(self, wanted: Part) -> None:
         current = self._hands.now()
@@ -281,7 +367,7 @@ class Activity:
         self._mark_stopped()
 
     def _mark_stopped(self) -> None:
-        if self.present == ACTIVE and not self._stop_problem:
+        if self.present == ACTIVE and not self._is_interrupted:
             with contextlib.suppress(OSError):
                 (self._directory / active_state.RUNNING).unlink()
         self._may_be_active, self._marked = False, None
@@ -291,9 +377,11 @@ class Activity:
     def _enter(self, part: Part) -> None:
         self._duty.enter(part)
         self.problem, self._detail, self._failed = "", "", 0
-        self._entered_s, self._synced_s, self._position = active_state.now_s(), 0.0, duty.UNKNOWN_POSITION
+        self._replication, self._position = duty.Replication(active_state.now_s()), duty.UNKNOWN_POSITION
         if part != STOPPED:
-            self._stop_problem = ""
+            self._stop_problem, self._is_interrupted = "", False
+        if part.mode is Mode.STANDBY:
+            self._forget_planned_stop()
 
     # --- the fencing number -----------------------------------------------------------------------------------------
 
@@ -362,21 +450,26 @@ class Activity:
         params, is_standby = self._hands.now().params, self.present.mode is Mode.STANDBY
         if is_standby:
             self._detail = "" if params.synced is None else (await self._run(params.synced))[0]
-            if not self._detail and self._group:
-                self._synced_s = active_state.now_s()
+            succeeded = not self._detail and bool(self._group)
+            self._replication.checked(
+                active_state.now_s(), succeeded=succeeded, is_excused=bool(self._excuse())
+            )
         if not self._duty.in_handover:
             self._position = duty.UNKNOWN_POSITION
-        elif params.position is not None and (is_standby or self._position < 0):
-            problem, output = await self._run(params.position)
-            self._position = duty.UNKNOWN_POSITION if problem else duty.parse_position(output)
-            if self._position < 0:
-                self._detail = (
-                    problem or f"the `position` command printed no number and exited with status 0: {output}"
-                )
+        elif params.position is not None and (is_standby or self._position < 0) and self._planned is None:
+            await self._measure(params.position)
         report = self.report(role.Report(role.Health.HEALTHY))
         if report != self._reported:
             self._reported = report
             self._hands.changed()
+
+    async def _measure(self, words: tuple[str, ...]) -> None:
+        problem, output = await self._run(words)
+        self._position = duty.UNKNOWN_POSITION if problem else duty.parse_position(output)
+        if self._position < 0:
+            self._detail = (
+                problem or f"the `position` command printed no number and exited with status 0: {output}"
+            )
 
     async def _run(self, words: tuple[str, ...]) -> tuple[str, str]:
         """Run one of the program's failover commands, such as `promote`. Return an error message, which is empty on
@@ -397,10 +490,14 @@ class Activity:
         be written.
         """
         current = self._hands.now()
+        position = None if current.params.position is None else self._position
+        stop = self._planned or instance_data.PlannedStop(self._stop_problem, position)
         state = active_state.State(
-            mode, self._process, self._synced_s, (self.problem or self._detail)[:200], self.present.active,
-            self._duty.has_crashed and self.present == STOPPED, self._stop_problem,
-            None if current.params.position is None else self._position,
+            mode, self._process, self._replication.synced_s, (self.problem or self._detail)[:200],
+            self.present.active, self._duty.has_crashed and self.present == STOPPED, stop.problem, stop.position,
+            current.params.directory, planned=self._planned is not None,
+            starting=self.present == ACTIVE and not self._ready_s,
+            failing=self._duty.keeps_crashing and not self._ready_s,
         )  # fmt: skip
         if state == self._written:
             return True

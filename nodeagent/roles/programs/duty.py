@@ -21,6 +21,16 @@ HANDOVER_GRACE_S = 30.0
 """The extra time beyond `stop.timeout` that a program gets to stop in a planned handover. Killing the program
 could destroy the only copy of its last writes.
 """
+FAILING_CRASHES = 3
+"""After this many crashes in a row, an active instance gives way even to a standby that has restarted."""
+RECOVERED_S = 30.0
+"""How long a program must stay ready before its earlier crashes no longer count."""
+RENEWAL_S = 10.0
+"""The part of a lease that is kept for its renewal. If a lease is too short for the role's `stop.timeout`, the
+program gets less time to stop.
+"""
+SYNCED_CHECKS = 3
+"""How often in a row `synced` must succeed. A program may look synced for a moment whenever it tries to reconnect."""
 UNKNOWN_POSITION = -1
 _POSITION = re.compile(r"([0-9]{1,19})|([0-9A-Fa-f]{1,8})/([0-9A-Fa-f]{1,8})")
 
@@ -53,6 +63,8 @@ class Duty:
         """When the instance's latest lease expires, in seconds since the machine started."""
         self._boot_id = boot_id
         self._crashed = interrupted
+        self._crashes = (0, 0)
+        """A fencing number, and how often the program has crashed in a row under that number."""
         self._restart_s = self._resume_s = math.inf
 
     @property
@@ -61,6 +73,15 @@ class Duty:
         once the instance has received a new fencing number.
         """
         return self.grant is not None and self._crashed == self.grant.fence
+
+    @property
+    def keeps_crashing(self) -> bool:
+        fence, count = self._crashes
+        return self.grant is not None and fence == self.grant.fence and count >= FAILING_CRASHES
+
+    def recovered(self) -> None:
+        """Record that the program has been ready for `RECOVERED_S`."""
+        self._crashes = (0, 0)
 
     @property
     def in_handover(self) -> bool:
@@ -79,6 +100,8 @@ class Duty:
         """Record that the active instance has crashed. Return whether the program must stay stopped so that a
         standby can take over.
         """
+        fence = 0 if self.grant is None else self.grant.fence
+        self._crashes = (fence, self._crashes[1] + 1 if self._crashes[0] == fence else 1)
         if self.grant is not None and (self.grant.spare or self.grant.mode is not Mode.ACTIVE):
             self._crashed, self._restart_s = self.grant.fence, math.inf
         return self.has_crashed
@@ -100,6 +123,7 @@ class Duty:
             return ACTIVE if not has_rivals or self.present == ACTIVE else STOPPED
         if grant.mode is Mode.STANDBY:
             return Part(Mode.STANDBY, grant.active)
+        stop_s = min(stop_s, grant.lease_s - RENEWAL_S) if grant.lease_s else stop_s
         if grant.mode is not Mode.ACTIVE or now_s >= self.lease_s - stop_s - MARGIN_S:
             return STOPPED
         if grant.boot_id != self._boot_id and self.present != ACTIVE:
@@ -110,6 +134,30 @@ class Duty:
             return ACTIVE
         self._restart_s = min(self._restart_s, now_s + CRASH_WAIT_S)
         return STOPPED if self.present == ACTIVE or (grant.spare and now_s < self._restart_s) else ACTIVE
+
+
+class Replication:
+    """Tracks the results of a standby's `synced` command."""
+
+    def __init__(self, now_s: float) -> None:
+        self.synced_s = 0.0
+        """When the standby was last synced, or 0 if it has not been synced since its start."""
+        self._expected_s = now_s
+        self._successes = 0
+
+    def checked(self, now_s: float, *, succeeded: bool, is_excused: bool = False) -> None:
+        """Record one result. After a failure, the standby is synced only after `SYNCED_CHECKS` successes in a row.
+        While `is_excused` is set, the standby does not become late.
+        """
+        self._successes = self._successes + 1 if succeeded else 0
+        if self._successes >= SYNCED_CHECKS:
+            self.synced_s = now_s
+        if is_excused:
+            self._expected_s = now_s
+
+    def lag_s(self, now_s: float) -> float:
+        """Return for how long the standby has been out of sync without an excuse."""
+        return now_s - max(self.synced_s, self._expected_s)
 
 
 def parse_position(text: str) -> int:

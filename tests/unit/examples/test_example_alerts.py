@@ -74,6 +74,16 @@ CASES: dict[str, Case] = {
         {"severity": "warning", "state": "failed", "type": "process"},
         "Roles of type process that are failed: 1", "tiercast roles --type process",
     ),
+    "TiercastGroupInactive": Case(
+        *of('tiercast_group_state{site="north",group="db",state="no_active"}', "1x60", "1 0x60"), 3,
+        {"severity": "critical", "site": "north", "group": "db"},
+        "The standby group db has no active instance", "tiercast status",
+    ),
+    "TiercastGroupUnprotected": Case(
+        *of('tiercast_group_state{site="north",group="db",state="unprotected"}', "1x60", "1x5 0x60"), 11,
+        {"severity": "warning", "site": "north", "group": "db"},
+        "No standby of the group db could take over", "tiercast status",
+    ),
     "TiercastJobFailed": Case(
         *of('tiercast_job_failed{site="north",role="backup"}', "1x60", "0x60"), 1,
         {"severity": "warning", "site": "north", "role": "backup"},

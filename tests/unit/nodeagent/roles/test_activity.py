@@ -52,7 +52,11 @@ class World:
     def create(self) -> Any:
         folder = str(self.node)
         context = types.SimpleNamespace(
-            node_directory=folder, state_directory=folder, role="redis1", launcher=None
+            node_directory=folder,
+            state_directory=folder,
+            server_directory=folder,
+            role="redis1",
+            launcher=None,
         )
         now: Any = types.SimpleNamespace(
             params=PARAMS, context=context, command=lambda words: effects.Command(words, {}, folder, "")
@@ -270,6 +274,6 @@ async def test_a_standby_that_has_everything_is_ready_though_it_serves_no_one(
 ) -> None:
     monkeypatch.setattr(activity, "SYNCED_EVERY_S", 60.0)
     world.activity._duty.present = duty.ACTIVE if mode is Mode.ACTIVE else duty.Part(mode, "10.2.0.12")
-    world.activity._synced_s = active_state.now_s() if synced else 0.0
+    world.activity._replication.synced_s = active_state.now_s() if synced else 0.0
     silent = role.Report(role.Health.PROGRESSING, "not_ready", "connection refused")
     assert world.activity.report(silent).health is health

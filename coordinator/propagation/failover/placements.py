@@ -1,0 +1,40 @@
+"""Describes an instance according to the revision that its server runs. Because of stages, maintenance windows and
+bundles, that revision can differ from the active one, and from that of the other instances. This module does no
+I/O.
+"""
+
+import zlib
+
+import msgspec
+from msgspec.structs import replace
+
+from coordinator.config import expansion, leases, standby
+from coordinator.propagation.protocol import activity
+
+
+def described(
+    told: activity.Told, name: str, placed: expansion.PlacedRole | None, revision: int
+) -> activity.Told:
+    """Add the server's running revision to the state of an instance of the failover set `name`. `placed` is the
+    instance's role in that revision, or None if the revision does not run the role on this server.
+    """
+    if placed is None:
+        return replace(told, placement=activity.ABSENT, revision=revision)
+    if "standby" not in placed.params:  # the program runs without asking for a lease
+        mode = activity.ACTIVE if told.mode == activity.UNKNOWN and told.has_run else told.mode
+        return replace(told, mode=mode, placement=activity.PLAIN, revision=revision)
+    return replace(
+        told,
+        placement=activity.MEMBER if placed.lease and standby.name_of(placed) == name else activity.OUTSIDE,
+        lease_s=leases.seconds(placed.lease or leases.FOR_EVER, leases.LEASE_S),
+        revision=revision,
+        secrets=zlib.crc32(msgspec.json.encode(placed.params.get("secrets"), order="sorted")),
+    )
+
+
+def awaits_secret(follower: activity.Told, holder: activity.Told) -> bool:
+    """Return whether a rollout has given new secrets to only one of two instances. The standby may then be unable
+    to replicate until the rollout reaches the other instance.
+    """
+    are_known = follower.placement == holder.placement == activity.MEMBER
+    return are_known and follower.revision != holder.revision and follower.secrets != holder.secrets

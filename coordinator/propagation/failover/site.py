@@ -1,0 +1,113 @@
+"""Lets the servers of a site form and configure a failover set while they cannot reach the coordinator, for example
+after the import of a bundle. This module runs on every server and does no I/O.
+
+The servers follow the signed revision that they run, with the same rules as the coordinator. They add members but
+never remove one, because their revision may be older than the one from which the record was derived.
+"""
+
+from collections.abc import Container, Iterator, Mapping, Sequence
+
+import msgspec
+from msgspec.structs import replace
+
+from coordinator import names
+from coordinator.config import standby
+from coordinator.propagation.failover import electorate, records, succession, voting
+
+SILENT_S = 10.0
+"""How long the coordinator must have been silent before the servers act in its place."""
+
+
+class Site(msgspec.Struct, frozen=True):
+    """A server's own site, according to the revision that the server runs."""
+
+    name: names.SiteName = names.SiteName("")
+    addresses: Mapping[names.ServerName, str] = {}
+    """The address of each server of the site."""
+    contests: Mapping[str, standby.Contest] = {}
+    """The failover sets whose instances are all on this site."""
+    revoked: Container[str] = ()
+
+
+def provisional(contest: standby.Contest, former: records.Record | None) -> records.Record:
+    """Return the record with which a server takes part in a set that the coordinator has not announced. The record
+    names no holder, and any record that the voters have agreed on replaces it.
+    """
+    settings = records.Settings(electorate.members(contest), lease_s=contest.lease_s or records.INDEFINITE)
+    return replace(former or records.Record(contest.name), settings=settings)
+
+
+def tick(participant: voting.Participant, site: Site, intent: succession.Intent, now: float) -> None:
+    """Take a server's next step in the vote of one failover set."""
+    record = participant.record
+    is_alone = participant.silent_s(records.COORDINATOR, now) >= SILENT_S
+    if record.holder is None:
+        if is_alone and record.name in site.contests:
+            _found(participant, now)
+    elif record.holder.server == participant.me and record.is_site_run and intent.settings is None:
+        has_departed = any(server in record.settings.voters for server in participant.departed)
+        if is_alone or has_departed:
+            intent = replace(intent, settings=_settings(participant, site, now))
+    participant.tick(now, intent)
+
+
+def strangers(participant: voting.Participant, site: Site, now: float) -> Iterator[records.Contact]:
+    """Yield the servers that this server must poll at their addresses, because the record lacks their ids."""
+    record = participant.record
+    contest = site.contests.get(record.name)
+    is_led = record.holder is not None and participant.silent_s(records.COORDINATOR, now) < SILENT_S
+    if contest is None or is_led:
+        return
+    servers: Sequence[names.ServerName] = [instance.server for instance in contest.instances]
+    if record.holder is not None and record.holder.server == participant.me:
+        everyone = {name: records.Contact(name, names.ServerId(""), "") for name in site.addresses}
+        fleet = electorate.Fleet(everyone, {site.name: sorted(everyone)}, {})
+        servers = electorate.candidates(contest, record, fleet)
+    known = {one.server for one in record.settings.contacts if one.server_id not in site.revoked}
+    for server in dict.fromkeys(servers):
+        if server not in known and server != participant.me and server in site.addresses:
+            yield records.Contact(server, names.ServerId(""), site.addresses[server])
+
+
+def may_exit(participant: voting.Participant, now: float) -> bool:
+    """Return whether a stopping server has done what it can for a failover set: its active instance has handed
+    over, and the set no longer needs its vote.
+    """
+    record = participant.record
+    if record.holder is None or not participant.has_majority(now):
+        return True
+    may_hand_over = record.settings.lease_s != records.INDEFINITE and bool(record.synced or record.successor)
+    if record.holder.server == participant.me:
+        return not may_hand_over
+    holder = participant.heard(record.holder.server, now)
+    if holder is None or participant.me not in record.settings.voters:
+        return True
+    return record.holder.server in holder.departed and not may_hand_over
+
+
+def _found(participant: voting.Participant, now: float) -> None:
+    """Make a local instance the first holder, with this server as the only voter. The servers of all instances must
+    have reported that they know of no holder.
+    """
+    record, view = participant.record, participant.view(now)
+    if not all(instance in view.seen for instance in record.instances):
+        return
+    first = succession.first_holder(record, view, is_cautious=True)
+    if first.holder is not None and first.holder.server == participant.me:
+        participant.found(first, now)
+
+
+def _settings(participant: voting.Participant, site: Site, now: float) -> records.Settings:
+    record = participant.record
+    old, contest = record.settings, site.contests.get(record.name)
+    contacts = {one.server: one for one in old.contacts if one.address and one.server_id not in site.revoked}
+    for server, server_id in participant.identities.items():
+        if server in site.addresses and server_id not in site.revoked:
+            contacts.setdefault(server, records.Contact(server, server_id, site.addresses[server]))
+    fleet = electorate.Fleet(contacts, {site.name: sorted(contacts)}, dict.fromkeys(contacts, True))
+    added = [] if contest is None else electorate.members(contest)
+    members = (*old.members, *(one for one in added if record.member(one.instance) is None))
+    current = standby.Contest(record.name, (), {}, old.lease_s, site=site.name)
+    wanted = electorate.settings_of(contest or current, members, participant, fleet, now)
+    # The coordinator cannot take over the vote while it is unreachable.
+    return replace(wanted, voters=old.voters) if wanted.voters == (records.COORDINATOR,) else wanted
