@@ -589,7 +589,7 @@ class Convergence:
                 return ack.detail
             case _ if (
                 ack is not None
-                and ack.version == version
+                and (ack.version == version or (ack.code == messages.ARTIFACT_PENDING and facts.links))
                 and (ack.code or ack.detail)
                 and not _is_warning(ack)
             ):

@@ -123,6 +123,11 @@ class Shell:
         return self.crew.nodes
 
     @property
+    def role_acks(self) -> list[messages.RoleAck]:
+        """The latest reports of the roles in all connected worker processes."""
+        return [ack for item in self.nodes.values() if item.ack is not None for ack in item.ack.roles]
+
+    @property
     def content(self) -> mirror.Content:
         return self.intake.content
 
@@ -461,7 +466,8 @@ class Shell:
                 return []
             case events.Stocked(kind, items):
                 self.running.stock[kind] = items
-                return [] if self.running.deferral.schedule is None else self._changed(now)
+                is_waiting = self.running.deferral.schedule is not None or self.running.lacks_to_revert
+                return self._changed(now) if is_waiting else []
             case events.WallClock(wall):
                 return self._check_window(wall, now)
             case events.StopNodes():
@@ -647,7 +653,7 @@ class Shell:
         code, detail = (verdict.code, verdict.detail) if verdict.code else remark
         if revert_reason := self.running.reverted:
             code, detail = messages.REVERTED, revert_reason
-        elif refused is None and (wait := self.running.deferral.remark)[0]:
+        elif refused is None and (wait := self.running.remark)[0]:
             code, detail = wait[0], "; ".join(filter(None, (detail, wait[1])))[: limits.DETAIL_CHARACTERS]
         return msgspec.structs.replace(
             verdict,

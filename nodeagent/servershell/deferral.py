@@ -12,20 +12,19 @@ The decision does not depend on the coordinator. The server waits for these cond
 
 import datetime as dt
 import math
-from collections.abc import Collection, Container, Iterator
+from collections.abc import Collection, Container
 
 import msgspec
 
 from coordinator import limits, names
 from coordinator.config import (
-    artifact_references,
     expansion,
     maintenance_windows,
     replica_sets,
     rollout_settings,
-    secret_references,
     topology,
 )
+from coordinator.propagation import needs
 from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import messages, objects, restarts
 
@@ -103,7 +102,7 @@ def schedule(
         _permit(owed, switch, changing) if keep else None,
         own.name,
         is_queued,
-        next(_lacking(switch, stock), "") if needs_stock and stock is not None else "",
+        next(needs.items(wanted, own.name).lacking(stock), "") if needs_stock and stock is not None else "",
         restarts.frozen_until(window, owed, own.site),
         tuple(role for role, _ in changing) if restarts.passes(owed) else (),
         is_overdue,
@@ -142,16 +141,6 @@ def _permit(
         keep -= min(replica_sets.at_other_sites(wanted, own.site, name) for _, name in shared)
     pointer = switch.pointer
     return restart_permits.Request(pointer.revision, pointer.digest, keep, shared) if keep > 0 else None
-
-
-def _lacking(switch: Switch, stock: Container[str]) -> Iterator[str]:
-    server = switch.own.name
-    for references in artifact_references.on_server(switch.wanted, server).values():
-        yield from (
-            f"the artifact {one.name}" for one in references if one.digest and one.digest not in stock
-        )
-    secrets = secret_references.of_server(switch.wanted, server)
-    yield from (f"the secret {secret.name}" for secret in sorted(secrets) if secret.pin not in stock)
 
 
 class Deferral:

@@ -1,35 +1,36 @@
 """Downloads the artifacts that this server's roles use, reports the progress, and removes unused versions.
 
-An artifact is marked as verified only while a running, active or prepared revision uses it. The role host starts a
+An artifact is marked as verified only while a revision that the server may have to run uses it (see `needs`). The role host starts a
 role with new parameters only after all of the role's artifacts are marked as verified. An older version that was
 kept on disk is therefore verified again before a rollback uses it.
 """
 
 import contextlib
 import functools
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 
 import anyio
 import anyio.to_thread
 import msgspec
 
 from coordinator import errors, names
+from coordinator import role as role_contract
 from coordinator.artifacts import messages, retention, store
-from coordinator.config import artifact_references, expansion, model
+from coordinator.config import artifact_references
 from coordinator.config.artifact_references import ByRole, Reference
 from coordinator.hop import driver
 from coordinator.hop.artifacts import depot, download
 from coordinator.host import disk, logs, settings
+from coordinator.propagation import needs
 from coordinator.propagation.child import prepared_body
 from coordinator.propagation.protocol import messages as frames
 from coordinator.support import redaction
-from nodeagent.servershell import core, events
+from nodeagent.servershell import core, events, server_needs
 
 BUSY_S, IDLE_S = 2.0, 15.0  # every change of the progress is an ack that crosses the site's line
 VERIFY_S = 24 * 3600.0
 NOTHING_YET = "0%"
 HISTORY = "history.json"
-_LAST_GOOD = "*/last-good/*.json"
 
 _LOG = logs.Log("artifacts")
 
@@ -43,6 +44,7 @@ class Releases:
         self,
         layout: settings.Layout,
         shell: core.Shell,
+        tracker: server_needs.Tracker,
         ground: driver.DriverEnv,
         feed: Callable[[events.Downloads | events.Stocked], None],
     ) -> None:
@@ -52,7 +54,8 @@ class Releases:
         self._jobs: dict[str, depot.Job] = {}
         self._errors: dict[str, errors.TiercastError] = {}
         self._verified_at: dict[str, float] = {}
-        self._documents: dict[names.Digest, ByRole] = {}
+        self._tracker = tracker
+        self._lacks_document = False
         self._reported: Mapping[names.RoleName, events.Download] = {}
 
     def notify(self) -> None:
@@ -73,14 +76,18 @@ class Releases:
                     await self._reconcile()
                 except OSError as error:
                     _LOG.warning("cannot manage the artifacts of this server", reason=redaction.reason(error))
-                with anyio.move_on_after(BUSY_S if self._jobs or self._is_switching() else IDLE_S):
+                with anyio.move_on_after(
+                    BUSY_S if self._jobs or self._lacks_document or self._is_switching() else IDLE_S
+                ):
                     await self._wake.wait()
 
     async def of_prepared(self, status: prepared_body.Told) -> prepared_body.Told | None:
         """Check whether the server has all artifacts of the prepared revision. If it does, return None. Otherwise,
         return a copy of `status` that includes the download progress.
         """
-        pending = self._pending(await self._references(names.Digest(status.digest)))
+        needed = await self._tracker.current(with_fallbacks=False)
+        items = None if needed is None else needed.revisions.get(names.Digest(status.digest))
+        pending = {} if items is None else self._pending(items.artifacts)
         if not pending:
             return None
         troubles = tuple(
@@ -96,20 +103,10 @@ class Releases:
     # --- fetching -----------------------------------------------------------------------------------------------------
 
     async def _reconcile(self) -> None:
-        target = self._shell.content.target
-        if target is None:  # the document is being fetched again, and nothing is known about what is needed
+        needed = await self._tracker.current(with_fallbacks=False)
+        if needed is None:  # the document is being fetched again, and nothing is known about what is needed
             return
-        pointers = (target.content.active, target.content.prepared)
-        digests = {self._shell.running.content.digest, *(pointer.digest for pointer in pointers if pointer)}
-        self._documents = {digest: roles for digest, roles in self._documents.items() if digest in digests}
-        documents = [await self._references(digest) for digest in digests]
-        wanted = {
-            reference.digest: reference
-            for by_role in documents
-            for used in by_role.values()
-            for reference in used
-            if reference.digest
-        }
+        wanted, self._lacks_document = needed.artifacts, needed.lacks_document
         self._fetch(wanted)
         if (stored := frozenset(filter(self._store.has, wanted))) != self._shell.running.stock.get(
             "artifacts"
@@ -121,22 +118,6 @@ class Releases:
             self._feed(events.Downloads(pending))
         if not self._wake.is_set():
             await self._tidy(wanted)
-
-    async def _references(self, digest: names.Digest) -> ByRole:
-        """Return the artifacts that each role of this server uses in the document with this `digest`. The result is
-        empty if the server does not have that document.
-        """
-        body, own = self._shell.intake.shelf.get(digest), self._shell.admission
-        if body is None or own is None or not artifact_references.may_be_in(body):
-            return {}
-        if digest == self._shell.running.content.digest:
-            return self._planned()
-        if digest not in self._documents:
-            expanded = await anyio.to_thread.run_sync(
-                lambda: expansion.expand(model.decode(body), referring=False)
-            )
-            self._documents[digest] = artifact_references.on_server(expanded, own.name)
-        return self._documents[digest]
 
     def _planned(self) -> ByRole:
         roles = (role for node in self._shell.nodes.values() if node.planned for role in node.planned.roles)
@@ -196,12 +177,11 @@ class Releases:
 
     # --- removing -----------------------------------------------------------------------------------------------------
 
-    def _acks(self) -> Iterator[frames.RoleAck]:
-        return (role for node in self._shell.nodes.values() if node.ack for role in node.ack.roles)
-
     def _is_switching(self) -> bool:
         planned = self._planned()
-        return bool(planned.keys() - {ack.role for ack in self._acks() if ack.level is frames.Level.READY})
+        return bool(
+            planned.keys() - {ack.role for ack in self._shell.role_acks if ack.level is frames.Level.READY}
+        )
 
     async def _tidy(self, wanted: Mapping[str, Reference]) -> None:
         if not self._store.root.is_dir():
@@ -211,28 +191,25 @@ class Releases:
                 self._store.mark(artifact.digest, verified=False)
         if any(node.ack is None for node in self._shell.nodes.values()):
             return  # a worker process that has not reported may be running any version
-        runs: dict[str, tuple[str, ...]] = {ack.role: _digests(ack) for ack in self._acks() if ack.artifacts}
+        needed = await self._tracker.current(with_fallbacks=True)
+        if needed is None:
+            return
         ready: dict[str, tuple[str, ...]] = {
-            ack.role: runs[ack.role]
-            for ack in self._acks()
-            if ack.artifacts and ack.level is frames.Level.READY
+            ack.role: needs.running_artifacts(ack)
+            for ack in self._shell.role_acks
+            if ack.artifacts and ack.level is frames.Level.READY and ack.code != role_contract.EARLIER_RUN
         }
-        retained = await anyio.to_thread.run_sync(
-            self._retained_digests, ready, set[str](self._planned()), runs
-        )
-        retained |= wanted.keys()
+        retained = await anyio.to_thread.run_sync(self._recent_digests, ready, set[str](self._planned()))
+        retained |= needed.kept | needed.artifacts.keys()
         await self._depot.tidy(
             lambda stored: (
                 [] if self._wake.is_set() else [one.digest for one in stored if one.digest not in retained]
             )
         )
 
-    def _retained_digests(
-        self, ready: Mapping[str, tuple[str, ...]], roles: set[str], runs: Mapping[str, tuple[str, ...]]
-    ) -> set[str]:
-        """Return the digests of the artifacts that must not be deleted: those in use, those needed for a rollback,
-        and those in a role's last good parameters. As a side effect, update the stored history of each role's
-        artifacts.
+    def _recent_digests(self, ready: Mapping[str, tuple[str, ...]], roles: set[str]) -> set[str]:
+        """Update the stored history of each role's artifacts, and return the digests in it. These artifacts are kept so
+        that a rollback needs no download.
         """
         folder, history = disk.DirectoryDisk(self._store.root), dict[str, retention.Ran]()
         with contextlib.suppress(msgspec.DecodeError):
@@ -241,11 +218,4 @@ class Releases:
         if updated != history:
             with contextlib.suppress(OSError):  # on a full disk, removing unused versions matters most
                 folder.write(HISTORY, msgspec.json.encode(updated))
-        retained = {digest for ran in updated.values() for digest in (*ran.current, *ran.previous)}
-        for path in self._layout.nodes.glob(_LAST_GOOD):
-            retained.update(store.DIGEST.findall(path.read_text(errors="replace")))
-        return retained.union(*runs.values())
-
-
-def _digests(ack: frames.RoleAck) -> tuple[str, ...]:
-    return tuple(text.rpartition(artifact_references.PINNED)[2] for text in ack.artifacts)
+        return {digest for ran in updated.values() for digest in (*ran.current, *ran.previous)}

@@ -6,6 +6,9 @@ document.
 
 If the target sets conditions for the restart, `deferral` decides when that revision starts. Until then, the worker
 processes keep their current configuration. A server and its worker processes always run the same revision.
+
+An unconfirmed revision starts only when the server holds the artifacts and secrets of the revision to which it would
+revert. The unconfirmed revision may cut the server off, so the server cannot fetch them later.
 """
 
 from collections.abc import Callable
@@ -14,10 +17,10 @@ import msgspec
 
 from coordinator import errors, names
 from coordinator.config import expansion
-from coordinator.propagation import mirror
+from coordinator.propagation import mirror, needs
 from coordinator.propagation.child import intake, prepared_body
 from coordinator.propagation.parent import authorization
-from coordinator.propagation.protocol import effective, objects, restarts
+from coordinator.propagation.protocol import effective, messages, objects, restarts
 from nodeagent.servershell import deferral, trial
 
 
@@ -39,6 +42,8 @@ class Running:
         """Whether the coordinator's heartbeats had stopped when the wall clock was last read for `deferral`."""
         self.stock: dict[str, frozenset[str]] = {}
         """The stored artifacts (by digest) and secrets (by pin), under the name of the task that reported them."""
+        self.lacks_to_revert = ""
+        """An artifact or a secret that must arrive before the unconfirmed revision may start."""
         self.opened: tuple[int, int] | None = None
         """The generation and the revision for which a local user has overridden the maintenance window."""
         self._kept: effective.Kept | None = None
@@ -82,7 +87,7 @@ class Running:
         read, the server runs the revision that the coordinator specifies.
         """
         accepted = self._intake.content
-        if accepted.target is None or accepted.target.content.window is None:
+        if accepted.target is None or not _may_wait(accepted.target.content):
             return
         try:
             signed = tuple(mirror.verify(raw, self._intake.keyring) for raw in kept.signed)
@@ -106,7 +111,7 @@ class Running:
         """
         accepted, content = self._intake.content.target, self.content
         newest = self._intake.storing_target or (None if accepted is None else accepted.content)
-        if newest is None or newest.window is None or content.target is None or content.record is None:
+        if newest is None or not _may_wait(newest) or content.target is None or content.record is None:
             return None
         before, self._kept = (
             self._kept,
@@ -123,8 +128,17 @@ class Running:
         accepted, self.refused = self._intake.content, None
         timer_starts = accepted.target is not None and self.trial.follow(accepted.target.content, now)
         wanted, current = self._wanted(own), self.content
-        self.deferral.follow(self._schedule(own, wanted), now)
-        if (self.deferral.schedule is None or self.deferral.is_due) and not self._awaits_document(own):
+        self.lacks_to_revert = self._missing_for_revert(own, wanted)
+        self.deferral.follow(None if self.lacks_to_revert else self._schedule(own, wanted), now)
+        may_start = self.deferral.schedule is None or self.deferral.is_due
+        if (
+            self.lacks_to_revert and current.target is None
+        ):  # a new server needs a document to find its relays
+            assert accepted.target is not None
+            self.content = accepted.running(
+                effective.running(accepted.target.content, self._server, names.SiteName(""), expired=True)
+            )
+        elif may_start and not self.lacks_to_revert and not self._awaits_document(own):
             self.deferral.follow(None, now)
             self.content = wanted
         else:
@@ -148,6 +162,34 @@ class Running:
         if pointer is target.prepared and not is_stored:
             self.refused = self._refusal(target, pointer)
         return content.running(pointer if is_stored else None)
+
+    def _missing_for_revert(self, own: objects.Admission | None, wanted: mirror.Content) -> str:
+        """If `wanted` is an unconfirmed revision that has not started yet, describe the first artifact or secret that
+        a revert would lack. Otherwise, return an empty string.
+        """
+        unconfirmed = None if wanted.target is None else wanted.target.content.unconfirmed
+        if own is None or unconfirmed is None or own.state is not objects.AdmissionState.PLACED:
+            return ""
+        digest = unconfirmed.previous.digest
+        body = self._intake.shelf.get(digest)
+        if wanted.digest in {digest, self.content.digest} or body is None or not needs.may_be_in(body):
+            return ""
+        previous = authorization.Reader().read(digest, body)
+        assert previous is not None
+        return next(needs.items(previous, own.name).lacking(self._stock), "")
+
+    @property
+    def _stock(self) -> frozenset[str]:
+        return frozenset[str]().union(*self.stock.values())
+
+    @property
+    def remark(self) -> tuple[str, str]:
+        """The ack code and the message that explain why a newer revision has not started, or two empty strings."""
+        if not self.lacks_to_revert:
+            return self.deferral.remark
+        return messages.ARTIFACT_PENDING, (
+            f"waiting for {self.lacks_to_revert}, which the server needs to revert the unconfirmed revision"
+        )
 
     def _awaits_document(self, own: objects.Admission | None) -> bool:
         """Return whether this server is a canary whose rollout has got a new revision that has not arrived yet. The
@@ -182,7 +224,7 @@ class Running:
             msgspec.structs.replace(owed, period=period),
             deferral.Switch(own, objects.Pointer(wanted.version.revision, wanted.digest), old, new),
             is_cut_off=self.is_cut_off,
-            stock=frozenset[str]().union(*self.stock.values()),
+            stock=self._stock,
         )
 
     def _conditions(
@@ -215,7 +257,17 @@ class Running:
         """
         target = self.content.target
         unconfirmed = None if target is None else target.content.unconfirmed
-        if target is None or unconfirmed is None or self.content.runs != unconfirmed.previous:
+        if (
+            target is None
+            or unconfirmed is None
+            or self.content.runs != unconfirmed.previous
+            or not self.trial.expired
+        ):
             return ""
         when = "before a restart" if self.trial.restarted else f"within {unconfirmed.seconds:g} s"
         return f"{target.content.version} was not confirmed {when}"
+
+
+def _may_wait(target: objects.Target) -> bool:
+    """Return whether a server may keep its revision for a time after it has accepted this target."""
+    return target.window is not None or target.unconfirmed is not None

@@ -59,6 +59,7 @@ from nodeagent.servershell import (
     rehearsal,
     releases,
     secret_sync,
+    server_needs,
     store_orders,
     timed,
     view_socket,
@@ -151,7 +152,8 @@ class ServerShell:
         self._mode = compatibility_mode.Mode(place.layout, content)
         self._timed = timed.Timed(self.machine)
         self.driver = driver.Driver(self._timed, place.ground, self._perform, self._book)
-        self._releases = releases.Releases(place.layout, self.machine, place.ground, self.driver.feed)
+        needs = server_needs.Tracker(place.layout.nodes, self.machine)
+        self._releases = releases.Releases(place.layout, self.machine, needs, place.ground, self.driver.feed)
         self._node_boots = boot * _BOOTS_PER_START
         self._keys = local_keys.LocalKeys(place.layout, self.machine, place.ground)
         self._window = view_socket.Window(self._outlook, self._keys)
@@ -170,7 +172,7 @@ class ServerShell:
             self._upward.ask,
         )
         self._secrets = secret_sync.SecretSync(
-            place.layout, place.ground, self.machine, self._bundle.ask, self.driver.feed
+            place.layout, place.ground, self.machine, needs, self._bundle.ask, self.driver.feed
         )
         join = functools.partial(self._upward.ask, join_messages.JOIN)
         self._failover = failover.Failover(place.layout, self.machine, place.ground, boot)

@@ -42,7 +42,7 @@ from coordinator.mic.state import (
     rollout_summaries,
     secret_index,
 )
-from coordinator.propagation import bundles, holdings, stopwatch
+from coordinator.propagation import bundles, holdings, needs, stopwatch
 from coordinator.propagation.child import prepared_body
 from coordinator.propagation.failover import records as failover_records
 from coordinator.propagation.keys import messages as key_messages
@@ -85,7 +85,6 @@ from nodeagent.servershell import (
     local_view,
     node_folder,
     promotion,
-    secret_sync,
     view_socket,
     votes,
 )
@@ -338,6 +337,6 @@ NOT_STORED = {
     "compiled before it is stored or sent; only its text is kept": (source.SourceDocument,),
     "part of a plan": (review._Removing, removal_guard.Removals),
     "second decoder of the configuration document": (model._Outline,),
-    "second decoders of what is registered": (clean._Status, node_folder._Good, secret_sync._LastGood),
+    "second decoders of what is registered": (clean._Status, node_folder._Good, needs.Fallback),
 }
 """Types that have a codec and are no format of this product."""

@@ -8,16 +8,17 @@ from collections.abc import Callable, Mapping
 
 import anyio
 import anyio.to_thread
+import msgspec
 
 from coordinator import errors, names, role
 from coordinator.artifacts import pack, retention, store
-from coordinator.config import artifact_references, bandwidth, expansion, topology
+from coordinator.config import artifact_references, bandwidth, expansion, model, topology
 from coordinator.hop.artifacts import depot, download, replication, service
 from coordinator.host import logs, settings
 from coordinator.mic.artifacts import catalogue
 from coordinator.mic.backup import export
 from coordinator.mic.request import context as request_context
-from coordinator.propagation import holdings, mirror
+from coordinator.propagation import holdings, mirror, needs
 from coordinator.propagation.child import parent_search
 from coordinator.propagation.parent import authorization
 from coordinator.propagation.protocol import events, objects
@@ -38,11 +39,8 @@ def _document(context: role.Context) -> expansion.Expanded | None:
     return authorization.Reader().read(view.digest, view.body or None)
 
 
-def _pinned(context: role.Context, site: names.SiteName | None = None) -> set[str]:
-    """Return the digests of the artifacts that roles at `site` use, according to this server's configuration
-    document. If `site` is None, include the roles of all sites.
-    """
-    document = _document(context)
+def _pinned(document: expansion.Expanded | None, site: names.SiteName | None = None) -> set[str]:
+    """Return the digests of the artifacts that roles at `site` use. If `site` is None, include all sites."""
     used = () if document is None else artifact_references.in_use(document)
     return {reference.digest for placed, reference in used if site in {None, placed.site}}
 
@@ -70,7 +68,10 @@ class AtRelay:
         home: server_state.Home,
         content: Callable[[], mirror.Content],
         parent: Callable[[], events.Parent | None],
+        body: Callable[[names.Digest], bytes | None],
     ) -> None:
+        self._body = body
+        self._pinned: dict[names.Digest, set[str]] = {}
         self._context, self._home, self._content, self._parent = context, home, content, parent
         self._depot = _depot(
             context, home, pathlib.Path(context.state_directory, store.RELAY_FOLDER), self._route
@@ -107,11 +108,31 @@ class AtRelay:
     async def _tidy(self) -> None:
         while True:
             await anyio.sleep(TIDY_S)
-            await self._depot.tidy(
-                lambda cached: retention.unused_at_relay(
-                    cached, _pinned(self._context, self._context.site), self._context.clock.wall()
-                )
-            )
+            if self._depot.store.root.is_dir():
+                pinned, now = await self._needed(), self._context.clock.wall()
+                await self._depot.tidy(functools.partial(retention.unused_at_relay, pinned=pinned, now=now))
+
+    async def _needed(self) -> set[str]:
+        """Return the digests of the artifacts in the revisions that the site's servers may have to run."""
+        view, target, pinned = self._context.view(), self._content().target, {}
+        for digest in {view.digest} if target is None else needs.revisions(target.content, view.digest):
+            body = view.body if digest == view.digest else self._body(digest)
+            if digest in self._pinned:
+                pinned[digest] = self._pinned[digest]
+            elif body and artifact_references.may_be_in(body):
+                pinned[digest] = await anyio.to_thread.run_sync(_pinned_in, body, self._context.site)
+        self._pinned = pinned
+        return set().union(*pinned.values())
+
+
+def _pinned_in(body: bytes, site: names.SiteName) -> set[str]:
+    try:
+        return _pinned(expansion.expand(model.decode(body), referring=False), site)
+    except (
+        msgspec.MsgspecError,
+        ValueError,
+    ):  # a relay also serves documents that only a newer version can read
+        return set()
 
 
 class AtCoordinator:
@@ -211,4 +232,4 @@ class AtCoordinator:
             if one.digest not in needed
             and now - one.used_at > (REMOVED_S if one.digest in listed else UNNAMED_S)
         ]
-        return sorted(set(unused) - _pinned(self._context)) if unused else []
+        return sorted(set(unused) - _pinned(_document(self._context))) if unused else []

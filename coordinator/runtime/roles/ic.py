@@ -82,7 +82,13 @@ class IcRole:
         self._keys = relay_keys.RelayKeys(
             context, self._home, self._content, self._parent, keeps_history=params.etcd_port is not None
         )
-        self._artifacts = artifact_services.AtRelay(context, self._home, self._content, self._parent)
+        self._artifacts = artifact_services.AtRelay(
+            context,
+            self._home,
+            self._content,
+            self._parent,
+            self._body,
+        )
         receiver = courier.Receiver(
             context.role, self._home.identity.server_id, lambda: self._machine.intake, self._on_import,
             self._rows, self._keys.follower.adopt,
@@ -115,7 +121,9 @@ class IcRole:
         self._timed = timed_relay.TimedRelay(self._relay)
         self._driver = driver.Driver(self._timed, self._home.ground(context), self._perform, cache)
         view = context.view()
-        self._follow(view.body if self._prefers_server_document(view) else self._body() or view.body)
+        self._follow(
+            view.body if self._prefers_server_document(view) else self._body(content.digest) or view.body
+        )
         self._driver.start()
         if content.target is not None:
             await self._listen()
@@ -269,9 +277,8 @@ class IcRole:
             case _:
                 raise errors.NotAllowedError("a site relay does not have this operation")
 
-    def _body(self) -> bytes | None:
-        assert self._relay is not None
-        return self._relay.intake.shelf.get(self._relay.content.digest)
+    def _body(self, digest: names.Digest) -> bytes | None:
+        return self._machine.intake.shelf.get(digest)
 
     def _follow(self, body: bytes) -> None:
         """Point the relay's upstream connection at the coordinator addresses in the document `body`. The document

@@ -24,6 +24,8 @@ class Fault(msgspec.Struct, eq=False):
     blocks_in: bool = False
     delay_s: float = 0.0
     bytes_per_s: float = 0.0
+    spares: object = None
+    """A function that says whether a machine still reaches the group, although the fault blocks its lines."""
 
 
 class Network:
@@ -52,6 +54,8 @@ class Network:
     def is_blocked(self, origin, target):
         for fault in self.faults:
             leaves = fault.inside(origin)
+            if fault.spares is not None and fault.spares(target if leaves else origin):
+                continue
             if leaves != fault.inside(target) and (fault.blocks_out if leaves else fault.blocks_in):
                 return True
         return False

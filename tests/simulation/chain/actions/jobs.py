@@ -13,5 +13,5 @@ def remove_releases(world):
     """Try to remove every release but the one in the operator's file. Tiercast must refuse those that are needed."""
     current = int(world.document["variables"]["version"])
     for version in [one for one in world.releases if one != current]:
-        if world.tiercast("artifact", "rm", f"shop/{version}", "--yes").status == 0:
+        if world.tiercast("artifact", "rm", f"shop/{version}").status == 0:
             world.releases.remove(version)

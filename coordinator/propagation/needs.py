@@ -1,0 +1,107 @@
+"""Names every revision, artifact and secret that a server must hold, because it may have to run them without its
+parent. The module is pure.
+
+A server may have to run:
+
+- the active revision,
+- a prepared revision,
+- the revision to which an unconfirmed revision reverts,
+- the revision that it keeps running until it may restart,
+- the last good parameters of each of its roles,
+- the earlier parameters with which a role, or a run of a job, is still running.
+"""
+
+from collections.abc import Container, Iterable, Iterator, Mapping
+
+import msgspec
+
+from coordinator import names
+from coordinator.config import artifact_references, expansion, secret_references
+from coordinator.propagation.protocol import effective, messages, objects
+
+
+class Items(msgspec.Struct, frozen=True):
+    """The artifacts and secrets that one revision needs on one server."""
+
+    artifacts: artifact_references.ByRole = {}
+    secrets: frozenset[secret_references.Reference] = frozenset()
+
+    def lacking(self, stock: Container[str]) -> Iterator[str]:
+        """Describe the items that are not in `stock`, which holds digests of artifacts and pins of secrets."""
+        for references in self.artifacts.values():
+            yield from (
+                f"the artifact {one.name}" for one in references if one.digest and one.digest not in stock
+            )
+        yield from (f"the secret {secret.name}" for secret in sorted(self.secrets) if secret.pin not in stock)
+
+
+class Fallback(msgspec.Struct, frozen=True):
+    """A role's last good parameters."""
+
+    type: str
+    params: artifact_references.Params
+
+
+class Needs(msgspec.Struct, frozen=True):
+    """What one server must hold."""
+
+    revisions: Mapping[names.Digest, Items | None] = {}
+    """The items of each revision, or None if the revision's document has not arrived yet."""
+    artifacts: Mapping[str, artifact_references.Reference] = {}
+    """The artifacts to fetch, by digest."""
+    secrets: frozenset[secret_references.Reference] = frozenset()
+    """The secrets to fetch."""
+    kept: frozenset[str] = frozenset()
+    """The digests and pins of further items, which must not be deleted. The coordinator may no longer supply them."""
+
+    @property
+    def lacks_document(self) -> bool:
+        return None in self.revisions.values()
+
+
+def revisions(target: objects.Target, running: names.Digest) -> frozenset[names.Digest]:
+    """Return the digests of the revisions that a server may have to run. `running` is the one that it runs now."""
+    return frozenset(
+        {running, target.active.digest, *(pointer.digest for pointer in effective.others(target))}
+    )
+
+
+def may_be_in(body: bytes) -> bool:
+    """Check quickly whether an encoded document may use artifacts or secrets."""
+    return artifact_references.may_be_in(body) or secret_references.may_be_in(body)
+
+
+def items(document: expansion.Expanded, server: names.ServerName) -> Items:
+    return Items(
+        artifact_references.on_server(document, server), secret_references.of_server(document, server)
+    )
+
+
+def of_server(
+    target: objects.Target,
+    running: names.Digest,
+    documents: Mapping[names.Digest, Items],
+    fallbacks: Iterable[Fallback],
+    acks: Iterable[messages.RoleAck],
+) -> Needs:
+    """Return what a server must hold. `documents` has the items of the revisions whose documents the server has, and
+    `acks` are the reports of the server's roles.
+    """
+    by_revision = {digest: documents.get(digest) for digest in revisions(target, running)}
+    known = [one for one in by_revision.values() if one is not None]
+    artifacts = (reference for one in known for used in one.artifacts.values() for reference in used)
+    kept = {digest for ack in acks for digest in running_artifacts(ack)}
+    for fallback in fallbacks:
+        kept.update(reference.digest for reference in artifact_references.of(fallback.type, fallback.params))
+        kept.update(reference.pin for reference in secret_references.of_params(fallback.params))
+    return Needs(
+        by_revision,
+        {reference.digest: reference for reference in artifacts if reference.digest},
+        frozenset[secret_references.Reference]().union(*(one.secrets for one in known)),
+        frozenset(kept),
+    )
+
+
+def running_artifacts(ack: messages.RoleAck) -> tuple[str, ...]:
+    """Return the digests of the artifacts with which a role is running."""
+    return tuple(text.rpartition(artifact_references.PINNED)[2] for text in ack.artifacts)

@@ -1,0 +1,69 @@
+"""Collects the inputs from which `propagation.needs` works out what this server must hold."""
+
+import contextlib
+import pathlib
+from collections.abc import Container
+
+import anyio.to_thread
+import msgspec
+
+from coordinator import names
+from coordinator.config import expansion, model
+from coordinator.propagation import needs
+from coordinator.propagation.protocol import objects
+from nodeagent.servershell import core
+
+
+class Tracker:
+    """Tells the tasks that fetch artifacts and secrets what this server needs. Each document is expanded only once."""
+
+    def __init__(self, nodes: pathlib.Path, shell: core.Shell) -> None:
+        """Create the tracker. `nodes` is the directory that holds the directories of the worker processes."""
+        self._nodes, self._shell = nodes, shell
+        self._items: dict[tuple[names.Digest, names.ServerName], needs.Items] = {}
+        self._expanding = anyio.Lock()
+
+    @property
+    def roles(self) -> frozenset[str]:
+        """The names of the roles that should run on this server."""
+        nodes = (node.planned for node in self._shell.nodes.values() if node.planned is not None)
+        return frozenset(placed.name for node in nodes for placed in node.roles)
+
+    async def current(self, *, with_fallbacks: bool) -> needs.Needs | None:
+        """Return what this server must hold, or None while it does not know its configuration.
+
+        `with_fallbacks` reads the roles' last good parameters from disk. A caller that may delete something needs them.
+        """
+        shell = self._shell
+        own, target, running = shell.admission, shell.content.target, shell.running.content.digest
+        if own is not None and own.state is not objects.AdmissionState.PLACED:
+            return needs.Needs(
+                kept=frozenset(digest for ack in shell.role_acks for digest in needs.running_artifacts(ack))
+            )
+        if own is None or target is None:
+            return None
+        async with self._expanding:
+            keys = [(digest, own.name) for digest in needs.revisions(target.content, running)]
+            found = {key: self._items.get(key) or await self._read_document(*key) for key in keys}
+            self._items = {key: items for key, items in found.items() if items is not None}
+        documents = {digest: items for (digest, _), items in self._items.items()}
+        fallbacks = await anyio.to_thread.run_sync(self._read_fallbacks, self.roles) if with_fallbacks else ()
+        return needs.of_server(target.content, running, documents, fallbacks, shell.role_acks)
+
+    async def _read_document(self, digest: names.Digest, server: names.ServerName) -> needs.Items | None:
+        body = self._shell.intake.shelf.get(digest)
+        if body is None or not needs.may_be_in(body):
+            return None if body is None else needs.Items()
+        expanded = self._shell.expanded
+        if expanded is None or digest != self._shell.running.content.digest:
+            expanded = await anyio.to_thread.run_sync(lambda: expansion.expand(model.decode(body)))
+        return needs.items(expanded, server)
+
+    def _read_fallbacks(self, roles: Container[str]) -> tuple[needs.Fallback, ...]:
+        """Read the last good parameters. The files are the only source, because they outlive the worker processes."""
+        fallbacks = []
+        for path in self._nodes.glob("*/last-good/*.json"):
+            if path.stem in roles:
+                with contextlib.suppress(FileNotFoundError, msgspec.DecodeError):
+                    fallbacks.append(msgspec.json.decode(path.read_bytes(), type=needs.Fallback))
+        return tuple(fallbacks)

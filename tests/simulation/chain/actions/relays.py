@@ -1,0 +1,55 @@
+"""One relay of a site loses its line to the head office, while the site's own network keeps working."""
+
+from tests.simulation.chain import registry
+from tests.simulation.chain.records import BrokenPromiseError
+from tests.simulation.linux import network
+from tests.simulation.linux.kernel import KERNEL
+from tests.simulation.linux.network import NETWORK
+
+MOVE_S = 45.0  # 20 s without a heartbeat, and a few attempts to find the other relay
+
+
+def _has_two_relays(draw):
+    return any(branch.relays > 1 for branch in draw.branches)
+
+
+def _site_with_two_relays(draw):
+    return draw.rng.choice([branch.name for branch in draw.branches if branch.relays > 1])
+
+
+@registry.fault(
+    weight=6,
+    needs=_has_two_relays,
+    site=_site_with_two_relays,
+    relay=("a", "b"),
+    seconds=(1000, 1000, 30, 70),
+)
+def cut_relay_line(world, site, relay, seconds):
+    """P4: a site stays online while one of its relays has a line."""
+    name = site + relay
+    if name not in world.servers or f"ic-{name}" not in world.document["roles"]:
+        return
+    fault = network.Fault(
+        lambda machine: machine.name == name,
+        blocks_out=True,
+        blocks_in=True,
+        spares=lambda machine: machine.site == site,
+    )
+    NETWORK.faults.append(fault)
+    world.disturb("line", site, seconds, lambda: NETWORK.repair(fault))
+    world.notes.setdefault("relay lines", []).append(world.records.disturbances[-1])
+
+
+@registry.action(weight=6, needs=_has_two_relays, site=_site_with_two_relays)
+def expect_site_online(world, site):
+    """If the only fault so far is the line of one relay, every server of the site must be connected."""
+    faults, relays = (
+        world.records.disturbances,
+        [name for name in world.document["roles"] if name.startswith(f"ic-{site}")],
+    )
+    if len(faults) != 1 or faults[0] not in world.notes.get("relay lines", ()) or len(relays) < 2:
+        return
+    world.wait(max(0.0, faults[0].began_at + MOVE_S - KERNEL.now))
+    rows = world.tiercast("servers", "--site", site, "-o", "json", must=True).json()
+    if offline := [row["server"] for row in rows if not row["linked"]]:
+        raise BrokenPromiseError("P4", f"{offline} count as offline, although a relay of {site} has a line")
