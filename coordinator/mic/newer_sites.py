@@ -7,7 +7,7 @@ therefore an ordinary change, which follows the document's rollout settings.
 
 import anyio.to_thread
 
-from coordinator import errors, names
+from coordinator import errors
 from coordinator.apitypes import backups, base, stages
 from coordinator.config import addresses, expansion, model
 from coordinator.config.changes import removal_guard
@@ -20,24 +20,16 @@ from coordinator.propagation.protocol import objects
 CHECK_S = 1.0
 
 
-class _Compared:
-    """The digests of the last offered and active documents that turned out to be different."""
-
-    digests = ("", "")
-
-
 async def reconcile(ctx: context.RequestContext) -> float:
-    """End the protection of the newest site once its document is the active one."""
-    newest, target, compared = ctx.master.offers.newest, ctx.state.content.target, ctx.component(_Compared)
-    if newest is None or target is None or target.content.unconfirmed is not None:
-        return CHECK_S
-    digests = newest.content.digest, ctx.state.content.digest
-    if digests != compared.digests and (document := await _document(ctx, newest)) is not None:
+    """End the protection of the newest site if its document was already active when it arrived. Otherwise the
+    transaction that activates the document does so.
+    """
+    offers = ctx.master.offers
+    if (newest := offers.newest) is not None and offers.adoptable[0] != newest.content.digest:
+        await _document(ctx, newest)
+    if offers.adopted_as(ctx.state.content.digest) is not None:
         async with ctx.write_lock:
-            if document.digest != ctx.state.content.digest:
-                compared.digests = digests
-            elif ctx.state.content.target is target:
-                await _release(ctx, None, newest)
+            await transaction.Transaction(ctx, None).commit()
     return CHECK_S
 
 
@@ -81,7 +73,12 @@ async def overwrite(
         ctx.may_change()
         newest, sites = _newest(ctx, arguments), ctx.master.newer_sites
         if not arguments.dry_run:
-            await _release(ctx, caller, newest)
+            txn = transaction.Transaction(ctx, caller)
+            txn.retarget(
+                recovered=objects.with_recovered(txn.target.recovered, newest.content.numbers.target)
+            )
+            txn.detail = f"overwrote {newest.content.version} of {newest.server} with {ctx.state.version}"
+            await txn.commit()
     return backups.Overwritten(ctx.state.version, sites)
 
 
@@ -120,15 +117,6 @@ async def _document(
         encoded = body if document is original else model.canonical(document)
         return document_source.Prepared(document, encoded, model.digest(encoded), (), ())
 
-    return await anyio.to_thread.run_sync(prepare)
-
-
-async def _release(
-    ctx: context.RequestContext, caller: context.Caller | None, newest: offered_revisions.Offered
-) -> None:
-    """End the protection of every target up to that of `newest`. The caller must hold `write_lock`."""
-    txn = transaction.Transaction(ctx, caller)
-    known: names.Serial = newest.content.numbers.target
-    txn.retarget(recovered=objects.with_recovered(txn.target.recovered, known))
-    txn.detail = f"overwrote {newest.content.version} of {newest.server} with {ctx.state.version}"
-    await txn.commit()
+    prepared = await anyio.to_thread.run_sync(prepare)
+    ctx.master.offers.adoptable = offered.content.digest, prepared.digest
+    return prepared

@@ -32,6 +32,7 @@ SUITES: Final = {
     "firefox": "tests.soak.firefox:SUITE",
     "web-demo": "tests.soak.web_demo:SUITE",
     "upgrades": "tests.soak.upgrades:SUITE",
+    "lost-head-office": "tests.soak.lost_head_office:SUITE",
 }
 """Where each stands: `module:name` of a `rounds.Suite`."""
 

@@ -96,6 +96,12 @@ class Transaction:
         content = self.state.content.take(self._signed_target(self.state.content.record, **changes))
         self._update(content=content)
 
+    def _complete_adoption(self, adopted: names.Serial) -> None:
+        """Send the target to the sites whose revision is now the active one (see `mic.newer_sites`)."""
+        recovered = objects.with_recovered(self.target.recovered, adopted)
+        if self.target.unconfirmed is None and recovered != self.target.recovered:
+            self.retarget(recovered=recovered)
+
     def change_window(self, **changes: object) -> None:
         """Change the maintenance window settings that are sent to the servers. Do nothing if the current rollout
         has no window.
@@ -305,6 +311,8 @@ class Transaction:
         `RequestContext.commit`.
         """
         await self.delay_restarts()
+        if (adopted := self.ctx.master.offers.adopted_as(self.state.content.digest)) is not None:
+            self._complete_adoption(adopted.content.numbers.target)
         ctx, before, after = self.ctx, self.ctx.state, self.state
         if after is before:
             return

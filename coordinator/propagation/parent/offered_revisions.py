@@ -43,11 +43,18 @@ class Offers:
     def __init__(self) -> None:
         self.by_child: dict[tuple[names.ServerId, messages.ChildKind], Offered] = {}
         self.bodies: dict[names.Digest, bytes] = {}
+        self.adoptable = ("", "")
+        """The digest of an offered document, and the digest that the document has when it is adopted."""
         self._download: _Download | None = None
 
     @property
     def newest(self) -> Offered | None:
         return max(self.by_child.values(), key=lambda one: one.content.numbers.target, default=None)
+
+    def adopted_as(self, digest: str) -> Offered | None:
+        """Return the newest offer if the document with this digest is its adoption."""
+        newest = self.newest
+        return newest if newest and self.adoptable == (newest.content.digest, digest) else None
 
     def take(self, child: children.Child, offer: messages.Offer, keyring: signing.Keyring) -> None:
         """Verify and record a child's offer. An offer without a valid target and record is ignored."""

@@ -6,6 +6,7 @@ import anyio
 import anyio.abc
 import anyio.streams.buffered
 
+from coordinator.config import expansion
 from coordinator.support import redaction
 from nodeagent.roles import durations, ports, probe_params
 from nodeagent.roles.programs import captured, program
@@ -18,7 +19,9 @@ _STATUS = re.compile(rb"HTTP/\d\.\d (\d{3})(?: |\r|$)")
 async def run(target: program.Program, probe: probe_params.Ready) -> str | None:
     """Return the reason why the probe failed, or None if it succeeded."""
     timeout_s = durations.seconds(probe.timeout)
-    address = target.context.address
+    address = (
+        expansion.LOOPBACK if target.context.address == expansion.ANY_ADDRESS else target.context.address
+    )
     try:
         if probe.exec is not None:
             outcome = await captured.run(target.context.launcher, target.command(probe.exec), timeout_s)

@@ -12,6 +12,7 @@ from tests.simulation.chain import shapes
 
 BIN = "/proc/self/cwd/bin"  # the same text in every run, so that the digests are the same
 HEAD_ADDRESS = "10.0.0.11"
+PUBLIC_NAME = "hq.acme.example"
 SHOP_PORT, DATABASE_PORT = 8000, 6379
 SETTINGS = {"shop": ("version", "tax"), "db": ("tuning",), "report": ("version",)}
 """The variables that each program gets in its environment."""
@@ -29,6 +30,8 @@ def first(chain, branches):
         "roles": {f"{kind}1": {"type": kind, "order": 1} for kind in ("mic", "dc", "ws", "ic")},
         "structure": {"hq": {"hq1": ["mic1", "dc1", "ws1", "ic1"]}},
     }
+    if chain.public:
+        document["servers"]["hq1"]["public"] = PUBLIC_NAME
     if chain.keys:
         document["keys"] = {"publish": ["flags/"]}
     if chain.window:

@@ -30,11 +30,14 @@ class Chain(msgspec.Struct, frozen=True):
     keys: int = 0
     window: str = ""
     """The document's default maintenance window."""
+    public: int = 0
+    """Whether the head office is behind NAT and has a public name."""
 
 
 def draw_chain(rng):
     window = rng.choice(("", "", "", "22:00-05:00"))
-    return Chain(rng.randrange(2), rng.randrange(2), int(rng.random() < 0.3), window)
+    secrets, artifacts, share = rng.randrange(2), rng.randrange(2), rng.random()
+    return Chain(secrets, artifacts, int(share < 0.3), window, int(0.2 < share < 0.5))
 
 
 def draw_branches(rng):

@@ -159,6 +159,7 @@ class World:
     def found(self):
         """Set up the chain as the manual describes, and wait until it runs."""
         head = self.add_machine("hq1", "hq", document.HEAD_ADDRESS)
+        NETWORK.names[document.PUBLIC_NAME] = document.HEAD_ADDRESS
         names = ("--name", "hq1", "--site", "hq", "--master-domain", "acme")
         head.tiercast("server", "init", *names, "--address", document.HEAD_ADDRESS, must=True)
         head.enable()

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
 from coordinator.artifacts import worker
 from coordinator.hop import link
-from coordinator.host import event_loop, lock, logs, process_tree, procfs
+from coordinator.host import event_loop, lock, logs, machine_addresses, process_tree, procfs
 from coordinator.store.backends.raft.disk import disk_thread
 from nodeagent.supervision import (
     child_setup,
@@ -37,6 +37,7 @@ def install():
     link.Link.__hash__ = lambda self: hash(self.id)
     logs.configure = lambda *_given, **_named: None
     logging.disable()
+    machine_addresses.ipv4 = lambda: tuple(KERNEL.current.machine.addresses[:1])
     memory_directory._file_system = lambda _directory: "tmpfs"
     _stamp_artifacts()
 

@@ -1,6 +1,7 @@
 """The operator takes backups, loses the head office's server, and restores it on a new machine."""
 
-from tests.simulation.chain import registry
+from tests.simulation.chain import document, registry
+from tests.simulation.chain.actions import public_addresses
 
 PASSPHRASE = {"given": "words for the archive\n"}
 FROM_STDIN = ("--passphrase-file", "-")
@@ -15,15 +16,22 @@ def back_up(world):
         world.notes["backups"].append(archive)
 
 
-@registry.action(weight=3)
-def restore(world):
-    old = world.servers["hq1"]
+@registry.action(weight=3, place=("same", "elsewhere"), listen=("20s", "2s"))
+def restore(world, place, listen):
+    """The head office can only move if it has a public name."""
+    old, archive = world.servers["hq1"], world.notes["backups"][-1]
     old.scrap()
     world.disturb("wipe", old)
     has_returned = world.disturb("power", old, 1000)
     new = world.add_machine("hq1", "hq", old.machine.addresses[0])
-    words = ("server", "restore", world.notes["backups"][-1], *FROM_STDIN, "--listen", "20s", "--yes")
-    world.request("restore", words, run=new.tiercast, must=True, **PASSPHRASE)
+    public_addresses.connect(world, new, is_elsewhere=place == "elsewhere")
+    words = ("server", "restore", archive, *FROM_STDIN, "--listen", listen, "--yes")
+    address = new.machine.addresses[0]
+    moved = document.edited(
+        world.document, lambda one: one["servers"]["hq1"]["interfaces"].update(lan=address)
+    )
+    world.request("restore", words, moved, run=new.tiercast, must=True, **PASSPHRASE)
+    world.tiercast("context", "servers", f"https://{address}:8443", must=True)
     world.notes.pop("revisions", None)
     new.enable()
     has_returned()
