@@ -126,6 +126,8 @@ STAGES: Final = behaviour(2, "a staged rollout")
 CONFIRMATION: Final = behaviour(2, "the automatic revert of an unconfirmed revision")
 SITE_LIMITS: Final = behaviour(4, "an account that is limited to sites", Reader.COORDINATOR)
 WINDOW: Final = behaviour(4, "a maintenance window")
+URGENT_CHANGE: Final = behaviour(5, "an urgent change")
+SKIPPED_FREEZE: Final = behaviour(5, "a change that skips a frozen site")
 PENDING_RESTARTS: Final = behaviour(5, "a restart with its own conditions for each server")
 
 

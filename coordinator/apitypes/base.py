@@ -192,6 +192,12 @@ class Apply(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tru
     """Revert the change automatically if a server fails."""
     replace: bool = False
     """End the rollout in progress, and start this one in its place."""
+    urgent: bool = False
+    """Start the change immediately, with `keep` in force, on the servers that it affects. All other servers keep their
+    maintenance windows, and a rollout in progress continues.
+    """
+    skip_frozen: bool = False
+    """Accept the change although it affects frozen sites. Those sites start the change when their freeze ends."""
 
 
 class Rollback(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -227,6 +233,8 @@ class Rollback(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     keep_per: apitypes_stages.KeepPer = ""
     window: str = ""
     auto_revert: bool = False
+    urgent: bool = False
+    skip_frozen: bool = False
 
 
 class Applied(msgspec.Struct, frozen=True):
@@ -319,6 +327,10 @@ class RolloutView(msgspec.Struct, frozen=True):
     """
     waiting_for_window: int = 0
     """How many reachable servers have stored the revision and wait for their maintenance window to open."""
+    left_waiting: int = 0
+    """How many reachable servers wait for the end of a freeze, or for an earlier change while this revision does not
+    affect them.
+    """
 
 
 class NextRevision(msgspec.Struct, frozen=True):

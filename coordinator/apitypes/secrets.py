@@ -26,6 +26,8 @@ class Put(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True)
     window: str = ""
     auto_revert: bool = False
     replace: bool = False
+    urgent: bool = False
+    skip_frozen: bool = False
 
     def __repr__(self) -> str:
         return f"Put(name={self.name!r})"

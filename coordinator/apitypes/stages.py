@@ -28,6 +28,8 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     window: str = ""
     auto_revert: bool = False
     replace: bool = False
+    urgent: bool = False
+    skip_frozen: bool = False
 
     @property
     def is_given(self) -> bool:
@@ -144,6 +146,8 @@ class StagesView(msgspec.Struct, frozen=True):
     migration: Steps | None = None
     downloads: dict[str, str] = {}
     """For each site, the download progress of the artifacts that its servers are waiting for."""
+    first_revision: int = 0
+    """The revision with which the rollout began, if an urgent change has since given the rollout a new revision."""
 
 
 class Confirm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

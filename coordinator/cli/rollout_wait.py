@@ -37,12 +37,20 @@ class Waiter:
     """Waits for one rollout and prints its progress."""
 
     def __init__(
-        self, console: session.Session, client: api_client.Client, rollout: str, *, for_window: bool = True
+        self,
+        console: session.Session,
+        client: api_client.Client,
+        rollout: str,
+        *,
+        for_window: bool = True,
+        leaves_waiting: bool = False,
     ) -> None:
         """Create a waiter for one rollout. If `for_window` is false, the waiter returns as soon as the remaining
-        servers are only waiting for their maintenance windows.
+        servers are only waiting for their maintenance windows. If `leaves_waiting` is set, the rollout is complete
+        without the servers that wait for an earlier change or for the end of a freeze.
         """
         self._for_window = for_window
+        self._leaves_waiting = leaves_waiting
         self._console = console
         self._poller = polling.Poller(console, client)
         self._rollout = rollout
@@ -61,6 +69,8 @@ class Waiter:
             return Waited(self._view, exits.Exit.INTERRUPTED, self._poller.body)
         if self._view is None:
             return Waited(None, exits.Exit.TIMED_OUT)
+        if self._is_complete(self._view, level):
+            return Waited(self._view, exits.Exit.OK, self._poller.body)
         return Waited(
             self._view, exits.of_state(self._view.state, absent_matter=level is Level.ALL), self._poller.body
         )
@@ -73,8 +83,12 @@ class Waiter:
         ):
             self._view = view
             self._report(view, clock.monotonic() - started)
-            if not self._for_window and rollouts.waits_for_windows(view):
+            if self._is_complete(view, level) or (not self._for_window and rollouts.waits_for_windows(view)):
                 return
+
+    def _is_complete(self, view: base.RolloutView, level: Level) -> bool:
+        is_rest_waiting = view.state == "running" and 0 < view.left_waiting == view.reachable - view.ready
+        return self._leaves_waiting and is_rest_waiting and level is not Level.ALL
 
     def _report(self, view: base.RolloutView, elapsed_s: float) -> None:
         first = view.blocking[0] if view.blocking else None

@@ -69,7 +69,7 @@ def stage_views(
     for view in poller.watch(
         path, stages.StagesView, deadline, lambda: POLL_S, lambda view: view.version.revision >= revision
     ):
-        if view.version.revision != revision:
+        if view.version.revision != revision and not 0 < view.first_revision <= revision:
             raise errors.ConflictError(
                 f"revision {view.version.revision} has replaced revision {revision}",
                 hint="run `tiercast rollout` to see the current rollout",

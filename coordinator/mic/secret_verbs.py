@@ -70,9 +70,9 @@ def _check(caller: context.Caller, arguments: secrets.Put) -> None:
         raise errors.UsageError(
             "the secret's value is empty", hint="check the command or the file that provides the value"
         )
-    overrides = arguments.replace or arguments.at_once or arguments.window
+    overrides = arguments.replace or arguments.at_once or arguments.window or arguments.urgent
     if overrides and caller.person.rank < accounts.Rank.ADMINISTRATOR:
-        raise errors.NotAllowedError("only an administrator can use --replace, --now or --window")
+        raise errors.NotAllowedError("only an administrator can use --replace, --now, --urgent or --window")
 
 
 async def _new_version(

@@ -85,7 +85,8 @@ def schedule(
     """
     own, pointer, current, wanted = msgspec.structs.astuple(switch)
     nodes = topology.nodes(current, own.name)
-    if not nodes or nodes == topology.nodes(wanted, own.name):
+    frozen_until = restarts.frozen_until(window, owed, own.site)
+    if not (nodes or frozen_until) or nodes == topology.nodes(wanted, own.name):
         return None
     document = wanted.document if own.site in wanted.document.sites else current.document
     changing = replica_sets.changing(current, wanted, own.name)
@@ -103,7 +104,7 @@ def schedule(
         own.name,
         is_queued,
         next(needs.items(wanted, own.name).lacking(stock), "") if needs_stock and stock is not None else "",
-        restarts.frozen_until(window, owed, own.site),
+        frozen_until,
         tuple(role for role, _ in changing) if restarts.passes(owed) else (),
         is_overdue,
     )

@@ -7,6 +7,7 @@ import collections
 import pathlib
 import re
 import secrets as randomness
+import shlex
 import string
 import urllib.parse
 from collections.abc import Sequence
@@ -91,7 +92,9 @@ def put(
     value = _generate_value() if generate else _read(console, name, file)
     request = {"name": name, "value": value, "message": choice.message, "dry_run": choice.dry_run, **rollout}
     sender = change.Change(console, client, msgspec.structs.replace(choice, yes=False), change.SINCE)
-    sender.undo = change.ABORT
+    sender.undo = (
+        f"tiercast secret put {shlex.quote(name)} --urgent" if rollout.get("urgent") else change.ABORT
+    )
     answer = sender.send(SECRETS, request, sources.Named())
     stored = answer.as_(secrets.Stored)
     verb = "already has this value as" if stored.unchanged else "would get" if choice.dry_run else "now has"
@@ -101,6 +104,8 @@ def put(
     if stored.applied is None:
         _print_structured(console, choice.form, answer)
         return exits.Exit.OK
+    if rollout.get("urgent") and stored.applied.plan_text and not choice.dry_run:
+        console.message(stored.applied.plan_text.rstrip())  # the servers may take waiting changes along
     try:
         return sender.follow(answer, stored.applied)
     except api_client.ProblemError as problem:

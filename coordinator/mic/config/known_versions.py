@@ -8,9 +8,10 @@ from coordinator import errors, features, names
 from coordinator.config import topology
 from coordinator.config.changes import change_summary, diff, transition
 from coordinator.config.rules import versions
+from coordinator.mic.holds import freezes
 from coordinator.mic.request import context
 from coordinator.mic.state import rollout_record
-from coordinator.propagation.protocol import messages
+from coordinator.propagation.protocol import messages, restarts
 
 
 def older(ctx: context.RequestContext) -> dict[names.ServerName, versions.Installed]:
@@ -101,6 +102,28 @@ def _of_rollout(
     """Yield each feature that a rollout uses, the servers that need it, and how the user can do without it."""
     if policy.confirm_s:
         yield features.CONFIRMATION, ctx.state.document.servers, "apply the change without --confirm"
+    frozen = freezes.frozen_sites(ctx) if policy.skip_frozen else ()
+    is_urgent = policy.kind == restarts.URGENT and policy.respects_windows
+    if not (policy.window or frozen or is_urgent):
+        return
+    changed = {server for _, servers in change_summary.summary(difference).servers for server in servers}
     if policy.window:
-        changed = {server for _, servers in change_summary.summary(difference).servers for server in servers}
         yield features.WINDOW, changed, "apply the change with --now at a suitable time"
+    if frozen:
+        places = topology.places(ctx.state.document)
+        yield (
+            features.SKIPPED_FREEZE,
+            [name for name in changed if places.get(name) in frozen],
+            "wait for the thaw",
+        )
+    if is_urgent:
+        yield features.URGENT_CHANGE, changed | _canaries(ctx), "apply the change with --now"
+
+
+def _canaries(ctx: context.RequestContext) -> set[names.ServerName]:
+    """Return the servers that would have to follow a staged rollout to its new revision. If a hash value selects the
+    canaries, every server must compute it in the new way.
+    """
+    view, target = ctx.master.convergence, ctx.state.content.target
+    is_hashed = bool(target and target.content.early and target.content.early.below)
+    return {entry.name for server, entry in view.asked.items() if is_hashed or view.expected.is_ahead(server)}

@@ -2,13 +2,14 @@
 
 All sites share one document, so a frozen site is protected by rejecting every change that affects one of its
 roles, servers or settings. Other changes are accepted. The frozen site then moves to the new revision too, but
-nothing changes on its servers.
+nothing changes on its servers. With `--skip-frozen`, the change is accepted, and the servers of the frozen site
+start it after the freeze.
 """
 
 from collections.abc import Iterator, Mapping
 
 from coordinator import errors, names
-from coordinator.config import model, topology
+from coordinator.config import core_params, model, topology
 from coordinator.config.changes import diff, transition
 from coordinator.mic.request import context
 from coordinator.mic.state import holds
@@ -19,12 +20,37 @@ _WITHOUT_EFFECT = ("schema", "requirements", "overrides", "transition", "rollout
 """The sections of the document that no server reads, so that changing them affects no site."""
 
 
-def check(ctx: context.RequestContext, plan: transition.Plan, document: model.Document) -> None:
-    """Raise `RefusedError` if a freeze forbids the change."""
-    reason, site = _find_blocking_freeze(ctx, plan.difference, document)
+def check(
+    ctx: context.RequestContext, plan: transition.Plan, document: model.Document, *, skips_sites: bool = False
+) -> None:
+    """Raise `RefusedError` if a freeze forbids the change. With `skips_sites`, a frozen site forbids the change only
+    if the site cannot start it later than the other sites.
+    """
+    difference = indivisible(ctx, plan.difference) if skips_sites else plan.difference
+    reason, site = _find_blocking_freeze(ctx, difference, document)
     if reason:
-        thaw = f"tiercast thaw{site and f' --site {site}'}"
-        raise errors.RefusedError(reason, hint=f"wait until the freeze ends, or run `{thaw}`")
+        hint = f"wait until the freeze ends, or run `tiercast thaw{site and f' --site {site}'}`"
+        if site and not plan.refusals and not forbidden(ctx, indivisible(ctx, plan.difference), document):
+            hint += "; to change the other sites first, add `--skip-frozen`"
+        raise errors.RefusedError(reason, hint=hint)
+
+
+def indivisible(ctx: context.RequestContext, difference: diff.Difference) -> diff.Difference:
+    """Return the parts of a change that several servers must start together: moved roles and coordinators."""
+    roles = (
+        change
+        for change in difference.roles
+        if change.action is diff.Action.MOVE
+        or (change.placed or ctx.state.expanded.roles[change.role]).type == core_params.MIC
+    )
+    return diff.Difference(roles=tuple(roles))
+
+
+def frozen_sites(ctx: context.RequestContext) -> frozenset[str]:
+    """Return the sites that have a freeze of their own."""
+    return frozenset(
+        hold.site for hold in holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE) if hold.site
+    )
 
 
 def forbidden(ctx: context.RequestContext, difference: diff.Difference, document: model.Document) -> str:

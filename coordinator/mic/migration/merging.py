@@ -78,22 +78,22 @@ async def _sources(
     """
     old_origin, old_destination = await kept_source.of_migration(ctx)
     origin = old_origin if result.base == ends[0] else ()
-    if not await _describes(requested, result.goal):
+    if not await describes(requested, result.goal):
         destination = old_destination if result.goal == ends[1] else ()
         is_lost = kept_source.is_source(requested.texts) and not kept_source.is_source(destination)
         return origin, destination, _NO_SOURCE_AT_END if is_lost else ""
     if origin or not kept_source.is_source(old_origin):
         return origin, requested.texts, ""
-    candidate = await plan.beside(requested, _merged_files, old_destination, old_origin, requested.texts)
+    candidate = await plan.beside(requested, merged_files, old_destination, old_origin, requested.texts)
     with contextlib.suppress(document_source.InvalidError):
         if candidate:
             ready = await document_source.prepared(ctx, base.Source(files=candidate))
-            if await _describes(ready, result.base):
+            if await describes(ready, result.base):
                 return ready.texts, requested.texts, ""
     return (), requested.texts, _NO_SOURCE_AFTER_ABORT
 
 
-async def _describes(ready: document_source.Prepared, document: model.Document) -> bool:
+async def describes(ready: document_source.Prepared, document: model.Document) -> bool:
     """Return whether the source files in `ready` describe the same system as `document`."""
     return document == ready.document or (
         kept_source.is_source(ready.texts)
@@ -101,7 +101,7 @@ async def _describes(ready: document_source.Prepared, document: model.Document) 
     )
 
 
-def _merged_files(*versions: kept_source.Texts) -> tuple[base.File, ...]:
+def merged_files(*versions: kept_source.Texts) -> tuple[base.File, ...]:
     """Do a three-way merge of source files: `versions` holds the original files and two edited copies.
 
     Return nothing if the edits conflict or the versions have different numbers of files. Files are paired by

@@ -203,7 +203,7 @@ def back(ctx: context.RequestContext) -> int:
     other = [number for number in older if records[number].digest != ctx.state.content.digest]
     candidates = (
         *(number for number in other if outcomes[number] in _GOOD),
-        *(number for number in other if outcomes[number] not in _BAD),
+        *(number for number in other if outcomes[number] not in _BAD and not was_never_active(ctx, number)),
         *(number for number in (*other, *older) if outcomes[number] not in _UNDONE),
     )
     return next(iter(candidates), 0)

@@ -88,3 +88,37 @@ def opening(ctx: context.RequestContext) -> Iterator[str]:
     """Yield the line of a plan that lists the servers which `--now` restarts, if any server waits for a window."""
     if waiting := waiting_for_windows(ctx):
         yield f"with --now, the servers that wait for the maintenance window restart now, in turn: {named(ctx, waiting)}"
+
+
+def urgent(ctx: context.RequestContext, servers: Collection[names.ServerId]) -> Iterator[str]:
+    """Yield the lines of a plan that say which waiting changes the `servers` of an urgent change take along."""
+    owing, by_change = pending.owing(ctx), dict[int, list[names.ServerId]]()
+    if servers:
+        yield f"urgent: these servers start the change now: {named(ctx, servers)}"
+    for server in servers:
+        for revision in owing[server].changes if server in owing else ():
+            by_change.setdefault(revision, []).append(server)
+    for revision, carriers in sorted(by_change.items()):
+        record = ctx.state.records.get(revision)
+        message = f" ({record.message})" if record is not None and record.message else ""
+        yield f"these servers take along the changes that they owe up to revision {revision}{message}: {named(ctx, carriers)}"
+    if others := len(set(waiting_for_windows(ctx)).difference(servers)):
+        yield f"the maintenance window stays in force for {wording.count(others, 'other server')}"
+    running = ctx.state.latest_rollout.in_progress
+    if running is not None and not running.activated:
+        yield f"the staged rollout of revision {running.version.revision} continues under a new number, and includes this change"
+
+
+def left_waiting(ctx: context.RequestContext) -> int:
+    """Return how many connected servers wait for a freeze to end, or wait for an earlier change while the active
+    revision does not affect them.
+    """
+    view, target = ctx.master.convergence, ctx.state.content.target
+    is_halted = bool(target and target.content.window and target.content.window.hold.everyone)
+    count = 0
+    for server, restart in pending.owing(ctx).items():
+        if view.facts[server].links and view.defers(server) and not view.expected.is_ahead(server):
+            is_earlier = ctx.state.version.revision not in restart.changes
+            is_delayed = is_earlier and bool(restart.conditions.period or is_halted)
+            count += is_delayed or bool(frozen_until(ctx, restart.conditions, view.asked[server].site))
+    return count

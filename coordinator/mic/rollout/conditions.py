@@ -7,9 +7,10 @@ from collections.abc import Collection, Iterable, Sequence
 import msgspec
 
 from coordinator import features, names
-from coordinator.config import core_params, maintenance_windows, model, rollout_settings
+from coordinator.config import maintenance_windows, model, rollout_settings
 from coordinator.config.changes import change_summary, diff
 from coordinator.mic.config import known_versions
+from coordinator.mic.holds import freezes
 from coordinator.mic.request import context
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout import windows
@@ -120,11 +121,12 @@ def _entries(
 ) -> tuple[pending.Owed, ...]:
     """Return the entries for the servers that a change affects. A server is left out if it has no conditions."""
     policy, kind = change.policy, kind_of(change.policy)
-    if not (policy.window or policy.in_turn or earlier):
+    if not (policy.window or policy.in_turn or policy.skip_frozen or earlier):
         return ()
     servers = _affected(ctx, change)
     in_turn = _restarting_in_turn(ctx, change, servers, is_active=is_active)
-    simultaneous = _simultaneous(ctx, change.difference)
+    simultaneous = changed_servers(freezes.indivisible(ctx, change.difference))
+    frozen = freezes.frozen_sites(ctx) if policy.skip_frozen else ()
     overriding = frozenset[names.ServerName]().union(*(owed.servers for owed in earlier))
     result = {}
     for server in servers:
@@ -132,7 +134,7 @@ def _entries(
         together = change.together or entry.name in simultaneous or (policy.forced and not policy.in_turn)
         keep = policy.keep if server in in_turn and not together else 0
         period = _period(ctx, change, entry.site, is_active=is_active)
-        if period or keep or (entry.name in overriding and kind != restarts.PLANNED):
+        if period or keep or entry.site in frozen or (entry.name in overriding and kind != restarts.PLANNED):
             forced = policy.forced or change.is_opened
             result[entry.name] = objects.Conditions(period, keep, policy.keep_per, kind, together, forced)
     return pending.grouped(change.revision, result)
@@ -146,7 +148,7 @@ def _affected(ctx: context.RequestContext, change: Change) -> list[names.ServerI
         for server, entry in ctx.master.convergence.asked.items()
         if entry.name in changed
         and membership.enrolled(server)
-        and (running.get(entry.name) or pending.restart_of(ctx, server))
+        and (running.get(entry.name) or change.policy.skip_frozen or pending.restart_of(ctx, server))
         and pending.runs(ctx, server) < change.revision
     ]
 
@@ -168,21 +170,8 @@ def _restarting_in_turn(
     if not (policy.in_turn and is_active):
         return ()
     offline = {view.asked[server].site for server in servers if not view.facts[server].links}
+    offline |= {names.SiteName(site) for site in freezes.frozen_sites(ctx)}
     return frozenset(server for server in servers if view.asked[server].site in offline)
-
-
-def _simultaneous(ctx: context.RequestContext, difference: diff.Difference) -> set[names.ServerName]:
-    """Return the servers that must not wait for each other, because a role moves between them or because they run
-    coordinators that the change affects.
-    """
-    return {
-        spot.server
-        for change in difference.roles
-        if change.action is diff.Action.MOVE
-        or (change.placed or ctx.state.expanded.roles[change.role]).type == core_params.MIC
-        for spot in (change.old, change.new)
-        if spot is not None
-    }
 
 
 def _period(ctx: context.RequestContext, change: Change, site: names.SiteName, *, is_active: bool) -> str:
@@ -221,8 +210,10 @@ def _for_change(
         return None
     is_new = all(owed.change.revision != change.revision for owed in pending.of(ctx, state))
     period, keep, keep_per = _for_release_0_3(ctx, before, change, changes)
-    promoted, exempt = (windows.promoted(ctx), ()) if is_new else (before.promoted, before.exempt)
-    hold = before.hold if change.policy.window or change.policy.kind == restarts.URGENT else objects.Hold()
+    is_urgent = change.policy.kind == restarts.URGENT  # the rollout in progress may continue
+    promoted = windows.promoted(ctx) if is_new else before.promoted
+    exempt = before.exempt if is_urgent or not is_new else ()
+    hold = before.hold if change.policy.window or is_urgent else objects.Hold()
     return objects.Window(
         period, keep, keep_per, hold, promoted, exempt, listed, before.queued, before.frozen
     )
@@ -241,6 +232,12 @@ def _for_release_0_3(
     if not before.period or not any(owed.change.conditions.period for owed in changes):
         return "", 0, ""
     affected = () if kind_of(policy) == restarts.PLANNED else changed_servers(change.difference)
-    if known_versions.lacking(ctx, features.PENDING_RESTARTS, affected):
+    view = ctx.master.convergence
+    connected = [
+        entry.name
+        for server, entry in view.asked.items()
+        if entry.name in affected and view.facts[server].links
+    ]
+    if known_versions.lacking(ctx, features.PENDING_RESTARTS, connected):
         return "", 0, ""
     return before.period, before.keep, before.keep_per

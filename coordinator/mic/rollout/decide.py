@@ -414,7 +414,10 @@ def early(record: Record, observed: Observed, batch: Sequence[names.ServerId]) -
     servers = observed.servers.values()
     released = {*batch, *(server.id for server in servers if server.released)}
     optional = frozenset() if record.policy.by_site else frozenset(s.id for s in servers if not s.is_online)
-    return cohorts.early(record.version, released, {server.id: server.site for server in servers}, optional)
+    selection = cohorts.early(
+        record.first_version, released, {server.id: server.site for server in servers}, optional
+    )
+    return msgspec.structs.replace(selection, hashed_with=record.first_revision)
 
 
 def _wait_for(code: str, servers: Sequence[Server], purpose: str) -> Wait:

@@ -9,7 +9,7 @@ import msgspec
 
 from coordinator import errors, limits, names
 from coordinator.config import model
-from coordinator.config.changes import transition
+from coordinator.config.changes import diff, transition
 from coordinator.config.migration import rendering, steps
 from coordinator.mic.config import document_source, plan
 from coordinator.mic.holds import freezes
@@ -17,9 +17,10 @@ from coordinator.mic.migration import observe
 from coordinator.mic.request import context
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout import conditions, request, strategy, transaction
+from coordinator.mic.rollout import conditions, request, strategy, transaction, urgent
 from coordinator.mic.state import migrations, rollout_record
 from coordinator.mic.state.rollout_record import OnFailure, Record, State
+from coordinator.propagation import convergence
 from coordinator.propagation.protocol import effective, objects, restarts
 
 ABORTED, FAILED = "aborted", "failed"
@@ -107,7 +108,12 @@ async def activate_prepared(txn: transaction.Transaction, record: Record) -> Rec
     ctx = txn.ctx
     document = await document_source.of_revision(ctx, record.version.revision)
     change_plan = await plan.plan(ctx, document)
-    freezes.check(ctx, change_plan, document.document)
+    freezes.check(
+        ctx,
+        change_plan,
+        document.document,
+        skips_sites=record.policy.skip_frozen and record.migration is None,
+    )
     if change_plan.refusals and record.migration is None:  # the planner has checked the steps of a migration
         raise request.RuledOutError(change_plan.refusals)
     return await _activate(txn, record, transaction.Revision(document, change_plan.difference, ""))
@@ -117,15 +123,18 @@ async def _activate(txn: transaction.Transaction, record: Record, revision: tran
     record, confirm_s = _start_confirmation(txn.ctx, record)
     window = conditions.activated(txn.ctx, txn.state, _change(record, revision))
     await txn.activate(revision, record.rollout, txn.unconfirmed(confirm_s, record.policy), window)
-    if record.policy.in_turn:
-        entry = txn.state.rollouts[record.rollout]
-        txn.add_to_history(
-            msgspec.structs.replace(entry, keep=record.policy.keep, keep_per=record.policy.keep_per)
-        )
+    _note_keep(txn, record.policy)
     record = _note_offline(txn, record)
     is_watched = record.steps[-1].on_failure is not OnFailure.REPORT
     record = msgspec.structs.replace(record, activated=True, step=len(record.steps) - is_watched)
     return record if record.migration is None else rollout_record.after_migration_step(record)
+
+
+def _note_keep(txn: transaction.Transaction, policy: rollout_record.Policy) -> None:
+    """Record in the history that the newly active revision keeps replicas up, so that a rollback does the same."""
+    if policy.in_turn:
+        entry = txn.state.rollouts[txn.state.rollout]
+        txn.add_to_history(msgspec.structs.replace(entry, keep=policy.keep, keep_per=policy.keep_per))
 
 
 def _change(record: Record, revision: transaction.Revision) -> conditions.Change:
@@ -144,12 +153,81 @@ async def activate_alone(
     txn: transaction.Transaction,
     revision: transaction.Revision,
     policy: rollout_record.Policy,
+    *,
     undone: int = 0,
+    staged: int = 0,
 ) -> None:
-    """Activate a revision that has no rollout record of its own. `undone` is the revision that it reverts, if any."""
+    """Activate a revision that has no rollout record of its own. `conditions.activated` describes `undone`
+    and `staged`.
+    """
     number = txn.next_version(revision.document.digest).revision
     change = conditions.Change(number, revision.document.document, revision.difference, policy)
-    await txn.activate(revision, window=conditions.activated(txn.ctx, txn.state, change, undone=undone))
+    await txn.activate(
+        revision, window=conditions.activated(txn.ctx, txn.state, change, undone=undone, staged=staged)
+    )
+    _note_keep(txn, policy)
+
+
+async def pass_rollout(
+    txn: transaction.Transaction,
+    record: Record,
+    revision: transaction.Revision,
+    policy: rollout_record.Policy,
+    staged: document_source.Prepared | None,
+) -> Record:
+    """Activate an urgent change, and return the record of the rollout in progress, which continues where it was.
+
+    If the rollout's revision is active, the rollout continues with the urgent revision. Otherwise it continues with a
+    new revision of the document `staged`.
+    """
+    ctx, old, early = txn.ctx, record.version.revision, txn.target.early
+    if staged is not None:
+        txn.record_outcome(record, convergence.RolloutState.SUPERSEDED)
+    await activate_alone(txn, revision, policy, staged=0 if staged is None else old)
+    record = _note_offline_canaries(
+        ctx, msgspec.structs.replace(record, first_revision=record.first_version.revision)
+    )
+    if staged is None:
+        record = msgspec.structs.replace(record, activated_as=record.activated_as or old)
+        return _with_revision(record, txn.state.version, revision.document.digest, txn.state.rollout)
+    version, detail = txn.next_version(staged.digest), txn.detail
+    renumbered = (
+        pending.Owed(msgspec.structs.replace(owed.change, revision=version.revision), owed.servers)
+        if owed.change.revision == old
+        else owed
+        for owed in pending.of(ctx, txn.state)
+    )
+    difference = await plan.beside(
+        staged, diff.difference, revision.document.document, staged.document, ctx.catalogue
+    )
+    await txn.prepare(
+        transaction.Revision(staged, difference, record.message),
+        early=early and msgspec.structs.replace(early, hashed_with=record.first_revision),
+        window=conditions.with_changes(txn.state, renumbered),
+    )
+    txn.detail = f"{detail} (urgent; the rollout of revision {old} continues as revision {version.revision})"
+    record = msgspec.structs.replace(record, base=txn.state.version, previous=txn.state.version)
+    return _with_revision(record, version, staged.digest, strategy.rollout_id(ctx, version.revision))
+
+
+def _with_revision(
+    record: Record, version: names.Version, digest: names.Digest, rollout: names.RolloutId
+) -> Record:
+    renumbered = tuple(msgspec.structs.replace(step, version=version, digest=digest) for step in record.steps)
+    return msgspec.structs.replace(record, steps=renumbered, rollout=rollout)
+
+
+def _note_offline_canaries(ctx: context.RequestContext, record: Record) -> Record:
+    """Record which servers are offline when a rollout gets a new revision, which cannot have cut them off."""
+    facts = ctx.master.convergence.facts
+    offline = (
+        server
+        for server in record.servers
+        if server in facts and not facts[server].links and facts[server].sync is not convergence.Sync.LOST
+    )
+    return msgspec.structs.replace(
+        record, released_offline=tuple(dict.fromkeys((*record.released_offline, *offline)))
+    )
 
 
 def _note_offline(txn: transaction.Transaction, record: Record) -> Record:
@@ -240,7 +318,7 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
         txn.record_outcome(record, ABORTED)
         _withdraw(txn, record)
     elif unconfirmed is not None or record.migration is None:
-        document = await document_source.kept_revision(ctx, record.previous.revision)
+        document = await urgent.without_rollout(ctx, record)
         change_plan = await plan.plan(ctx, document, restored=record.previous.revision)
         if ctx.state.latest_rollout.in_progress is None:  # undoing a completed rollout is a rollback
             freezes.check(ctx, change_plan, document.document)
@@ -250,7 +328,7 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
         txn.record_outcome(record, outcome)
         policy = msgspec.structs.replace(_undo_policy(ctx, record), forced=_is_overdue(txn, record))
         revision = transaction.Revision(document, change_plan.difference, reason)
-        await activate_alone(txn, revision, policy, undone=record.version.revision)
+        await activate_alone(txn, revision, policy, undone=record.activated_as or record.version.revision)
         issued -= 1
     txn.announce(record, State.ABORTED, reason)
     record = rollout_record.aborted(record, reason)

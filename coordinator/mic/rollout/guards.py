@@ -116,6 +116,14 @@ def _no_rollout_in_progress(_ctx: context.RequestContext, proposal: request.Prop
     record = proposal.running
     if record is None or proposal.request.options.replace:
         return
+    if proposal.passes:
+        if proposal.plan.refusals:
+            cause = request.RuledOutError(proposal.plan.refusals)
+            raise conflict(
+                record, f", and this change cannot pass it in one step: {cause.message}"
+            ) from cause
+        if record.activated or proposal.staged is not None:
+            return
     if record.is_replaceable and not proposal.request.prepare_only:
         return
     if proposal.merged is not None:
@@ -127,7 +135,15 @@ def _no_rollout_in_progress(_ctx: context.RequestContext, proposal: request.Prop
         if proposal.policy.window or proposal.request.options.auto_revert:
             raise conflict(record, ", so this change cannot use a maintenance window or auto-revert")
     elif not (proposal.request.is_rollback and record.activated and record.migration is None):
-        raise conflict(record)
+        raise _with_way_past(conflict(record), record, proposal.request)
+
+
+def _with_way_past(
+    error: errors.ConflictError, record: rollout_record.Record, change: request.ChangeRequest
+) -> errors.ConflictError:
+    if not (record.migration or record.awaits_confirmation or change.options.urgent or change.prepare_only):
+        error.hint += "; to let a small change pass the rollout, add `--urgent`"
+    return error
 
 
 def conflict(record: rollout_record.Record, detail: str = "") -> errors.ConflictError:
@@ -155,7 +171,8 @@ def describe(record: rollout_record.Record) -> str:
 
 
 def _no_freeze(ctx: context.RequestContext, proposal: request.Proposal) -> None:
-    freezes.check(ctx, proposal.plan, proposal.document.document)
+    skips = proposal.policy.skip_frozen
+    freezes.check(ctx, proposal.plan, proposal.document.document, skips_sites=skips and proposal.way is None)
 
 
 def _rules_of_change(_ctx: context.RequestContext, proposal: request.Proposal) -> None:
@@ -221,6 +238,7 @@ GUARDS: tuple[Guard, ...] = (
     Guard(_removals_are_allowed, in_plan=""),
     Guard(_can_be_reverted),
     Guard(windows.check),
+    Guard(windows.check_urgent),
     Guard(_versions_suffice),
     Guard(_published_keys_fit),
 )

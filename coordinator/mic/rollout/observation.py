@@ -85,12 +85,14 @@ class Observer:
             self._turns = await windows.turns(ctx, record)
             self._version, self._healthy_since, self._healthy_s = record.version, {}, {}
         view, skipped = ctx.master.convergence, frozenset(record.skipped)
+        frozen = freezes.frozen_sites(ctx) if record.policy.skip_frozen and record.migration is None else ()
         up, total, up_by_server = _count_replicas(ctx, record)
         ignored, servers = frozenset(record.already_failing), {}
         on_trial = frozenset(record.steps[record.step].servers).difference(record.released_offline)
         for server in filter(view.asked.__contains__, record.servers):
             entry, facts = view.asked[server], view.facts[server]
-            health = _Health.MAINTENANCE if server in skipped else _health(view, server, ignored)
+            is_excused = server in skipped or entry.site in frozen
+            health = _Health.MAINTENANCE if is_excused else _health(view, server, ignored)
             released = is_released(ctx, record, server)
             is_exposed = released and server in on_trial and not view.defers(server)
             if is_exposed and health is _Health.OFFLINE and _never_ready(facts, record):
@@ -249,7 +251,7 @@ def _count_replicas(
 
 
 async def _no_freeze(
-    ctx: context.RequestContext, _record: Record, observed: decide.Observed
+    ctx: context.RequestContext, record: Record, observed: decide.Observed
 ) -> decide.Wait | None:
     step, hint = observed.next_step, "end the freeze with `tiercast thaw`"
     if isinstance(step, steps.Step) and step.plan is not None:
@@ -259,7 +261,7 @@ async def _no_freeze(
     for hold in holds.in_force(ctx.state.holds, ctx.clock.wall(), holds.FREEZE) if observed.servers else ():
         if not hold.site:
             return decide.Wait("freeze", f"all changes are frozen {holds.told(hold)}", hint)
-        if hold.site in pending_sites:
+        if hold.site in pending_sites and not (record.policy.skip_frozen and record.migration is None):
             hint = f"end the freeze with `tiercast thaw --site {hold.site}`"
             return decide.Wait("freeze", f"site {hold.site} is frozen {holds.told(hold)}", hint)
     return None

@@ -14,6 +14,7 @@ from coordinator.host import durations
 from coordinator.mic.config import document_source, secret_pins
 from coordinator.mic.request import context
 from coordinator.mic.state import migrations, rollout_record
+from coordinator.propagation.protocol import restarts
 from coordinator.support import wording
 
 CONFIRM_MIN_S = 5.0  # an operator needs time to check the change
@@ -70,6 +71,10 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
     """The steps of a migration, if the rules reject the change as a single step."""
     merged: migrations.Documents | None = None
     """The documents of the migration in progress, with this change included."""
+    passes: bool = False
+    """Whether the change is urgent and leaves the rollout in progress running."""
+    staged: document_source.Prepared | None = None
+    """The document of the staged rollout that the change passes, with this change included."""
 
     @property
     def is_unchanged(self) -> bool:
@@ -92,7 +97,13 @@ class Proposal(msgspec.Struct, frozen=True, kw_only=True):
         starts, and the caller waits for the existing rollout.
         """
         running = self.running
-        if running is None or running.activated or running.migration or self.request.options.replace:
+        if (
+            running is None
+            or running.activated
+            or running.migration
+            or self.request.options.replace
+            or self.passes
+        ):
             return False
         return running.steps[0].digest == self.document.digest and bool(
             self.policy.stages or self.policy.window
@@ -135,10 +146,17 @@ class RuledOutError(errors.RefusedError):
 def check_options(request: ChangeRequest) -> None:
     """Raise `UsageError` for rollout options that are invalid regardless of the document's content."""
     options = request.options
-    if request.prepare_only and (options.is_given or options.stages or options.auto_revert):
+    if request.prepare_only and (options.is_given or options.stages or options.auto_revert or options.urgent):
         raise errors.UsageError(
             "rollout options cannot be used here, because preparing or withdrawing a revision does not roll it out",
             hint="pass the options when you activate the revision with `tiercast apply --prepared`",
+        )
+    if options.urgent and (
+        options.at_once or options.window or options.by or (options.stages and not options.stages_default)
+    ):
+        raise errors.UsageError(
+            "--urgent cannot be combined with --now, --window, --stages or --by",
+            hint="an urgent change starts immediately, one replica at a time; omit --urgent to use those options",
         )
     rollout_settings.check_stages(options.stages, lenient=options.stages_default)
     if options.window:
@@ -167,7 +185,7 @@ def policy_of(request: ChangeRequest, document: document_source.Prepared) -> rol
         healthy_s = durations.seconds(settings.stage_time) if healthy_s == _DEFAULTS.stage_s else healthy_s
         keep = settings.keep if keep == _DEFAULTS.keep else keep
     by_site = (options.by or ("" if options.at_once else settings.by)) == "site"
-    return rollout_record.Policy(
+    policy = rollout_record.Policy(
         stages=stages or (("1", rollout_settings.REST) if by_site else ()),
         lenient=lenient,
         by_site=by_site,
@@ -180,6 +198,18 @@ def policy_of(request: ChangeRequest, document: document_source.Prepared) -> rol
         respects_windows=request.rotation is not None and not options.at_once,
         forced=options.at_once,
         from_document=bool(settings.window) and not (options.window or options.at_once),
+        skip_frozen=options.skip_frozen,
+    )
+    if not options.urgent:
+        return policy
+    return msgspec.structs.replace(
+        policy,
+        stages=(),
+        by_site=False,
+        window="",
+        from_document=False,
+        kind=restarts.URGENT,
+        respects_windows=True,
     )
 
 

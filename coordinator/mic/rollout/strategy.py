@@ -9,13 +9,14 @@ from coordinator.config import artifact_references, core_params, model, rollout_
 from coordinator.config.changes import diff
 from coordinator.host import durations
 from coordinator.mic.config import document_source, known_versions
+from coordinator.mic.holds import freezes
 from coordinator.mic.request import context
 from coordinator.mic.restarts import outlook
 from coordinator.mic.rollout import cohorts, conditions, replicas, windows
 from coordinator.mic.state import failover, membership, records, rollout_record
 from coordinator.mic.state import state as mic_state
 from coordinator.mic.state.rollout_record import OnFailure, Precondition, Record
-from coordinator.propagation.protocol import activity
+from coordinator.propagation.protocol import activity, restarts
 from coordinator.support import wording
 
 ROLLOUT_ID_BYTES = 3
@@ -61,6 +62,11 @@ def with_steps(
     if policy.is_plain and not needs_download:
         return msgspec.structs.replace(record, steps=(last,))
     members = affected(ctx, document.document, difference)
+    if policy.skip_frozen:  # a frozen site cannot test the change
+        frozen = freezes.frozen_sites(ctx)
+        members = [
+            msgspec.structs.replace(one, online=one.online and one.site not in frozen) for one in members
+        ]
     obstacle = (
         _obstacle_to_stages(ctx, record, document.document, difference) if members else "it affects no server"
     )
@@ -195,9 +201,29 @@ def _labels(document: model.Document, server: names.ServerName, site: names.Site
     return {key: value for entry in entries if entry is not None for key, value in entry.labels.items()}
 
 
-def describe(ctx: context.RequestContext, record: Record, document: model.Document) -> str:
+def describe(
+    ctx: context.RequestContext, record: Record, document: model.Document, difference: diff.Difference
+) -> str:
     """Return the lines that a plan adds to explain how the change will be rolled out."""
-    return "\n".join((*_stage_lines(ctx, record), *_policy_lines(ctx, record, document)))
+    lines = (*_stage_lines(ctx, record), *_policy_lines(ctx, record, document))
+    return "\n".join((*lines, *_restart_lines(ctx, record.policy, difference)))
+
+
+def _restart_lines(
+    ctx: context.RequestContext, policy: rollout_record.Policy, difference: diff.Difference
+) -> Iterator[str]:
+    is_urgent = policy.kind == restarts.URGENT and policy.respects_windows
+    if not (is_urgent or policy.skip_frozen):
+        return
+    changed, view = conditions.changed_servers(difference), ctx.master.convergence
+    servers = [server for server, entry in view.asked.items() if entry.name in changed]
+    frozen = freezes.frozen_sites(ctx) if policy.skip_frozen else frozenset()
+    if skipped := sorted(frozen & {view.asked[server].site for server in servers}):
+        yield f"these frozen sites start the change after the thaw: {', '.join(skipped)}"
+    if is_urgent:
+        yield from outlook.urgent(
+            ctx, [server for server in servers if view.asked[server].site not in frozen]
+        )
 
 
 def _stage_lines(ctx: context.RequestContext, record: Record) -> Iterator[str]:

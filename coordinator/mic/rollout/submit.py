@@ -23,7 +23,16 @@ from coordinator.mic.migration import merging, plan_pages
 from coordinator.mic.request import context, idempotency
 from coordinator.mic.request import rollout as history
 from coordinator.mic.restarts import outlook, pending
-from coordinator.mic.rollout import conditions, engine, guards, request, strategy, transaction, windows
+from coordinator.mic.rollout import (
+    conditions,
+    engine,
+    guards,
+    request,
+    strategy,
+    transaction,
+    urgent,
+    windows,
+)
 from coordinator.mic.state import membership, migrations, rollout_record
 from coordinator.propagation.protocol import restarts
 from coordinator.support import trace_context, wording
@@ -156,7 +165,11 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
     warnings = (*change_plan.warnings, *guards.warnings(ctx, proposal), *exposures)
     change_plan = msgspec.structs.replace(change_plan, warnings=warnings, refusals=proposal.refusals)
     is_possible = proposal.migration_steps or (change_plan.verdict == "direct" and proposal.merged is None)
-    lines = strategy.describe(ctx, _record(ctx, proposal), document.document) if is_possible else ""
+    lines = (
+        strategy.describe(ctx, _record(ctx, proposal), document.document, proposal.plan.difference)
+        if is_possible
+        else ""
+    )
     if _opens_window(ctx, proposal):
         lines = "".join(outlook.opening(ctx))
     content = await planning.beside(document, excerpt.plan, change_plan, full=arguments.full)
@@ -240,14 +253,15 @@ def _policy(
     ctx: context.RequestContext, change: request.ChangeRequest, requested: document_source.Prepared
 ) -> rollout_record.Policy:
     policy = request.policy_of(change, requested)
-    if change.rotation is not None and not (policy.window or policy.forced):
+    if change.rotation is not None and not (policy.window or policy.forced or policy.kind):
         # A rotation shows no plan, so it waits as long as the servers do unless it is asked not to.
         return msgspec.structs.replace(policy, window=windows.awaited(ctx))
     if not change.is_rollback or policy.stages or policy.window:
         return policy
     if not change.has_keep:
         undo = conditions.for_undo(ctx, requested.document, change.source.revision)
-        keep, keep_per = 0 if policy.forced else undo.keep, policy.keep_per or undo.keep_per
+        keep = 0 if policy.forced else max(undo.keep, int(change.options.urgent))
+        keep_per = policy.keep_per or undo.keep_per
         policy = msgspec.structs.replace(policy, keep=keep, keep_per=keep_per)
     return msgspec.structs.replace(policy, kind=restarts.URGENT)
 
@@ -260,14 +274,13 @@ async def _propose(
 ) -> request.Proposal:
     # This is not a resolver: it applies to rollbacks too, and a rotation must not be committed after it.
     requested = change.adopted or await secret_pins.pinned(ctx, requested, change.rotation)
-    document, merged, policy = requested, None, _policy(ctx, change, requested)
-    record = ctx.state.latest_rollout.in_progress
-    if record is not None and _may_merge(record, change, requested):
-        try:
-            merged, document = await merging.merged(ctx, requested)
-        except merging.OverlapError as overlap:
-            raise guards.conflict(record, f", and {overlap.message}") from None
+    record, policy = ctx.state.latest_rollout.in_progress, _policy(ctx, change, requested)
+    passes = urgent.passes(record, change)
+    document, merged, staged = await _beside_running(ctx, change, requested, passes=passes)
+    if merged is not None:
         policy = msgspec.structs.replace(policy, stages=())
+    elif passes:
+        policy = msgspec.structs.replace(policy, auto_revert=False)  # only the document's default
     restored = change.source.revision if change.is_rollback else 0
     is_known = restored and not history.was_never_active(ctx, restored)
     change_plan = await planning.plan(ctx, document, caller.entry, restored=restored if is_known else 0)
@@ -287,11 +300,37 @@ async def _propose(
         policy=policy,
         plan=change_plan,
         merged=merged,
+        passes=passes,
+        staged=staged,
     )
-    if not change_plan.refusals or merged is not None or change.prepare_only:
+    if not change_plan.refusals or merged is not None or passes or change.prepare_only:
         return proposal
     migration = await engine.way_to(ctx, document.document, proposal.stranded, caller)
     return msgspec.structs.replace(proposal, way=migration)
+
+
+async def _beside_running(
+    ctx: context.RequestContext,
+    change: request.ChangeRequest,
+    requested: document_source.Prepared,
+    *,
+    passes: bool,
+) -> tuple[document_source.Prepared, migrations.Documents | None, document_source.Prepared | None]:
+    """Merge a change with the rollout in progress, if that rollout continues. Return the document to activate, the
+    documents of a migration, and the document of a staged rollout.
+    """
+    record = ctx.state.latest_rollout.in_progress
+    try:
+        if record is not None and _may_merge(record, change, requested):
+            merged, document = await merging.merged(ctx, requested)
+            return document, merged, None
+        if record is not None and passes and not record.activated and not requested.has_new_source:
+            document, staged = await urgent.separated(ctx, record, requested, change.rotation)
+            return document, None, staged
+    except merging.OverlapError as overlap:
+        assert record is not None
+        raise guards.conflict(record, f", and {overlap.message}") from None
+    return requested, None, None
 
 
 def _may_merge(
@@ -331,7 +370,7 @@ def _record(ctx: context.RequestContext, proposal: request.Proposal) -> rollout_
         confirmation=rollout_record.Confirmation() if policy.confirm_s else None,
     )
     if not proposal.migration_steps:
-        is_urgent = change.is_rollback or change.options.at_once
+        is_urgent = change.is_rollback or change.options.at_once or change.options.urgent
         return strategy.with_steps(
             ctx, record, proposal.document, proposal.plan.difference, waits_for_downloads=not is_urgent
         )
@@ -363,6 +402,13 @@ async def _start(txn: transaction.Transaction, proposal: request.Proposal) -> ba
             lines = "".join(outlook.opening(ctx))
             engine.open_window(txn)
         response = base.Applied(ctx.state.version, document.digest, ctx.state.rollout, unchanged=True)
+    elif running is not None and proposal.passes:
+        lines = strategy.describe(ctx, _record(ctx, proposal), document.document, proposal.plan.difference)
+        txn.save(await engine.pass_rollout(txn, running, revision, proposal.policy, proposal.staged))
+        traceparent = trace_context.of_rollout(proposal.caller.trace, txn.state.rollout)
+        response = base.Applied(
+            txn.state.version, document.digest, txn.state.rollout, False, traceparent=traceparent
+        )
     else:
         if running is not None:
             engine.supersede(txn, running, document)
@@ -371,7 +417,7 @@ async def _start(txn: transaction.Transaction, proposal: request.Proposal) -> ba
         else:
             record = await _begin(txn, proposal, revision)
             response = _response(proposal.caller, record, txn.state.rollout)
-            lines = strategy.describe(ctx, record, document.document)
+            lines = strategy.describe(ctx, record, document.document, proposal.plan.difference)
     if proposal.way is not None:
         page, _ = await plan_pages.page(ctx, proposal.way, full=False)
     else:
@@ -490,6 +536,12 @@ def _warnings(txn: transaction.Transaction, proposal: request.Proposal) -> Itera
     yield from (f"{warning.rule}: {warning.message}" for warning in warnings[:WARNINGS])
     if len(warnings) > WARNINGS:
         yield wording.and_more(len(warnings) - WARNINGS, "warning")
+    if (
+        proposal.is_unchanged
+        and proposal.request.options.urgent
+        and (proposal.running or pending.owing(txn.ctx))
+    ):
+        yield "--urgent found nothing to change; to hurry the waiting change itself, use --replace or `tiercast rollout resume --now`"
     enrolled = membership.by_name(txn.ctx.state.content)
     if missing := sorted(topology.places(proposal.document.document).keys() - enrolled.keys()):
         yield f"not enrolled yet: {wording.listing(missing)}; each server receives the revision when it joins"

@@ -143,6 +143,7 @@ def view(ctx: context.RequestContext, record: Record, *, any_kind: bool) -> stag
         by="site" if record.policy.by_site else "server",
         window="" if record.ignores_window else record.policy.window,
         auto_revert=record.policy.auto_revert,
+        first_revision=record.first_revision,
         downloads=usage.downloads(ctx, ctx.master.convergence.asked),
         confirmation=None if record.confirmation is None else status.confirmation(ctx, record),
         migration=None

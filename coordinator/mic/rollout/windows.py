@@ -17,6 +17,7 @@ from coordinator.mic.rollout import request
 from coordinator.mic.state import failover
 from coordinator.mic.state.rollout_record import Record
 from coordinator.propagation.protocol import activity, messages
+from coordinator.support import wording
 
 
 def promoted(ctx: context.RequestContext) -> tuple[names.ServerName, ...]:
@@ -89,6 +90,26 @@ def check(ctx: context.RequestContext, proposal: request.Proposal) -> None:
         raise errors.RefusedError(
             f"the change cannot wait for a maintenance window: {obstacle}",
             hint="apply the change with --now at a suitable time",
+        )
+
+
+def check_urgent(ctx: context.RequestContext, proposal: request.Proposal) -> None:
+    """Reject an urgent change if one of its servers would take along its half of a waiting move."""
+    if not proposal.request.options.urgent:
+        return
+    view = ctx.master.convergence
+    changed = {
+        spot.server for change in proposal.plan.difference.roles for spot in (change.old, change.new) if spot
+    }
+    bound = sorted(
+        view.asked[server].name
+        for server, restart in pending.owing(ctx).items()
+        if restart.conditions.together and restart.conditions.period and view.asked[server].name in changed
+    )
+    if bound:
+        raise errors.RefusedError(
+            f"the change cannot pass a waiting change that all its servers must start together, including {wording.listing(bound)}",
+            hint="start the waiting change first with `tiercast rollout resume --now`",
         )
 
 

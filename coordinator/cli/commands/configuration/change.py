@@ -90,6 +90,7 @@ class Change:
         self._choice = choice
         self._whole = whole
         self._confirm_s = 0.0
+        self._leaves_waiting = False
         self._began: float | None = None
         """The monotonic time at which a rollout with several steps began."""
 
@@ -116,6 +117,9 @@ class Change:
     def send(self, path: str, request: dict[str, Any], named: sources.Named) -> api_client.Answer:
         """Send a request, and repeat it if the response is lost."""
         self._confirm_s = request.get("confirm_s", 0.0)
+        self._leaves_waiting = bool(request.get("urgent") or request.get("skip_frozen"))
+        if request.get("urgent") and self.undo == Change.undo:  # a plain rollback would end every window
+            self.undo += " --urgent"
         return self._send_with_retries(
             api_client.post(path, msgspec.json.encode(request), self._console.random.token(16)), named
         )
@@ -284,7 +288,13 @@ class Change:
         before: str = "",
         timeout_s: float | None = None,
     ) -> int:
-        waiter = rollout_wait.Waiter(self._console, self._client, applied.rollout, for_window=_has_timeout())
+        waiter = rollout_wait.Waiter(
+            self._console,
+            self._client,
+            applied.rollout,
+            for_window=_has_timeout(),
+            leaves_waiting=self._leaves_waiting and not applied.unchanged,
+        )
         waited = waiter.wait(self._choice.level, self._choice.timeout if timeout_s is None else timeout_s)
         line = (
             self._closing(waited.view)
@@ -292,7 +302,12 @@ class Change:
             else f"timed out before the coordinator reported the state of rollout {applied.rollout}"
         )
         self._print(answer.body, waited.body, before + line)
-        if waited.view and (ways_on := rollouts.ways_on(waited.view, self.undo)):
+        if waited.view and waited.exit is exits.Exit.OK and waited.view.state == "running":
+            others = printing.count(waited.view.left_waiting, "other server")
+            self._console.message(
+                f"the change is complete; {others} will restart later, as `tiercast status` shows"
+            )
+        elif waited.view and (ways_on := rollouts.ways_on(waited.view, self.undo)):
             self._console.message(f"  hint: {ways_on}")
         if waited.exit is exits.Exit.TIMED_OUT:
             self._console.message(

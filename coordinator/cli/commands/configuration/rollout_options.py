@@ -30,6 +30,11 @@ _shared = options.together(
                  help="Revert the change unless `tiercast rollout confirm` is run within this time."),
     click.option("--window", default=None, metavar="22:00-05:00",
                  help="Apply the change at each site only during this daily period, in the site's local time."),
+    click.option("--urgent", is_flag=True,
+                 help="Start the change now, with --keep in force, on the servers that it affects. All other servers keep "
+                      "their maintenance windows, and a rollout in progress continues."),
+    click.option("--skip-frozen", is_flag=True,
+                 help="Change the other sites although a site is frozen. The frozen site follows after the thaw."),
 )
 given = options.together(
     click.option("--stages", default="", metavar="1,10%,rest", envvar=VARIABLE,
@@ -47,7 +52,19 @@ for_rollback = options.together(
     replace,
 )
 # fmt: on
-_FIELDS = ("by", "stage_s", "keep", "keep_per", "auto_revert", "confirm_s", "window", "at_once", "replace")
+_FIELDS = (
+    "by",
+    "stage_s",
+    "keep",
+    "keep_per",
+    "auto_revert",
+    "confirm_s",
+    "window",
+    "at_once",
+    "replace",
+    "urgent",
+    "skip_frozen",
+)
 
 
 def fields(values: dict[str, Any], *, runs: bool = True, is_rollback: bool = False) -> dict[str, Any]:
@@ -63,7 +80,7 @@ def fields(values: dict[str, Any], *, runs: bool = True, is_rollback: bool = Fal
     stages = values.pop("stages")
     source = click.get_current_context().get_parameter_source("stages")
     is_default = source is click.core.ParameterSource.ENVIRONMENT
-    if stages and not (is_default and ("at_once" in request or not runs)):
+    if stages and not (is_default and ("at_once" in request or "urgent" in request or not runs)):
         request["stages"] = [stage.strip() for stage in stages.split(",")]
         request |= {"stages_default": True} if is_default else {}
     if not runs:
@@ -85,7 +102,7 @@ def _check(request: dict[str, Any], *, runs: bool, is_rollback: bool = False) ->
         )
     if request.keys() >= {"window", "at_once"}:
         raise errors.UsageError("--window and --now cannot be combined")
-    is_gradual = not request.keys().isdisjoint({"stages", "by", "window", "confirm_s"})
+    is_gradual = not request.keys().isdisjoint({"stages", "by", "window", "confirm_s", "urgent"})
     needs_stages = "keep" in request and not is_rollback
     if not is_gradual and (needs_stages or ("stage_s" in request and "auto_revert" not in request)):
         raise errors.UsageError(
@@ -106,7 +123,7 @@ def with_saved(request: dict[str, Any], saved: dict[str, Any]) -> dict[str, Any]
     hint = "run `tiercast plan --out` again with the options that you want"
     if unknown := sorted(saved.keys() - {"stages", *_FIELDS}):
         raise errors.UsageError(f"the plan has an unknown rollout option: {unknown[0][:64]}", hint=hint)
-    request = to_save(request) if saved.keys() & {"stages", "at_once"} else request
+    request = to_save(request) if saved.keys() & {"stages", "at_once", "urgent"} else request
     if different := {name: value for name, value in request.items() if saved.get(name, value) != value}:
         raise errors.UsageError(
             f"the rollout options in the plan file conflict with{as_typed(different)}", hint=hint
