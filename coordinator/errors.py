@@ -131,6 +131,12 @@ class UnreachableError(TiercastError):
     code = "unreachable"
 
 
+class BusyError(TiercastError):
+    """Too many requests are in progress. Nothing was done, and the request can be repeated."""
+
+    code = "busy"
+
+
 class ProtocolError(TiercastError):
     """A peer violated the protocol, and the connection was closed."""
 
@@ -154,6 +160,15 @@ class ClockSkewError(TiercastError):
 
     code = "clock_skew"
 
+
+OUTAGE = frozenset({"no_coordinator", "no_quorum", "unreachable", "lost", "timed_out"})
+"""The codes which mean that a component on the way of the request is down or has not responded."""
+TEMPORARY = OUTAGE | {"busy", "slow", "unknown_outcome"}
+"""The codes of temporary errors, after which the same request may succeed. A request that changes something must be
+repeated with the same request id.
+"""
+RECOVERABLE = TEMPORARY | {NeedsRecoveryError.code}
+"""The codes after which a client keeps trying if it should also outlast a recovery of the store."""
 
 LACKS = {
     **dict.fromkeys((errno.ENOSPC, errno.EDQUOT, errno.EFBIG), "disk_full"),

@@ -397,6 +397,8 @@ may use the same name for something else.
 """
 
 ATTRIBUTES: dict[str, str] = {
+    "coordinator.mic.keyspace.transactions:BusyError": "coordinator.errors:BusyError",
+    "coordinator.api.requests.bodies:BusyError": "coordinator.errors:BusyError",
     "coordinator.hop.voter_links:Connection": "coordinator.hop.streams:Stream",
     "coordinator.mic.config.document_source:judged": "coordinator.mic.config.compiling:judged",
     "coordinator.mic.config.document_source:INLINE_BYTES": "coordinator.mic.config.compiling:INLINE_BYTES",

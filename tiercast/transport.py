@@ -11,7 +11,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base
-from coordinator.client import api_client, https, polling
+from coordinator.client import api_client, https
 from coordinator.host import contexts
 
 PAUSE_S = 0.25
@@ -19,7 +19,6 @@ SILENT_S = 5  # after which a server's machine counts as down; a short loss of p
 REPEATABLE_S = 500.0  # the coordinator remembers an idempotency key for ten minutes
 _UNANSWERED = frozenset({"lost", errors.TimedOutError.code})
 """The errors of a web role that has forwarded a request and received no response."""
-_TEMPORARY = polling.TEMPORARY | {errors.NeedsRecoveryError.code, errors.UnknownOutcomeError.code}
 _CLASSES = {
     kind.code: kind for kind in errors.TiercastError.__subclasses__() if kind.__module__ == errors.__name__
 }
@@ -39,7 +38,7 @@ def connect(system: contexts.Context) -> api_client.Client:
 
 def is_temporary(error: errors.TiercastError) -> bool:
     """Return whether a request that failed with this error may succeed if it is sent again later."""
-    return api_client.code_of(error) in _TEMPORARY
+    return api_client.code_of(error) in errors.RECOVERABLE
 
 
 def typed(error: errors.TiercastError) -> errors.TiercastError:

@@ -20,9 +20,6 @@ PART_MIN_BYTES = 32 * 1024
 PART_S = 2.0  # parts grow until one takes about this long
 PATIENCE_S = 60.0  # for a coordinator that is being replaced, or a line that is down
 UPLOADS = 3  # a change of the leader loses the parts that the previous one has received
-_TEMPORARY = frozenset(
-    {"no_coordinator", "busy", "timed_out", "unreachable", "lost", "slow", "unknown_outcome"}
-)
 _BAR_COLUMNS = 24
 _REDRAW_S, _LOG_S = 0.1, 5.0
 
@@ -74,7 +71,7 @@ class Transfer:
             try:
                 answer = self._client.call(ask)
             except errors.TiercastError as error:
-                is_temporary = self._has_answered and api_client.code_of(error) in _TEMPORARY
+                is_temporary = self._has_answered and api_client.code_of(error) in errors.TEMPORARY
                 if not is_temporary or started - first > PATIENCE_S:
                     raise
                 self._console.progress(f"retrying: {error.message}")

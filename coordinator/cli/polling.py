@@ -4,7 +4,7 @@ from coordinator import errors
 from coordinator.cli import session
 from coordinator.client import api_client, polling
 
-SLACK_S, TEMPORARY = polling.SLACK_S, polling.TEMPORARY
+SLACK_S = polling.SLACK_S
 
 
 def retrying(client: api_client.Client, error: errors.TiercastError) -> str:

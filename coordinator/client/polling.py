@@ -11,8 +11,6 @@ from coordinator.support import backoff
 PAUSE_MIN_S = 0.2
 PAUSE_MAX_S = 1.0  # a restart takes seconds, and a longer pause would add to them
 SLACK_S = 10.0  # the response to a long poll may arrive this much later than requested
-TEMPORARY = frozenset({"no_quorum", "no_coordinator", "busy", "timed_out", "unreachable", "lost", "slow"})
-"""The codes of temporary errors, which do not mean that the rollout has failed."""
 
 
 class _Indexed(Protocol):
@@ -78,7 +76,7 @@ class Poller:
         try:
             response = self.client.call(api_client.Ask(path=path, timeout_s=wait_s + SLACK_S, patient=False))
         except errors.TiercastError as error:
-            if api_client.code_of(error) not in TEMPORARY:
+            if api_client.code_of(error) not in errors.TEMPORARY:
                 raise
             self.retrying(error, prefix)
             return None

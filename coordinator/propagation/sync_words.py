@@ -5,11 +5,11 @@ from collections.abc import Mapping
 
 import msgspec
 
+from coordinator.support import states
+
 
 class Sync(enum.StrEnum):
-    """The state of one server in a rollout. The members are ordered from worst to best. Unassigned (`parked`)
-    servers are counted separately.
-    """
+    """The state of one server in a rollout. Unassigned (`parked`) servers are counted separately."""
 
     STRANDED = "stranded"
     LOST = "lost"
@@ -28,7 +28,7 @@ class Sync(enum.StrEnum):
     PARKED = "parked"
 
 
-WORST_FIRST = tuple(Sync)
+WORST_FIRST = tuple(sorted(Sync, key=states.severity))
 BAD = frozenset({Sync.LOST, Sync.FAILED, Sync.REVERTED, Sync.STALE})
 MOVING = frozenset({Sync.APPLYING, Sync.LEAVING, Sync.HELD})
 

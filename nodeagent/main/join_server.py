@@ -28,18 +28,6 @@ LINE_FILE = "identity/line"
 LEFT_OVER = frozenset({"joining", "lock", "logs", "state", *staging.FOUND})
 """The entries that a directory may already contain before a join, including those that `server leave` keeps."""
 PAUSE_MIN_S, PAUSE_MAX_S = 0.2, 5.0
-PASSING = frozenset(
-    {
-        "unreachable",
-        "lost",
-        "timed_out",
-        "busy",
-        "no_coordinator",
-        "no_quorum",
-        "needs_recovery",
-        "unknown_outcome",
-    }
-)
 """Codes of temporary errors, after which the request is repeated."""
 _BY_CODE: dict[str, type[errors.TiercastError]] = {
     kind.code: kind
@@ -253,7 +241,7 @@ def _refusal(place: join_client.Place, answer: join_messages.Answer) -> Exceptio
         problem = msgspec.json.decode(answer.data, type=join_messages.Problem)
     except (msgspec.DecodeError, UnicodeDecodeError):
         problem = join_messages.Problem()
-    if answer.code in PASSING:
+    if answer.code in errors.RECOVERABLE:
         error_type = _StandbyError if answer.code == errors.NoCoordinatorError.code else _TemporaryError
         return error_type(
             f"{place}: no coordinator is available" + (f" ({problem.detail})" if problem.detail else "")

@@ -32,7 +32,13 @@ def table(header, rows):
 
 def error_codes():
     rows = [
-        (f"`{code}`", row.title, row.status, int(exits.of_code(code)), "yes" if row.retry else "no")
+        (
+            f"`{code}`",
+            row.title,
+            row.status,
+            int(exits.of_code(code)),
+            "yes" if code in errors.TEMPORARY else "no",
+        )
         for code, row in sorted(statuses.BY_CODE.items())
     ]
     return table(("Code", "Meaning", "HTTP status", "Exit code", "Retry"), rows)

@@ -26,7 +26,6 @@ import grpc
 from coordinator import errors, limits
 from coordinator.api.etcd import budgets, client_certificates, http2, logins, refusals
 from coordinator.api.http import connections
-from coordinator.api.requests import bodies
 from coordinator.hop import tls_transport
 from coordinator.support import tcp
 
@@ -227,7 +226,7 @@ class Connection(asyncio.Protocol):
         if server.is_closing:
             call.reject(errors.NoCoordinatorError("the etcd port is closing"))
         elif free <= 0 or is_reserved or own >= 2 * limits.KV_ETCD_CONNECTION_STREAMS:  # with cancelled calls
-            call.reject(bodies.BusyError("too many concurrent calls"))
+            call.reject(errors.BusyError("too many concurrent calls"))
         else:
             self._calls[stream.number] = call
             server.calls[call] = self.loop.create_task(self._run(call, stream.number))
@@ -351,7 +350,7 @@ class Exchange(abc.ABC):
         if size_bytes > http2.WINDOW_BYTES or not self.connection.is_trusted:
             await self._authorize(authorize)
         if not self._request.resize(size_bytes):
-            raise bodies.BusyError("too many large requests are in progress")
+            raise errors.BusyError("too many large requests are in progress")
 
     def release_request(self) -> None:
         """Stop counting the last request message of a stream towards the budget."""
@@ -368,7 +367,7 @@ class Exchange(abc.ABC):
         if len(connection.anonymous) < (1 if is_crowded else FEW_CALLS):
             connection.anonymous.add(self)
         elif authorize is None:
-            raise bodies.BusyError("too many concurrent calls without credentials")
+            raise errors.BusyError("too many concurrent calls without credentials")
         else:
             await self._authorize(authorize)
 

@@ -148,7 +148,7 @@ class Http2Call(http2_server.Exchange):
             self.finish()
 
     def reject(self, error: errors.TiercastError) -> None:
-        is_busy = isinstance(error, bodies.BusyError)
+        is_busy = isinstance(error, errors.BusyError)
         self.finish(
             _headers((web.HTTPTooManyRequests if is_busy else web.HTTPServiceUnavailable).status_code, JSON)
         )

@@ -26,7 +26,6 @@ CALLERS = 1_000
 AGE_S = 24 * 3600.0  # older answers are useless
 AS_OF = "Tiercast-As-Of"
 REFUSALS = frozenset({errors.UnauthenticatedError.code, errors.NotAllowedError.code})
-AWAY = frozenset({"no_coordinator", "no_quorum", "unreachable", "lost", "timed_out"})
 
 
 class Own(msgspec.Struct, frozen=True):

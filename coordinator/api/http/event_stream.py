@@ -24,8 +24,6 @@ import msgspec
 from aiohttp import web
 
 from coordinator import effects, errors
-from coordinator.api.http import answer_cache
-from coordinator.api.requests import bodies
 from coordinator.apitypes import views
 from coordinator.host import metrics
 
@@ -124,7 +122,7 @@ class Hub:
         `TiercastError` if the first request to the coordinator for this client fails.
         """
         if self._viewers >= VIEWERS:
-            raise bodies.BusyError(
+            raise errors.BusyError(
                 f"too many clients are following events (limit {VIEWERS})",
                 hint="try again later, or use another web role",
             )
@@ -220,9 +218,9 @@ class _Feed:
             )  # answer at once, so that clients learn of MIC's return
             view = await ask(views.Events(after=self._ring.last, wait_s=wait_s))
         except errors.TiercastError as problem:
-            if problem.code not in answer_cache.AWAY and problem.code != "busy":
+            if problem.code not in errors.TEMPORARY:
                 raise
-            self._away = problem.code in answer_cache.AWAY
+            self._away = problem.code in errors.OUTAGE
             await anyio.sleep(AGAIN_S)
             return
         self.check(view)
@@ -287,7 +285,7 @@ class _Viewer:
         try:
             view = await self._ask(views.Events(after=self._last))
         except errors.TiercastError as problem:
-            if problem.code not in answer_cache.AWAY and problem.code != "busy":
+            if problem.code not in errors.TEMPORARY:
                 raise
             await anyio.sleep(AGAIN_S)
             return

@@ -12,7 +12,7 @@ import msgspec
 
 from coordinator import effects, errors
 from coordinator.api.http import answer_cache
-from coordinator.api.requests import bodies, parameters
+from coordinator.api.requests import parameters
 from coordinator.api.responses import problems
 from coordinator.apitypes import base, routes, sparse, views
 from coordinator.propagation.parent import requests
@@ -110,7 +110,7 @@ class Upward:
             return await self._forward_with_cache(route, asking, request)
         assert request is not None
         if self.waiting >= self._upstream.may_wait:
-            raise bodies.BusyError(
+            raise errors.BusyError(
                 f"too many long-polling requests at this web role (limit {self._upstream.may_wait})",
                 hint="send the request without waiting, or use another web role",
             )
@@ -152,7 +152,7 @@ class Upward:
     def _cached_response(
         self, code: str, route: routes.Route, asking: Asking, question: bytes
     ) -> Answer | None:
-        if code not in answer_cache.AWAY:
+        if code not in errors.OUTAGE:
             return None
         answer = self._kept.recall(asking.token, route.verb, question, self.clock.monotonic())
         return None if answer is None else Answer("", answer.data, answer.header)

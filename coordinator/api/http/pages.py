@@ -1,19 +1,26 @@
 """Serves the web UI's files from memory. Each file's ETag is its digest, so browsers can revalidate their cached
 copies.
 
-Only the files that are installed with the package are served. No file system path is ever built from a request.
+Only the files that are installed with the package, and one generated module, are served. No file system path is ever
+built from a request.
 """
 
 import gzip
 import hashlib
 import importlib.resources
+import json
 import pathlib
 import re
 from collections.abc import Mapping
 
 from aiohttp import hdrs, web
 
+from coordinator import errors
+from coordinator.support import states
+
 INDEX = "index.html"
+TABLES = "tables.js"
+"""The generated module through which the web UI gets the tables that it shares with the Python code."""
 POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; manifest-src 'self'; "
     "base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
@@ -42,7 +49,7 @@ class Pages:
             item.name: _read(item.name, item.read_bytes())
             for item in folder.iterdir()
             if pathlib.PurePath(item.name).suffix in _TYPES
-        }
+        } | {TABLES: _read(TABLES, _tables())}
 
     def answer(self, request: web.Request, name: str) -> web.Response:
         """Serve one file of the web UI. Raises `HTTPNotFound` if there is no such file."""
@@ -60,6 +67,15 @@ class Pages:
         if _GZIP.search(request.headers.get(hdrs.ACCEPT_ENCODING, "")):
             body, headers[hdrs.CONTENT_ENCODING] = compressed, "gzip"
         return web.Response(body=body, content_type=kind, charset="utf-8", headers=headers)
+
+
+def _tables() -> bytes:
+    tables = {
+        "ORDER": states.WORST_FIRST,
+        "SERVER_STATES": states.OF_SERVERS,
+        "OUTAGE": sorted(errors.OUTAGE),
+    }
+    return "".join(f"export const {name} = {json.dumps(rows)};\n" for name, rows in tables.items()).encode()
 
 
 def _read(name: str, body: bytes) -> _File:

@@ -290,7 +290,7 @@ def _refine_problem(problem: base.Problem, request: web.Request, route: routes.R
 
 def _problem(problem: base.Problem, request_id: str) -> web.Response:
     row = statuses.row(problem.code)
-    headers = {hdrs.RETRY_AFTER: str(statuses.RETRY_AFTER_S)} if row.retry else {}
+    headers = {hdrs.RETRY_AFTER: str(statuses.RETRY_AFTER_S)} if problem.code in errors.TEMPORARY else {}
     if row.status == 401:
         headers[hdrs.WWW_AUTHENTICATE] = 'Bearer realm="tiercast"'
     body = msgspec.json.encode(problems.document(problem, request_id))

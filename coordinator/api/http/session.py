@@ -23,7 +23,7 @@ from cryptography import exceptions
 from cryptography.hazmat.primitives.ciphers import aead
 
 from coordinator import effects, errors
-from coordinator.api.http import answer_cache, forwarding
+from coordinator.api.http import forwarding
 from coordinator.api.requests import bodies, parameters
 from coordinator.api.responses import problems
 from coordinator.apitypes import base, kv, people, routes, sessions
@@ -45,7 +45,7 @@ _OWN, _LENT = "own.", "lent."
 the command line that created the login link.
 """
 _SAFE = {"GET", "HEAD"}
-_FORGOTTEN = answer_cache.AWAY | {errors.UnauthenticatedError.code}
+_FORGOTTEN = errors.OUTAGE | {errors.UnauthenticatedError.code}
 """The errors that do not prevent a logout: the browser discards its token despite them."""
 _HERE = {"same-origin", "none"}
 _Answer = TypeVar("_Answer", bound=msgspec.Struct)

@@ -1,12 +1,12 @@
 // Keeps the state of the system current by applying the event stream to the last complete status.
 
 import { CFG, aged, follow, get } from "./api.js";
+import { OUTAGE } from "./tables.js";
 import { shareBetweenTabs } from "./tabs.js";
 
 const AGAIN_MS = 1000;
 const LOOK_MS = 5000; // the polling interval for accounts that may not follow events
 const SILENT_MS = 25_000; // the server sends a heartbeat every 15 s, so a longer silence means that the connection is lost
-const AWAY = new Set(["no_coordinator", "no_quorum", "unreachable", "timed_out"]);
 const NAMES_MS = 5000; // the longest delay before a small system's list of unconverged servers is refreshed
 
 export function reduce(state, event) {
@@ -132,7 +132,7 @@ class Live {
         }
       } catch (problem) {
         if (signal.aborted || problem.status === 401) return;
-        if (AWAY.has(problem.code)) this.coordinator = "away";
+        if (OUTAGE.includes(problem.code)) this.coordinator = "away";
         if (!this.state) await this.#known(signal);
       } finally {
         clearTimeout(due);

@@ -8,7 +8,8 @@ import { failureBanner } from "./failures.js";
 import { holdList } from "./holds.js";
 import { everyone, live } from "./live.js";
 import { compareNames, table } from "./table.js";
-import { ORDER, badge, count, lasting, listing, look, severity, sum, time, worst } from "./words.js";
+import { ORDER } from "./tables.js";
+import { badge, count, lasting, listing, look, severity, sum, time, worst } from "./words.js";
 
 const SITES = 10;
 const SERVERS = 20;

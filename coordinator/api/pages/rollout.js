@@ -8,7 +8,8 @@ import { live } from "./live.js";
 import { unconvergedCard } from "./overview.js";
 import { revisionNumber } from "./servers.js";
 import { sortableTable } from "./table.js";
-import { ORDER, badge, look, severity, worst } from "./words.js";
+import { ORDER } from "./tables.js";
+import { badge, look, severity, worst } from "./words.js";
 
 // A healthy server on an earlier revision is still waiting for its stage.
 function progress(site, servers, revision) {

@@ -6,13 +6,13 @@ import { h, keepInAddress, perFrame, refresh, show } from "./dom.js";
 import { stateOf, watchFleet } from "./fleet.js";
 import { fleetMap } from "./map.js";
 import { sortableTable } from "./table.js";
+import { SERVER_STATES } from "./tables.js";
 import { tree } from "./tree.js";
 import { badge, count, lasting, look, severity } from "./words.js";
 
-const STATES = ["stranded", "lost", "failed", "reverted", "stale", "offline", "unknown", "pending", "held", "leaving", "applying", "maintenance", "converged", "parked"];
 const SORT_MS = 500; // how long changes of state are collected before the table is sorted again
 
-export const stateFilter = (chosen) => select([["", "Any"], ["trouble", "Not converged"], ...STATES.map((state) => [state, look(state).label])], chosen);
+export const stateFilter = (chosen) => select([["", "Any"], ["trouble", "Not converged"], ...SERVER_STATES.map((state) => [state, look(state).label])], chosen);
 export const hasState = (state, wanted) => (wanted === "trouble" ? state !== "converged" : !wanted || state === wanted);
 export const revisionNumber = (text) => Number(text.match(/\d+$/)?.[0] ?? 0);
 

@@ -1,6 +1,7 @@
 // How states, durations and times are displayed. Each state has a shape as well as a colour.
 
 import { h } from "./dom.js";
+import { ORDER } from "./tables.js";
 
 const STATES = {
   converged: ["●", "good", "Runs the desired revision"],
@@ -51,8 +52,6 @@ const STATES = {
 };
 STATES.absent = STATES.offline;
 const LABELS = { parked: "unassigned", absent: "offline", coming: "receiving" };
-// The states of servers and roles, worst first.
-export const ORDER = ["stranded", "lost", "failed", "refused", "reverted", "degraded", "stale", "offline", "unknown", "pending", "held", "leaving", "applying", "progressing", "maintenance", "converged", "ready", "parked"];
 
 export const severity = (state) => ORDER.indexOf(state);
 export const worst = (states) => states.reduce((a, b) => (severity(b) < severity(a) ? b : a));

@@ -29,12 +29,6 @@ class SlowError(errors.TiercastError):
     code = "slow"
 
 
-class BusyError(errors.TiercastError):
-    """There are too many concurrent requests. A retry may succeed."""
-
-    code = "busy"
-
-
 class Budget:
     """Limits the total size of the request bodies that are in memory at the same time."""
 
@@ -47,7 +41,7 @@ class Budget:
         bodies are already in memory.
         """
         if size_bytes > self._left:
-            raise BusyError(
+            raise errors.BusyError(
                 "too many large requests are being uploaded to this web role at the same time",
                 hint="try again shortly",
             )

@@ -14,8 +14,6 @@ class Row(msgspec.Struct, frozen=True):
 
     status: int
     title: str
-    retry: bool = False
-    """Whether the same request may succeed later. If so, the response has a Retry-After header."""
 
 
 BY_CODE: dict[str, Row] = {
@@ -36,7 +34,7 @@ BY_CODE: dict[str, Row] = {
     "media_type": Row(415, "Unsupported media type"),
     "reused_key": Row(422, "The Idempotency-Key was used for a different request"),
     "invalid": Row(422, "The document is invalid"),
-    "busy": Row(429, "Too many requests", retry=True),
+    "busy": Row(429, "Too many requests"),
     # errors of the system
     "internal": Row(500, "Internal error"),
     "damaged": Row(500, "Local data is damaged"),
@@ -44,13 +42,13 @@ BY_CODE: dict[str, Row] = {
     "protocol": Row(502, "The coordinator's response is invalid"),
     "signature": Row(502, "Invalid signature"),
     "identity": Row(502, "The coordinator's identity is wrong"),
-    "no_quorum": Row(503, "No quorum", retry=True),
-    "no_coordinator": Row(503, "No coordinator", retry=True),
+    "no_quorum": Row(503, "No quorum"),
+    "no_coordinator": Row(503, "No coordinator"),
     "needs_recovery": Row(503, "The coordinator needs recovery"),
-    "unreachable": Row(503, "Not reachable", retry=True),
-    "lost": Row(503, "No answer", retry=True),
-    "timed_out": Row(504, "The request timed out", retry=True),
-    "unknown_outcome": Row(504, "The outcome of the request is unknown", retry=True),
+    "unreachable": Row(503, "Not reachable"),
+    "lost": Row(503, "No answer"),
+    "timed_out": Row(504, "The request timed out"),
+    "unknown_outcome": Row(504, "The outcome of the request is unknown"),
     "no_space": Row(507, "No space left"),
 }
 OF_STATUS = {404: "not_found", 405: "method", 408: "slow", 413: "too_large", 415: "media_type"}

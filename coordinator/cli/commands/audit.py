@@ -204,13 +204,7 @@ def _follow(
         try:
             page = _page(client, query, patient=False)
         except errors.TiercastError as error:
-            if api_client.code_of(error) not in {
-                "no_coordinator",
-                "unreachable",
-                "lost",
-                "timed_out",
-                "no_quorum",
-            }:
+            if api_client.code_of(error) not in errors.TEMPORARY:
                 raise
             console.progress(f"no answer from {client.place}, retrying: {error.message}")
             console.sleep(PAUSE_S)

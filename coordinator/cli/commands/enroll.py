@@ -100,7 +100,10 @@ def _request_identity(console: session.Session, body: bytes) -> Enrolled:
         try:
             return client.call(ask).as_(Enrolled)
         except errors.TiercastError as error:
-            if api_client.code_of(error) not in {"unknown_outcome", "no_coordinator", "lost"}:
+            code = api_client.code_of(error)
+            if (
+                code not in errors.TEMPORARY or code == errors.UnreachableError.code
+            ):  # probably a wrong address
                 raise
             if console.clock.monotonic() >= end:
                 raise

@@ -12,7 +12,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base, views
-from coordinator.cli import completion, exits, options, polling, session
+from coordinator.cli import completion, exits, options, session
 from coordinator.cli.commands import past_events, status
 from coordinator.cli.output import printing
 from coordinator.client import api_client
@@ -109,7 +109,7 @@ class _EventPrinter:
                     self._handle_event(number, kind, data)
                 reason = "the event stream has ended"
             except errors.TiercastError as problem:
-                if api_client.code_of(problem) not in polling.TEMPORARY:
+                if api_client.code_of(problem) not in errors.TEMPORARY:
                     raise
                 reason = problem.message
             if reason != self._last_failure:

@@ -206,7 +206,7 @@ class _Reader:
                 page = self._page(client, 0.0)
             self._retrying = False
         except errors.TiercastError as error:
-            if api_client.code_of(error) not in polling.TEMPORARY:
+            if api_client.code_of(error) not in errors.TEMPORARY:
                 self.fail(error)
                 return
             if not self._retrying:

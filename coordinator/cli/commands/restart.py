@@ -10,7 +10,7 @@ import click
 
 from coordinator import errors
 from coordinator.apitypes import programs
-from coordinator.cli import completion, exits, fleet, options, polling, session
+from coordinator.cli import completion, exits, fleet, options, session
 from coordinator.cli.output import printing
 from coordinator.client import api_client
 from coordinator.config import references, selection
@@ -206,7 +206,7 @@ class Rolling:
         try:
             self._deferring_ctrl_c(lambda: responses.append(fleet.describe_role(self._client, target.role)))
         except errors.TiercastError as error:
-            if api_client.code_of(error) not in polling.TEMPORARY:
+            if api_client.code_of(error) not in errors.TEMPORARY:
                 raise
             problem = error.message
         view = responses[0] if responses else None

@@ -12,7 +12,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import jobs
-from coordinator.cli import completion, exits, fleet, options, polling, session
+from coordinator.cli import completion, exits, fleet, options, session
 from coordinator.cli.output import printing
 from coordinator.client import api_client
 from coordinator.config import references, selection
@@ -163,7 +163,7 @@ class Runs:
             try:
                 views = self._post(RESULTS, jobs.ReadRuns(runs=wanted, wait_s=0.0 if first else WAIT_S))
             except errors.TiercastError as error:
-                if api_client.code_of(error) not in polling.TEMPORARY:
+                if api_client.code_of(error) not in errors.TEMPORARY:
                     raise
                 replace = msgspec.structs.replace
                 views = tuple(

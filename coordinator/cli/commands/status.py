@@ -162,7 +162,7 @@ def _watch(
                     )
                 )
             except errors.TiercastError as error:
-                if api_client.code_of(error) not in polling.TEMPORARY:
+                if api_client.code_of(error) not in errors.TEMPORARY:
                     raise
                 console.progress(polling.retrying(client, error))
             else:

@@ -9,7 +9,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import programs
-from coordinator.cli import completion, exits, fleet, options, polling, session
+from coordinator.cli import completion, exits, fleet, options, session
 from coordinator.cli.output import printing
 from coordinator.client import api_client
 from coordinator.host import durations
@@ -114,7 +114,7 @@ def _poll_standby(client: api_client.Client, accepted: programs.Switching) -> tu
     try:
         view = fleet.describe_role(client, accepted.to)
     except errors.TiercastError as error:
-        if api_client.code_of(error) not in polling.TEMPORARY:
+        if api_client.code_of(error) not in errors.TEMPORARY:
             raise
         return "unknown", error.message
     if view.failure:

@@ -12,7 +12,7 @@ import msgspec
 from coordinator.apitypes import base, holds
 from coordinator.cli.output import printing, rollouts
 from coordinator.host import durations
-from coordinator.support import group_states, wording
+from coordinator.support import group_states, states, wording
 
 GROUPS_SHOWN = 3
 SITES_SHOWN = 20  # with more sites, the converged ones become one line
@@ -20,10 +20,6 @@ NAMED = 10  # servers listed below the sites
 SITE_HEAD = ("SITE", "STATE", "READY", "OTHERS")
 SERVER_HEAD = ("SERVER", "STATE", "SITE", "FOR", "REASON")
 _OFFLINE_STATES = frozenset({"pending", "unknown", "maintenance"})
-_WORST_FIRST = (
-    "stranded", "lost", "failed", "reverted", "stale", "unknown", "pending", "held", "leaving", "applying", "maintenance",
-    "converged",
-)  # fmt: skip
 
 
 def overall(view: base.StatusView) -> tuple[str, str]:
@@ -61,7 +57,7 @@ def site_rows(view: base.StatusView, *, every: bool) -> list[tuple[str, str, str
 
 
 def _severity_rank(site: base.SiteView) -> int:
-    return _WORST_FIRST.index(site.sync) if site.sync in _WORST_FIRST else 0
+    return states.severity(site.sync)
 
 
 def _site_row(site: base.SiteView) -> tuple[str, str, str, str]:

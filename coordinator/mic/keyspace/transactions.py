@@ -31,12 +31,6 @@ MARKER_RENEWED_S = 300.0
 YIELD_S = 1.0  # longest wait for a change of the configuration; then both go on
 
 
-class BusyError(errors.TiercastError):
-    """There are too many concurrent requests. A retry may succeed."""
-
-    code = "busy"
-
-
 class Branches(msgspec.Struct, frozen=True):
     """A user's transaction, with its key names converted to store keys."""
 
@@ -308,7 +302,7 @@ class Keyspace:
         while now - self._remembered[0][0] > MARKER_TTL_S:
             self._remembered.popleft()
         if sum(count for _made, count in self._remembered) >= limits.KV_REPEATABLE:
-            raise BusyError(
+            raise errors.BusyError(
                 f"too many requests with an Idempotency-Key (limit {limits.KV_REPEATABLE} in {MARKER_TTL_S / 60:.0f} minutes)",
                 hint="send requests without an Idempotency-Key, or combine several operations in one transaction",
             )

@@ -41,7 +41,7 @@ class Access:
         self.holder = caller.name
         self._token, self._clock = caller.person.token, ctx.clock
         if not ctx.kv.rates.admits(caller.person.token, ctx.kv.pace, ctx.clock.monotonic()):
-            raise transactions.BusyError(
+            raise errors.BusyError(
                 f"too many requests with this token (limit {limits.KV_REQUESTS_PER_S:.0f} per second)",
                 hint="combine several operations in one transaction",
             )

@@ -52,6 +52,10 @@ async def _state(ctx: context.RequestContext, place: places.Place) -> tuple[str,
     """
     status = await ctx.servers.try_call(operations.STATUS, place.server_id, None)
     if isinstance(status, server_requests.Failure):
+        if isinstance(
+            status.error, errors.BusyError
+        ):  # a caller would take a missing state for an offline server
+            raise status.error
         return "", None, status.error.message
     for node in status.nodes:
         for one in node.roles:

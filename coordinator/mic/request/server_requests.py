@@ -50,7 +50,7 @@ class Failure(msgspec.Struct, frozen=True):
     @property
     def is_temporary(self) -> bool:
         """Whether the request or its response did not get through, as opposed to being rejected."""
-        return self.code in requests.UNANSWERED
+        return self.code in errors.TEMPORARY
 
     @property
     def is_unconfirmed(self) -> bool:
@@ -68,7 +68,7 @@ class Failure(msgspec.Struct, frozen=True):
         server, code = self.server, self.code
         see_state = f"run `tiercast describe {server}` to see the server's state"
         if code == requests.BUSY:
-            return errors.UnreachableError(f"the connection to {server} is busy", hint="try again")
+            return errors.BusyError(f"the connection to {server} is busy", hint="try again")
         if self.is_unconfirmed and self.operation.signed:
             return errors.UnknownOutcomeError(f"{server} did not confirm the request", hint=see_state)
         if self.is_temporary:

@@ -44,8 +44,6 @@ been carried out (invariant I13).
 TIMED_OUT = "timed_out"
 TOO_LARGE = "too_large"
 BUSY = "busy"
-UNANSWERED = frozenset({UNREACHABLE, LOST, TIMED_OUT, BUSY})
-"""The error codes for a request that did not reach its handler, or whose response did not come back."""
 
 
 class Owner(msgspec.Struct, frozen=True):

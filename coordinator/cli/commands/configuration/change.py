@@ -33,9 +33,6 @@ SINCE = "tiercast diff --full"
 """The command that compares the active revision with the previous one."""
 ABORT = "tiercast rollout abort"
 """The command that undoes a failed rollout. Unlike a rollback, it also restores the previous values of secrets."""
-_RETRYABLE_CODES = frozenset(
-    {"unknown_outcome", "unreachable", "lost", "no_coordinator", "no_quorum", "busy"}
-)
 
 _OMITTABLE_FIELDS = {
     "allow_removals": (removal_guard.NO_SITE, removal_guard.UNSAID, removal_guard.UNGUARDED),
@@ -267,7 +264,7 @@ class Change:
                     ask = fallback
                     continue
                 lost = error if code == "unknown_outcome" else lost
-                if lost is None or code not in _RETRYABLE_CODES:
+                if lost is None or code not in errors.TEMPORARY:
                     if api_client.unknown_field(error) is not None:
                         error.hint = f"the coordinator runs an older version; omit the option that it does not know, or {api_client.OLDER}"
                     raise

@@ -21,7 +21,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import kv as apitypes_kv
-from coordinator.cli import exits, options, session
+from coordinator.cli import options, session
 from coordinator.cli.commands.keys import kv_programs, kv_requests, user_command
 from coordinator.client import api_client, key_requests
 from coordinator.support import wording
@@ -29,8 +29,6 @@ from coordinator.support import wording
 LEAST_S: Final = 5.0  # a shorter lease could expire during a coordinator failover
 RENEWALS: Final = 3  # renewals per TTL
 GRACE_S: Final = 5.0  # time to exit for a command that has already lost its lock
-_TEMPORARY: Final = frozenset({exits.Exit.NO_COORDINATOR, exits.Exit.TIMED_OUT})
-"""Errors that do not mean that the lease is lost, so the renewal is retried."""
 
 
 class _LostError(errors.ConflictError):
@@ -74,7 +72,7 @@ class _Lease:
             code = api_client.code_of(error)
             if code == errors.NotFoundError.code:
                 raise _LostError("the lock's lease has expired") from error
-            if exits.of_code(code) not in _TEMPORARY:
+            if code not in errors.RECOVERABLE:
                 raise
             return
         if not items or items[0].create_revision != self.revision:
@@ -195,7 +193,7 @@ def _wait(console: session.Session, key: str, lease: _Lease, deadline_s: float |
                 )
             key_requests.await_turn(console.client(), before, revision, left_s)
         except (api_client.ProblemError, errors.UnreachableError) as error:
-            if exits.of_code(api_client.code_of(error)) not in _TEMPORARY:
+            if api_client.code_of(error) not in errors.RECOVERABLE:
                 raise
             console.progress(f"{error.message}; retrying")
             console.sleep(kv_requests.AGAIN_S)

@@ -164,6 +164,7 @@ async def test_a_browser_gets_pages_that_run_nothing_from_elsewhere_and_a_progra
     assert again.status == 304
     assert (await client.get("/")).content_type == "text/plain"
     assert (await client.get("/pages/main.js")).content_type == "text/javascript"
+    assert b'export const ORDER = ["stranded", ' in await (await client.get("/pages/tables.js")).read()
     for accepted, used in (
         ("gzip, br", "gzip"),
         ("identity", None),

@@ -80,7 +80,7 @@ async def test_abandoned_requests_keep_their_slots_and_a_further_one_is_busy_rat
         tasks.cancel_scope.cancel()
     failure = await site.requests.try_call(operations.STATUS, SERVERS[0], None, 0.01)
     assert (failure.code, len(site.pending)) == (requests.BUSY, limits.ASKS_UNDER_WAY)
-    assert "offline" not in failure.error.message
+    assert isinstance(failure.error, errors.BusyError)
     await site.respond()
     assert len(site.requests) == 0
 
