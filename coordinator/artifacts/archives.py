@@ -50,7 +50,7 @@ _DAMAGE = (
 )
 
 
-class _FormError(Exception):
+class _FormError(errors.UsageError):
     """The archive cannot be read, for a reason that the user can be told. The message continues the archive's name."""
 
 
@@ -85,7 +85,7 @@ def read_stream(
         _read_members(file, members)
     except _FormError as error:
         raise errors.UsageError(
-            f"{name} {error}", hint=f"{hint}; you can also unpack it and upload the folder"
+            f"{name} {error.message}", hint=f"{hint}; you can also unpack it and upload the folder"
         ) from error
     except (*_DAMAGE, OSError) as error:
         if isinstance(error, OSError) and error.errno is not None:

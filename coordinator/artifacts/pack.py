@@ -37,6 +37,7 @@ DRIFT_BYTES = 16 * 1024 * 1024  # how far content may move within a large file a
 _REFERENCE_BYTES = BLOCK_BYTES + 2 * DRIFT_BYTES
 _RECORD_BYTES = limits.ARTIFACT_MANIFEST_BYTES + SMALL_BYTES
 _LENGTH_BYTES = 4
+_PROBE_BYTES = 256
 _WINDOW_LOG_MIN, _WINDOW_LOG_MAX = 10, 28
 _PREFIX_BYTES_MIN = 8  # zstd's minimum
 _VERSION = re.compile(rb"[0-9a-f]{8,}|[0-9]+(?:\.[0-9]+)*")
@@ -169,7 +170,7 @@ def _blocks(
             yield block()
         for offset, piece in _pieces(source, entry):
             data += piece
-            reference += similar.ranges(entry, offset, len(piece))
+            reference += similar.ranges(entry, offset, piece)
             done += len(piece)
             if (
                 len(data) + sum(length for _, _, length in reference) >= 2 * SMALL_BYTES
@@ -207,7 +208,7 @@ class _SimilarFiles:
             if entry.kind is Kind.FILE and entry.size:
                 self._indexes.update(dict.fromkeys(_similarity_keys(entry.path), index))
 
-    def ranges(self, entry: Entry, offset: int, length: int) -> list[_Range]:
+    def ranges(self, entry: Entry, offset: int, piece: bytes) -> list[_Range]:
         """Choose the reference data for compressing one part of the new file `entry`. Return it as a list of byte
         ranges in the artifact's previous version. The list may be empty.
         """
@@ -223,7 +224,13 @@ class _SimilarFiles:
             raise _damaged_base(old)
         self._verified.add(index)
         drift = min(DRIFT_BYTES, entry.size + SMALL_BYTES)
-        start, end = max(0, offset - drift), min(old.size, offset + length + drift)
+        start, end = max(0, offset - drift), min(old.size, offset + len(piece) + drift)
+        if start < end and entry.size > WRITTEN_BLOCK_BYTES:
+            # A part that has only moved needs no other reference data, which saves most of the time and memory.
+            window = _read_reference(self._base, [(index, start, end - start)])
+            found = window.find(piece[:_PROBE_BYTES])
+            if found >= 0 and window.startswith(piece, found):
+                return [(index, start + found, len(piece))]
         return [(index, start, end - start)] if start < end else []
 
 

@@ -33,7 +33,6 @@ from coordinator.config.compiler import (
 _UNDEFINED = re.compile(r"'(\w+)' is undefined|has no attribute '(\w+)'|attribute '(\w+)' of .* is unsafe")
 _NO_FILTER = re.compile(r"No (filter|test) named '(\w+)'")
 _VARIABLE = re.compile(r"\{var:([^\s{}]+)\}")
-_NAMES = ("site", "server", "role", "vars", "roles")
 
 
 class _Site(template_values.Value):
@@ -313,24 +312,7 @@ def _report(context: values.Context, text: str, error: Exception) -> None:
     if isinstance(error, template_values.HintedError):
         context.error(line, f"line {number} of the file template cannot be evaluated: {reason}", error.hint)
     elif undefined := _UNDEFINED.search(reason):
-        name = undefined[1] or undefined[2] or undefined[3]
-        known = (
-            *_NAMES,
-            *context.variable_names(),
-            "name",
-            "address",
-            "port",
-            "labels",
-            "servers",
-            "like",
-            "type",
-        )
-        hint = context.shared.collector.near(
-            name, [other for other in known if other != name], "define the variable under `variables`"
-        )
-        context.error(
-            line[max(line.find(name), 0) :], f"the file template uses {name!r}, which is not defined", hint
-        )
+        _report_undefined(context, line, undefined[1] or undefined[2] or undefined[3])
     elif missing := _NO_FILTER.search(reason):
         hint = findings.near(
             missing[2], sandbox.FILTERS, f"the available filters are {', '.join(sandbox.FILTERS)}"
@@ -361,3 +343,14 @@ def _report(context: values.Context, text: str, error: Exception) -> None:
         context.error(
             line, f"line {number} of the file template cannot be evaluated: {reason.rstrip('.')}", hint
         )
+
+
+def _report_undefined(context: values.Context, line: str, name: str) -> None:
+    attributes = ("name", "address", "port", "labels", "servers", "like", "type")
+    known = (*template_dialect.OWN_NAMES, *context.variable_names(), *attributes)
+    hint = context.shared.collector.near(
+        name, [other for other in known if other != name], "define the variable under `variables`"
+    )
+    context.error(
+        line[max(line.find(name), 0) :], f"the file template uses {name!r}, which is not defined", hint
+    )

@@ -56,6 +56,8 @@ def tested(value: Any, line: int) -> Any:
 
 def compared(operator: str, left: Any, right: Any, line: int = 0) -> tuple[Any, Any]:
     """Check the operands of a comparison or of `in`, and return them in the form in which they are compared."""
+    if type(left) is int and type(right) is int:  # the common case in loops needs no checks
+        return left, right
     left, right = late_values.with_place(left), late_values.with_place(right)
     if operator in _EQUALITY:
         late_values.check_equality("a comparison", left, right)

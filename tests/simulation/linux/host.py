@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 from coordinator.artifacts import worker
 from coordinator.hop import link
 from coordinator.host import event_loop, lock, logs, machine_addresses, process_tree, procfs
+from coordinator.mic.config import compiling
 from coordinator.store.backends.raft.disk import disk_thread
 from nodeagent.supervision import (
     child_setup,
@@ -34,12 +35,17 @@ def install():
     event_loop.factory, event_loop.tune = (lambda: loop.Loop), (lambda: None)
     disk_thread.Worker = _DiskWorker
     worker.run = _run_artifact_task
+    compiling.checked = _compile_without_process
     link.Link.__hash__ = lambda self: hash(self.id)
     logs.configure = lambda *_given, **_named: None
     logging.disable()
     machine_addresses.ipv4 = lambda: tuple(KERNEL.current.machine.addresses[:1])
     memory_directory._file_system = lambda _directory: "tmpfs"
     _stamp_artifacts()
+
+
+async def _compile_without_process(files, catalogues):
+    return compiling.judged(files, catalogues)
 
 
 def _install_processes():
