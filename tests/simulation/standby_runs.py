@@ -224,8 +224,13 @@ def _server(world, chance):
 WEIGHTS = {
     partition: 4, cut_one_link: 2, cut_replication: 2, lose_messages: 1, pause: 2, cut_power: 2,
     cut_all_power_and_restore_one: 1, restart_agent: 1, stop_mic: 1, restart_mic: 1, crash: 2, switch_over: 4, move: 4,
-    strand: 1, force: 1, heal: 5, wipe_disk: 1, replace_machine: 1, restore_image: 0.5, damage_data: 0.5,
-    restart_program: 1, stop_server: 2, change_lease: 2,
+    strand: 1, force: 1, heal: 5,
+}  # fmt: skip
+WITH_DATA = 1_000_000
+"""The seeds from this number on also form new groups, have voters of release 0.3.0, and use `DATA_WEIGHTS`."""
+DATA_WEIGHTS = {
+    wipe_disk: 1, replace_machine: 1, restore_image: 0.5, damage_data: 0.5, restart_program: 1, stop_server: 2,
+    change_lease: 2,
 }  # fmt: skip
 
 
@@ -240,12 +245,13 @@ def begin(seed):
         else tuple((name,) for name in order[: chance.choice((2, 2, 3))])
     )
     older = (chance.choice(servers),) if chance.random() < 0.1 else ()
-    position, alone = not older and chance.random() < 0.5, chance.randrange(len(places))
-    is_new_group = len(places) > 1 and not older and chance.random() < 0.3
+    position, with_data = not older and chance.random() < 0.5, seed >= WITH_DATA
+    is_new_group = with_data and len(places) > 1 and not older and chance.random() < 0.4
+    alone = chance.randrange(len(places)) if is_new_group else 0
     first = tuple(place if index == alone or not is_new_group else None for index, place in enumerate(places))
     world = standby_world.World(servers, first, position=position, older=older, seed=seed)
     for name in order[len(places) + (len(places) == 1) :]:
-        world.servers[name].drops_markers = chance.random() < 0.3
+        world.servers[name].drops_markers = with_data and chance.random() < 0.3
     if is_new_group:
         add_standbys(world, places, by_bundle=chance.random() < 0.5)
     world.run(chance.choice((6, 25, 25)))
@@ -268,9 +274,9 @@ def add_standbys(world, places, *, by_bundle):
 def play(seed, counts=None):
     """Play one seed. Raises `ViolationError`."""
     world, chance = begin(seed)
-    history = []
+    history, weights = [], WEIGHTS | (DATA_WEIGHTS if seed >= WITH_DATA else {})
     try:
-        for event in chance.choices(list(WEIGHTS), list(WEIGHTS.values()), k=EVENTS):
+        for event in chance.choices(list(weights), list(weights.values()), k=EVENTS):
             history.append(f"{world.now:.0f} {event.__name__}")
             event(world, chance)
             world.changed_at = world.now

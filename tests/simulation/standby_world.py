@@ -210,6 +210,8 @@ class Program:
             self.told(world), marker=self.data_marker, has_run=self.has_run, planned=self.planned is not None,
             starting=self.is_active and self.is_damaged, failing=self.duty.keeps_crashing and self.is_damaged,
         )  # fmt: skip
+        if server.drops_markers:
+            return self.told(world)
         told = placements.described(told, record.name, placed, server.revision)
         if (marker := self.marking.due(record, self.instance, told, world.now)) is not None:
             self.data_marker = marker if marker.id else standby.Marker(f"{self.instance} {world.now}", 1)
@@ -287,6 +289,8 @@ class Server:
         for participant in self.participants.values():
             participant.identities = {**participant.identities, self.name: self.id}
             participant.is_leaving = self.is_leaving
+            if self.drops_markers:
+                participant._may_lead = lambda: False  # release 0.3.0 would propose no markers
             site.tick(participant, self.site, self.intent, world.now)
             orders = participant.orders(world.now)
             for order in orders.items:

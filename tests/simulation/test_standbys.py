@@ -6,14 +6,24 @@ import msgspec
 import pytest
 
 from coordinator.config import expansion, standby
-from coordinator.propagation.failover import coordinating, electorate, older, records, succession, voting
+from coordinator.propagation.failover import (
+    coordinating,
+    copies,
+    electorate,
+    older,
+    protection,
+    records,
+    succession,
+    voting,
+)
 from nodeagent.roles.programs import duty
 from tests.simulation import standby_runs, standby_world
 from tests.support import builders
 
 
 def test_random_runs_keep_the_invariants() -> None:
-    assert not standby_runs.first_violation(range(40))
+    assert not standby_runs.first_violation(range(30))
+    assert not standby_runs.first_violation(range(standby_runs.WITH_DATA, standby_runs.WITH_DATA + 15))
 
 
 def moving_role_leaves_its_group(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -279,3 +289,228 @@ def test_the_holder_of_an_older_coordinator_is_preferred_to_the_order(is_stored:
     world.mic = coordinating.Coordinator(1, {"group:g": vote}, world.now)
     world.run(10)
     assert active(world) == "n2"
+
+
+R1 = standby.Instance("n1", "r1")
+
+
+def state(world: standby_world.World) -> str:
+    participant = world.mic.participants["group:g"]
+    return protection.describe(participant.record, participant.view(world.now), "north").state
+
+
+@pytest.mark.parametrize("by_bundle", [False, True])
+def test_the_role_that_has_run_is_the_first_holder_whatever_its_order(by_bundle: bool) -> None:
+    world = standby_world.World(("n1", "n2", "n3"), (None, ("n2",)))
+    standby_runs.add_standbys(world, (("n1",), ("n2",)), by_bundle=by_bundle)
+    world.run(10)
+    assert (active(world), world.record.synced) == ("n2", (R1,))
+    assert world.record.settings.voters == ("n1", "n2", "n3")
+    world.heal()
+    world.run(6)
+    assert (active(world), state(world)) == ("n2", "protected")
+
+
+def test_an_offline_site_does_not_guess_which_of_two_used_disks_is_current() -> None:
+    world = standby_world.World(("n1", "n2"), (None, ("n2",)))
+    world.servers["n1"].program("r1").has_run = True
+    with pytest.raises(standby_world.ViolationError, match="no active instance"):
+        standby_runs.add_standbys(world, (("n1",), ("n2",)), by_bundle=True)
+    world.heal()
+    world.run(15)
+    assert active(world) == "n2"  # the coordinator knows the previous revision
+
+
+def lose(world: standby_world.World, how: str) -> None:
+    """The site loses power, and n1 comes back alone and without its data."""
+    program = world.servers["n1"].program("r1")
+    image = program.image()
+    world.servers["n1"].program("r1").marking = copies.Marking()  # as after a restart of the agent
+    world.run(5)
+    world.is_excused = True
+    for name in ("n1", "n2"):
+        world.power(name, on=False)
+    if how == "replaced":
+        world.replace("n1")
+    else:
+        program.restore(image if how == "old image" else None)
+    world.power("n1", on=True)
+    world.run(50)
+
+
+@pytest.mark.parametrize("how", ["wiped", "replaced", "old image"])
+def test_a_holder_without_its_data_waits_for_the_standby(how: str) -> None:
+    world = site(2)
+    lose(world, how)
+    assert (active(world), state(world)) == (None, "no_active")
+    world.power("n2", on=True)
+    world.run(35)
+    assert (active(world), world.record.cause, state(world)) == ("n2", succession.LOST_DATA, "protected")
+
+
+@pytest.mark.parametrize("how", ["wiped", "replaced"])
+def test_an_instance_without_data_becomes_active_by_force(how: str) -> None:
+    world = site(2)
+    lose(world, how)
+    world.request(R1, force=True)
+    world.run(30)
+    assert active(world) == "n1"
+
+
+def test_the_runs_find_an_empty_holder_if_markers_are_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(standby.Marker, "continues", lambda _self, _earlier: True)
+    monkeypatch.setattr(copies, "has_data", lambda *_arguments: True)
+    with pytest.raises(standby_world.ViolationError, match="without its data"):
+        lose(site(2), "wiped")
+
+
+def test_markers_survive_a_voter_that_drops_them() -> None:
+    world = standby_world.World(("n1", "n2", "n3"), (("n1",), ("n2",)))
+    world.servers["n3"].drops_markers = True
+    world.run(30)
+    serial = world.record.serial
+    world.run(20)
+    assert world.record.serial == serial
+    lose(world, "wiped")
+    assert active(world) is None
+
+
+def test_a_holder_that_keeps_crashing_after_a_power_cut_gives_way() -> None:
+    world = site(2)
+    for on in (False, True):
+        for name in world.servers:
+            world.power(name, on=on)
+    world.servers["n1"].program("r1").is_damaged = world.is_excused = True
+    world.run(55)
+    assert (active(world), world.record.cause) == ("n2", succession.CRASH)
+
+
+@pytest.mark.parametrize("position", [True, False])
+@pytest.mark.parametrize("is_replicating", [True, False])
+def test_a_standby_takes_over_from_a_stopped_server_only_with_all_writes(
+    position: bool, is_replicating: bool
+) -> None:
+    world = site(3, position=position)
+    if not is_replicating:
+        world.replication_cuts.add(frozenset(("n1", "n2")))
+    world.run(2)
+    world.stop("n1")
+    world.run(10 if is_replicating else 50)
+    assert active(world) == ("n2" if is_replicating else None)
+
+
+def test_a_slow_restart_is_not_a_crash() -> None:
+    world = site(3)
+    world.replication_cuts.add(frozenset(("n1", "n2")))
+    world.run(2)
+    world.active().must_stop = True
+    world.run(20)
+    assert (active(world), world.record.fence) == ("n1", 1)
+
+
+@pytest.mark.parametrize(("stop_s", "held"), [(20.0, "n1"), (20.0, "n2"), (2.0, "n1"), (2.0, "n2")])
+def test_the_lease_suits_the_revisions_that_the_servers_run(stop_s: float, held: str) -> None:
+    world = site(3)
+    world.servers[held].is_held, before = True, world.writes
+    world.change(stop_s=stop_s)
+    world.run(40)
+    assert world.record.settings.lease_s == max(stop_s, standby_world.STOP_S) + 10.0
+    assert world.writes >= before + 35  # the program restarts once
+    world.heal()
+    world.run(20)
+    assert (active(world), world.record.settings.lease_s) == ("n1", stop_s + 10.0)
+
+
+def test_a_removed_holder_stays_active_until_its_server_runs_the_removal() -> None:
+    world = site(3, position=True)
+    world.servers["n1"].is_held, before = True, world.writes
+    world.change((None, ("n2",)))
+    world.run(50)
+    assert (active(world), world.writes) == ("n1", before + 50)
+    world.heal()
+    world.run(20)
+    assert active(world) == "n2"
+
+
+@pytest.mark.parametrize("how", ["maintenance", "stopped", "absent"])
+def test_servers_without_an_instance_can_be_switched_off(how: str) -> None:
+    world = site(5)
+    began, before = world.now, world.writes
+    if how == "maintenance":
+        world.maintenance |= {"n3", "n4", "n5"}
+        world.run(6)
+    else:
+        world.partition([MIC])
+    for name in ("n3", "n4", "n5"):
+        world.stop(name) if how == "stopped" else world.power(name, on=False)
+        world.run({"maintenance": 0, "stopped": 2, "absent": 40}[how])
+    world.run(40)
+    assert (world.record.settings.voters, world.writes - before) == ((MIC, "n1", "n2"), world.now - began)
+    world.maintenance.clear()
+    world.heal()
+    world.run(10)
+    assert len(world.record.settings.voters) == 5
+
+
+@pytest.mark.parametrize(("stopped", "left"), [("n2", "n1"), ("n1", "n2")])
+def test_an_offline_site_of_two_servers_survives_the_clean_stop_of_either(stopped: str, left: str) -> None:
+    world = site(2, position=True)
+    world.partition([MIC])
+    world.stop(stopped)
+    world.run(70)
+    assert (active(world), world.servers[stopped].up) == (left, False)
+    world.power(stopped, on=True)
+    world.run(10)
+    assert world.record.settings.voters == (MIC, "n1", "n2")
+
+
+@pytest.mark.parametrize(
+    "voters", [{"only": ["n4"]}, {"exclude": ["n[35]"]}, {"only": ["n*"], "exclude": ["n1", "n3", "*5"]}]
+)
+def test_the_document_chooses_the_voters(voters: dict) -> None:
+    world = site(5)
+    edited(world, lambda plain: plain["roles"]["r1"]["params"].update(voters=voters))
+    world.run(12)
+    assert world.record.settings.voters == ("n1", "n2", "n4")
+
+
+def test_the_state_of_a_group_follows_its_instances() -> None:
+    world = site(3)
+    states = [state(world)]
+    world.power("n2", on=False)
+    world.run(20)
+    states.append(state(world))
+    world.partition([MIC])
+    world.run(8)
+    states.append(state(world))
+    world.cuts = set()
+    world.power("n1", on=False)
+    world.power("n2", on=True)
+    world.run(30)
+    assert [*states, state(world)] == ["protected", "unprotected", "unknown", "no_active"]
+
+
+def test_a_group_on_agents_of_release_0_3_settles_and_is_protected_from_a_replaced_machine() -> None:
+    world = standby_world.World(("n1", "n2"), (("n1",), ("n2",)))
+    for server in world.servers.values():
+        server.drops_markers = True
+    world.run(30)
+    serial = world.record.serial
+    world.run(20)
+    assert (world.record.serial, state(world)) == (serial, "protected")
+    world.is_excused = True
+    world.replace("n1")
+    world.servers["n1"].drops_markers = True
+    world.run(45)
+    assert active(world) == "n2"
+
+
+def test_a_new_machine_counts_as_a_voter_for_a_server_that_knew_its_predecessor() -> None:
+    world = site(2)
+    world.servers["n1"].participants["group:g"].identities |= {"n2": "n2"}  # as after polling its address
+    world.replace("n2")
+    world.run(20)
+    world.partition([MIC])
+    before = world.writes
+    world.run(40)
+    assert world.writes == before + 40

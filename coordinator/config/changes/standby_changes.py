@@ -16,7 +16,7 @@ def warnings(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[str]:
     before = standby.contests(old)
     new_sets = _sets(new) if before else {}
     for contest in before.values():
-        yield from _leaving(contest, new_sets)
+        yield from _leaving(contest, new, new_sets)
         moved = [
             one
             for one in contest.instances
@@ -64,16 +64,21 @@ def _sets(expanded: expansion.Expanded) -> dict[standby.Instance, str]:
     }
 
 
-def _leaving(contest: standby.Contest, new_sets: dict[standby.Instance, str]) -> Iterator[str]:
+def _leaving(
+    contest: standby.Contest, new: expansion.Expanded, new_sets: dict[standby.Instance, str]
+) -> Iterator[str]:
     staying = [instance for instance in contest.instances if instance in new_sets]
     if len({new_sets[instance] for instance in staying}) > 1:
         yield f"{_listed(staying)} no longer form one group, so more than one of them can be active"
+    roles = [standby.role_of(new, instance) for instance in staying]
+    consequence = (
+        "only if it has received the last writes; run `tiercast switchover` first, which keeps the group available if that check fails"
+        if all(placed is not None and "standby" in placed.params for placed in roles)
+        else "without a check that it has received the last writes, because it loses its `standby` command; run `tiercast switchover` first"
+    )
     for instance in contest.instances:
         if staying and instance not in new_sets and contest.homes.get(instance.role) == instance.server:
-            yield (
-                f"{instance} stops. If it is the active instance, a synced standby ({_listed(staying)}) becomes active "
-                "only if it has received the last writes; run `tiercast switchover` first, which keeps the group available if that check fails"
-            )
+            yield f"{instance} stops. If it is the active instance, a synced standby ({_listed(staying)}) becomes active {consequence}"
 
 
 def _listed(instances: list[standby.Instance]) -> str:

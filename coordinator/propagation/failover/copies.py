@@ -63,10 +63,17 @@ def without(record: records.Record, instance: standby.Instance) -> records.Recor
     return replace(record, copies=tuple(copy for copy in record.copies or () if copy.instance != instance))
 
 
-def restored(new: records.Record, old: records.Record) -> records.Record:
-    """Return the record `new` with the markers of the earlier record `old`, if `new` has lost its markers. That
-    happens whenever a participant of release 0.3.0 proposes or forwards a record.
+def restored(new: records.Record, vote: records.Vote) -> records.Record:
+    """Return the record `new` with the markers that a participant knows from its own `vote`, if `new` has lost its
+    markers. That happens whenever a participant of release 0.3.0 proposes or forwards a record.
     """
+    old, proposal = vote.record, vote.proposal
+    if (
+        proposal is not None
+        and proposal.copies is not None
+        and replace(proposal, copies=None, motive="") == new
+    ):
+        return proposal
     if new.copies is not None or not old.copies or new.holder is None:
         return new
     kept = replace(new, copies=noted(replace(new, copies=old.copies), ()))

@@ -39,7 +39,9 @@ def provisional(contest: standby.Contest, former: records.Record | None) -> reco
 
 def tick(participant: voting.Participant, site: Site, intent: succession.Intent, now: float) -> None:
     """Take a server's next step in the vote of one failover set."""
-    record = participant.record
+    record, listed = participant.record, _listed(participant.record, site) - {participant.me}
+    # An id that was found at an address is superseded by the record, which follows the replacement of a machine.
+    participant.identities = {name: one for name, one in participant.identities.items() if name not in listed}
     is_alone = participant.silent_s(records.COORDINATOR, now) >= SILENT_S
     if record.holder is None:
         if is_alone and record.name in site.contests:
@@ -63,7 +65,7 @@ def strangers(participant: voting.Participant, site: Site, now: float) -> Iterat
         everyone = {name: records.Contact(name, names.ServerId(""), "") for name in site.addresses}
         fleet = electorate.Fleet(everyone, {site.name: sorted(everyone)}, {})
         servers = electorate.candidates(contest, record, fleet)
-    known = {one.server for one in record.settings.contacts if one.server_id not in site.revoked}
+    known = _listed(record, site)
     for server in dict.fromkeys(servers):
         if server not in known and server != participant.me and server in site.addresses:
             yield records.Contact(server, names.ServerId(""), site.addresses[server])
@@ -83,6 +85,11 @@ def may_exit(participant: voting.Participant, now: float) -> bool:
     if holder is None or participant.me not in record.settings.voters:
         return True
     return record.holder.server in holder.departed and not may_hand_over
+
+
+def _listed(record: records.Record, site: Site) -> set[names.ServerName]:
+    """Return the servers for which the record has a valid id."""
+    return {one.server for one in record.settings.contacts if one.server_id not in site.revoked}
 
 
 def _found(participant: voting.Participant, now: float) -> None:

@@ -175,6 +175,16 @@ def test_a_plan_names_the_instances_that_may_change_between_active_and_standby(
     assert all(name in warnings[0] for name in named)
 
 
+def test_roles_that_have_run_independently_cannot_form_a_group_until_one_is_disabled() -> None:
+    goal = group(r1="n1", r2="n2")
+    plain = builders.written(goal)
+    del plain["roles"]["r2"]["group"]
+    refusals = transition.plan(seen(builders.document(**plain)).live, goal, role_types.load()).refusals
+    assert [one.rule for one in refusals] == ["D14"]
+    plain["roles"]["r2"]["enabled"] = False
+    assert not transition.plan(seen(builders.document(**plain)).live, goal, role_types.load()).refusals
+
+
 def test_the_old_server_may_leave_with_the_role() -> None:
     old, goal = document("n1"), document("n2")
     plain = builders.written(goal)

@@ -5,12 +5,15 @@ from typing import Any
 import msgspec
 import pytest
 
-from coordinator.apitypes import base, programs
+from coordinator.apitypes import base, programs, views
 from coordinator.config import expansion, standby
 from coordinator.mic import service
-from coordinator.mic.programs import switchover
+from coordinator.mic.monitoring import metrics
+from coordinator.mic.programs import group_events, switchover
 from coordinator.mic.state import failover
+from coordinator.mic.views import lists, past_events
 from coordinator.propagation.failover import records, succession
+from coordinator.support import group_states
 from tests.support import builders, mic_world
 
 pytestmark = pytest.mark.anyio
@@ -106,3 +109,46 @@ async def test_each_refusal_has_its_reason(
     assert got == code
     assert words in f"{problem['detail']} {problem['hint']}"
     assert not mic.ctx.component(failover.Board).requests
+
+
+async def test_the_state_of_a_group_is_in_the_status_the_roles_and_the_metrics() -> None:
+    world, mic = await served()
+    ctx = mic.ctx
+    group = group_states.Group(
+        "cache", "unprotected", "redis2 on n2 is not synced", "north", "redis1", "n1", ("n1",)
+    )
+    ctx.component(failover.Board).groups = {
+        "group:cache": group,
+        "other": group_states.Group("other", "no_active"),
+    }
+    status = (await world.ask(mic, Verb.STATUS, base.Status()))[1]
+    assert [one["group"] for one in status["groups"]] == ["other", "cache"]
+    assert (await world.ask(mic, Verb.STATUS, base.Status(site="north")))[1]["group_counts"] == {
+        "unprotected": 1
+    }
+    assert (
+        lists._with_group(ctx, views.RoleRow("redis2", "process", "", "n2", "north", "ready")).group == group
+    )
+    states = next(metrics._of_groups(ctx)).samples
+    assert [(one.labels["group"], one.labels["state"]) for one in states if one.value] == [
+        ("other", "no_active"),
+        ("cache", "unprotected"),
+    ]
+
+
+async def test_only_a_lasting_change_of_state_is_an_event_even_after_a_change_of_leader() -> None:
+    world, mic = await served()
+    log, events = await past_events.log(mic.ctx), group_events.GroupEvents(mic.ctx)
+    for state, seconds in (
+        ("protected", 11),
+        ("no_active", 3),
+        ("unknown", 11),
+        ("protected", 11),
+        ("unprotected", 11),
+    ):
+        for _ in range(2):
+            await events.record({"group:cache": group_states.Group("cache", state)})
+            world.clock.now += seconds
+        events = group_events.GroupEvents(mic.ctx)
+    recorded = [(one.before, one.now) for _number, one in log.events() if one.kind == group_events.KIND]
+    assert recorded == [("protected", "unprotected"), ("", "protected")]

@@ -10,10 +10,11 @@ import anyio
 import pytest
 
 from coordinator import effects, role
+from coordinator.config import standby
 from coordinator.host import procfs
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import activity, captured, duty
-from nodeagent.supervision import active_state
+from nodeagent.supervision import active_state, instance_data
 from nodeagent.supervision.active_state import Grant, Mode
 
 pytestmark = pytest.mark.anyio
@@ -277,3 +278,66 @@ async def test_a_standby_that_has_everything_is_ready_though_it_serves_no_one(
     world.activity._replication.synced_s = active_state.now_s() if synced else 0.0
     silent = role.Report(role.Health.PROGRESSING, "not_ready", "connection refused")
     assert world.activity.report(silent).health is health
+
+
+def last_state(world: World) -> active_state.State:
+    return next(active_state.states(world.node.parent, "redis1"))
+
+
+async def test_a_killed_stop_is_no_crash_and_is_remembered_with_its_position(world: World) -> None:
+    world.outcomes["position"] = [captured.Outcome(0, "42")]
+    world.decide(Grant(Mode.ACTIVE, boot_id=procfs.boot_id(), fence=7, spare=True))
+    assert world.activity.first()
+    assert not world.activity.exited(-9, requested=True)
+    await world.activity.ended()
+    assert world.create().first()
+    state = last_state(world)
+    assert (state.planned, state.position, state.stop_problem) == (
+        True,
+        42,
+        "the program was killed by signal 9",
+    )
+
+
+async def test_a_program_that_is_killed_for_its_probe_has_crashed(world: World) -> None:
+    world.decide(Grant(Mode.ACTIVE, boot_id=procfs.boot_id(), fence=7, spare=True))
+    assert world.activity.first()
+    assert world.activity.exited(-9, requested=True, is_hung=True)
+    await world.activity.ended()
+    assert not last_state(world).planned
+
+
+async def test_the_role_host_does_not_start_an_instance_without_its_marker(world: World) -> None:
+    world.decide(Grant(Mode.ACTIVE, boot_id=procfs.boot_id(), fence=7, marker=standby.Marker("a", 2)))
+    data = instance_data.Data(world.node, "")
+    data.mark(standby.Marker("a", 1))
+    assert not world.activity.first()
+    assert world.activity.report(role.Report(role.Health.STOPPED)).code == "data_missing"
+    data.mark(standby.Marker("a", 3))
+    assert world.activity.first()
+    (world.node / instance_data.MARKER).unlink()
+    with pytest.raises(OSError, match="missing"):
+        world.activity.check_data()
+
+
+def test_a_standby_is_synced_only_after_several_checks_in_a_row() -> None:
+    replication, seen = duty.Replication(0.0), []
+    for now_s, succeeded in enumerate((True, True, False, True, True, True, False, True), 1):
+        replication.checked(now_s, succeeded=succeeded)
+        seen.append(replication.synced_s)
+    assert seen == [0, 0, 0, 0, 0, 6, 6, 6]
+
+
+@pytest.mark.parametrize(
+    ("excuse", "health"), [("", role.Health.DEGRADED), (standby.NEW_SECRET, role.Health.HEALTHY)]
+)
+@pytest.mark.parametrize("was_synced", [True, False])
+async def test_a_standby_that_stays_out_of_sync_is_degraded_unless_a_secret_is_being_rotated(
+    world: World, monkeypatch: pytest.MonkeyPatch, excuse: str, health: role.Health, was_synced: bool
+) -> None:
+    world.decide(Grant(Mode.STANDBY, "10.2.0.12", excuse=excuse))
+    assert world.activity.first()
+    began_s = active_state.now_s()
+    world.activity._replication.synced_s = began_s if was_synced else 0.0
+    monkeypatch.setattr(active_state, "now_s", lambda: began_s + activity.OUT_OF_SYNC_S + 1)
+    assert world.activity.report(role.Report(role.Health.HEALTHY)).health is health

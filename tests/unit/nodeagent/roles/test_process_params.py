@@ -71,6 +71,13 @@ def test_other_durations_are_no_durations(text: str) -> None:
         durations.seconds(text)
 
 
+def test_a_lease_can_be_shortened_together_with_the_stop_timeout() -> None:
+    old = params(standby=["b"], stop={"timeout": "20s"}, lease="40s")
+    new = params(standby=["b"], stop={"timeout": "5s"}, lease="15s")
+    assert not process_params.hot(old, new)
+    assert not process_params.hot(new, old)
+
+
 def test_only_a_change_of_files_with_a_reload_signal_is_hot() -> None:
     old = params(files={"a": "1"}, reload="SIGHUP")
     assert process_params.hot(old, params(files={"a": "2", "b": "3"}, reload="SIGHUP"))
