@@ -356,7 +356,7 @@ def simulate(seed: int, _directory: pathlib.Path) -> rounds.Round:
     counts, violations, began = collections.Counter(), [], time.process_time()
     for one in range((seed - 1) * SEEDS_PER_ROUND, seed * SEEDS_PER_ROUND):
         try:
-            standby_runs.play(one, counts)
+            standby_runs.play(one + one % 2 * standby_runs.WITH_DATA, counts)
         except AssertionError as violation:
             violations.append(str(violation))
     return rounds.Round(

@@ -23,6 +23,8 @@ SUITES: Final = {
     "standbys": "tests.soak.standbys:SIMULATED",
     "standbys-redis": "tests.soak.standbys:REDIS",
     "standbys-postgresql": "tests.soak.standbys:POSTGRESQL",
+    "replacements-redis": "tests.soak.replacements:REDIS_SUITE",
+    "replacements-postgresql": "tests.soak.replacements:POSTGRESQL_SUITE",
     "standbys-upgrade": "tests.soak.standbys:UPGRADE",
     "etcd": "tests.soak.etcd:SUITE",
     "http2": "tests.soak.http2:SUITE",

@@ -57,8 +57,11 @@ class Site:
         lease_s: int = 15,
         stop_s: int = 5,
         release: pathlib.Path | None = None,
+        places: dict[str, str] | None = None,
     ) -> None:
-        """`release` is the `tiercast` command of release 0.2.0, with which all servers then start."""
+        """`release` is the `tiercast` command of release 0.2.0, with which all servers then start. `places` has the
+        server of each database role at the start.
+        """
         self.release = release
         self.database = database
         self.servers = [f"n{number}" for number in range(1, servers + 1)]
@@ -77,7 +80,7 @@ class Site:
         self.template["params"]["stop"]["timeout"] = f"{stop_s}s"
         if release is not None:
             del self.template["params"]["position"]
-        self.places = {"db1": "n1", "db2": "n2"}
+        self.places = places or {"db1": "n1", "db2": "n2"}
 
     def __enter__(self) -> Self:
         self.network.__enter__()
@@ -113,12 +116,17 @@ class Site:
         self.world.start(HEAD_OFFICE)
         until(lambda: self.world.run("status").code == 0, "the API responds")
         for name in self.servers:
-            identity = self.world.root / f"{name}.identity"
-            self.run("server", "enroll", name, "-o", str(identity))
-            self.world.start(name, identity)
+            self.enroll(name)
         self.run("apply", self.document(), "--yes", "--wait", "all")
-        self.settle(site_votes=self.release is None)
-        assert self.ask("n1", self.database.prepare) is not None
+        if len(self.places) > 1:
+            self.settle(site_votes=self.release is None)
+        assert self.ask(min(self.places.values()), self.database.prepare) is not None
+
+    def enroll(self, name: str) -> None:
+        identity = self.world.root / f"{name}.identity"
+        identity.unlink(missing_ok=True)
+        self.run("server", "enroll", name, "-o", str(identity))
+        self.world.start(name, identity)
 
     def _use(self, name: str, release: pathlib.Path | None) -> None:
         replace = () if release is None else ("sh", "-c", 'shift; exec "$0" "$@"', str(release))
@@ -140,14 +148,14 @@ class Site:
         north = {name: [f"ic{name}"] if name in {"n1", "n2"} else [] for name in self.servers}
         north[self.servers[-1]].append("app")
         app = {
-            "command": ["sh", "-c", "echo {address:db1} > uses; exec sleep 100000"],
+            "command": ["sh", "-c", "echo {address:db2} > uses; exec sleep 100000"],
             "ready": {"after": "100ms"},
         }
         roles = {name: {"type": name[:-1], "order": 1} for name in ("mic1", "dc1", "ws1", "ic1")}
         roles |= {"icn1": {"type": "ic", "order": 1}, "icn2": {"type": "ic", "order": 2}}
         roles["app"] = {"type": "process", "params": app}
-        for order, (name, server) in enumerate(self.places.items(), 1):
-            roles[name] = {"like": "db", "group": "db", "order": order}
+        for name, server in self.places.items():
+            roles[name] = {"like": "db", "group": "db", "order": int(name[-1])}
             north[server].append(name)
         document = {
             "schema": "tiercast/1",
@@ -266,9 +274,9 @@ class Writer:
             max(later - max(earlier, self.counted_from) for earlier, later in itertools.pairwise(ends)), 1
         )
 
-    def lost(self) -> int:
-        """Return how many acknowledged writes are missing on the server that acknowledged the last one."""
+    def lost(self, server: str = "") -> int:
+        """Return how many acknowledged writes are missing on a server, by default the last one that accepted any."""
         expected = {str(number) for *_, number in self.acknowledged}
-        stored = self._site.ask(self.servers[-1], self._site.database.read)
+        stored = self._site.ask(server or self.servers[-1], self._site.database.read)
         assert stored is not None
         return len(expected - set(stored.split()))
