@@ -99,6 +99,8 @@ IN_DOCUMENTS: Final = (
     *keys(2, "Document.rollout", "Rollout.stages", "Rollout.stage_time", "Rollout.keep"),
     *keys(4, "Site.timezone", "Site.bandwidth"),
     *keys(4, "Rollout.by", "Rollout.keep_per", "Rollout.window", "Rollout.auto_revert"),
+    *parameters(5, "process", "restart_when", readers=_SERVED),
+    *parameters(5, "job", "restart_when"),
 
     # Secrets and artifacts
     *parameters(4, "process", "secrets", readers=_SERVED | Reader.RELAY),
@@ -126,6 +128,7 @@ STAGES: Final = behaviour(2, "a staged rollout")
 CONFIRMATION: Final = behaviour(2, "the automatic revert of an unconfirmed revision")
 SITE_LIMITS: Final = behaviour(4, "an account that is limited to sites", Reader.COORDINATOR)
 WINDOW: Final = behaviour(4, "a maintenance window")
+WEEKLY_WINDOW: Final = behaviour(5, "a maintenance window with days, with several periods or for one site")
 URGENT_CHANGE: Final = behaviour(5, "an urgent change")
 SKIPPED_FREEZE: Final = behaviour(5, "a change that skips a frozen site")
 PENDING_RESTARTS: Final = behaviour(5, "a restart with its own conditions for each server")

@@ -68,7 +68,7 @@ groups:
           command: tiercast rollout status
 
       - alert: TiercastRolloutSlow
-        expr: max(tiercast_rollout_state{state="running"}) == 1
+        expr: max(tiercast_rollout_state{state="running"}) == 1 unless max(tiercast_rollout_waiting_for_window) == 1
         for: 15m
         labels: {severity: warning}
         annotations:

@@ -15,6 +15,8 @@ from coordinator import errors, limits, names
 from coordinator.config import model, rollout_settings
 
 LABEL = "tiercast.window"
+PER_SITE = "per site"
+"""Stands for the window of a rollout whose sites have different windows."""
 EXAMPLE = 'write two times of day, optionally after the days on which the window opens, such as "22:00-05:00" or "Mon-Thu 22:00-05:00"'
 
 _DAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
@@ -146,7 +148,12 @@ def of_site(document: model.Document, site: names.SiteName) -> str:
     in the `rollout` section.
     """
     entry = document.sites.get(site)
-    return (entry is not None and entry.labels.get(LABEL)) or rollout_settings.of(document).window
+    return (entry is not None and entry.labels.get(LABEL)) or of_document(document)
+
+
+def of_document(document: model.Document) -> str:
+    """Return the window in the `rollout` section of a document, or an empty string."""
+    return as_text(rollout_settings.of(document).window)
 
 
 def has_site_windows(document: model.Document) -> bool:

@@ -11,12 +11,15 @@ The module is pure, and the coordinator and the server agents both use it.
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 
 from coordinator import names
 from coordinator.config import expansion, standby, topology
+from coordinator.support import units
 
 SYSTEM, SITE = "system", "site"
+GIVE_UP = "1h"
+"""The default of `restart_when.give_up`."""
 _PROCESS = "process"
 
 Key = tuple[str, str]
@@ -63,6 +66,12 @@ def changing(
         for role in node.roles
         if after.get(role.name) != (node.name, role)
     )
+
+
+def postpones_s(role: expansion.PlacedRole) -> float:
+    """Return for how long a role may postpone a planned restart (`restart_when`), or 0."""
+    check = role.params.get("restart_when") if role.type == _PROCESS else None
+    return units.seconds(check.get("give_up", GIVE_UP)) if isinstance(check, Mapping) else 0.0
 
 
 def keys(name: str, site: str, keep_per: str) -> tuple[Key, ...]:

@@ -13,6 +13,7 @@ SECTIONS: tuple[str, ...] = ("keys",)
 PARAMETERS: Mapping[str, tuple[str, ...]] = {
     "ic": ("etcd_port", "etcd_tokens", "etcd_scopes"),
     **dict.fromkeys(references.PROGRAMS, ("keys", "artifacts", "secrets")),
+    references.PROCESS: ("keys", "artifacts", "secrets", "restart_when"),
 }
 """The role parameters that require `tiercast/2`, by role type. The compiler fills in their variables and
 `{site}`, `{server}` and `{role}`.

@@ -33,6 +33,7 @@ class Sender(enum.Enum):
     PEER = "peer"
     """Another server, which uses this server as its parent because it has no other parent."""
     LOCAL = "local command"
+    AGENT = "the server agent"
     RELAY_CHILD = "any child of a site relay"
     RELAY = "a site relay"
     WEB_ROLE = "the `ws` role"
@@ -45,6 +46,7 @@ class Handler(enum.Enum):
     AGENT = "Server agent"
     RELAY = "Site relay"
     COORDINATOR = "Coordinator"
+    WORKER = "Worker process"
 
 
 class RejectedError(Exception):
@@ -155,6 +157,9 @@ RENEW_NOW = Operation("renew", bytes, _Empty, _LOCAL, 3)
 IMPORT = Operation(bundles.IMPORT, _Empty, bytes, _LOCAL, 4)
 PROMOTE = Operation("promote", bytes, bytes, _LOCAL, 4)
 OPEN_WINDOW = Operation("open-window", _Empty, int, _LOCAL, 5)
+
+# From the server agent to a worker process
+MAY_RESTART = Operation("may-restart", bytes, bytes, (Sender.AGENT,), 5, Handler.WORKER)
 
 # Towards the coordinator, which authenticates a forwarded request by the request's content
 PERMIT = Operation("permit", restart_permits.Request, bytes, (Sender.RELAY_CHILD,), 4, Handler.RELAY, binary=True)

@@ -43,6 +43,10 @@ class Restart(msgspec.Struct, frozen=True):
     id: int
 
 
+class MayRestart(Restart, frozen=True):
+    """An output that asks the caller whether a role postpones a planned restart. The caller passes the reason to `answer`."""
+
+
 class NodeIdentity(msgspec.Struct, frozen=True):
     """The identity that a worker process receives when it is started."""
 
@@ -158,6 +162,10 @@ class Follower:
                 return (
                     Restart(names.RoleName(output.data.decode(errors="replace")), output.link, output.id),
                 )
+            case requests.Asked(verb=operations.MAY_RESTART.name):
+                return (
+                    MayRestart(names.RoleName(output.data.decode(errors="replace")), output.link, output.id),
+                )
             case requests.Asked():
                 return self.answer(output.link, output.id, "not_allowed")
             case hop.Send():
@@ -165,11 +173,11 @@ class Follower:
             case requests.Answered():
                 return ()
 
-    def answer(self, link: names.LinkId, request_id: int, code: str) -> tuple[Output, ...]:
+    def answer(self, link: names.LinkId, request_id: int, code: str, data: bytes = b"") -> tuple[Output, ...]:
         """Respond to a request from the server agent. For a restart request, call this method only after the worker
         process has reported that the role is no longer ready.
         """
-        sent = self.asks.answer(link, request_id, code, b"")
+        sent = self.asks.answer(link, request_id, code, data)
         return tuple(send for send in sent if isinstance(send, hop.Send))
 
     def _resend_ack(self, now: float) -> tuple[Output, ...]:

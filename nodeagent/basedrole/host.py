@@ -82,6 +82,10 @@ class Host:
         """
         self._put(events.Restart(name, on_acknowledged))
 
+    async def postpones_restart(self, name: names.RoleName) -> str:
+        """Return why a role postpones a planned restart (`restart_when`), or an empty string."""
+        return await self._lanes[name].postpones_restart() if name in self._lanes else ""
+
     def dependents(self) -> tuple[dict[str, tuple[str, ...]], tuple[str, ...]]:
         """Describe the running roles that have a `start_after` list. Other worker processes use this information to
         restart their own roles in the right order.

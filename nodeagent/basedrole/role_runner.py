@@ -102,6 +102,16 @@ class Lane:
             masked = msgspec.structs.replace(report, detail=self._masker.mask_text(str(report.detail)))
             self._around.answer(events.Reported(self.name, masked))
 
+    async def postpones_restart(self) -> str:
+        """Return why the running role postpones a planned restart, or an empty string. Only programs can do that."""
+        life = self._life
+        check = None if life is None or life.over else getattr(life.instance, "postpones_restart", None)
+        try:
+            return "" if check is None else self._masker.mask_text(await check())
+        except Exception:  # noqa: BLE001 a role may raise anything; its neighbours live on
+            log.crashed("a role failed to check whether it may restart", role=self.name)
+            return ""
+
     async def run(self) -> None:
         """Perform the role's queued operations one after the other until the task is cancelled."""
         while True:

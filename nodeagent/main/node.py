@@ -82,6 +82,7 @@ class Node:
         connection to the server agent fails, raise the driver's error.
         """
         async with anyio.create_task_group() as tasks:
+            self._tasks = tasks
             tasks.start_soon(self._end_on_signal)
             tasks.start_soon(self._watch_driver)
             tasks.start_soon(reaping.run)
@@ -139,12 +140,18 @@ class Node:
                 self._configure(view, roles)
             case follower.Retry():
                 self._host.retry()
+            case follower.MayRestart():
+                self._tasks.start_soon(self._check_restart, output)
             case follower.Restart(name, link, number):
                 self._host.restart(name, lambda: self._driver.act(self._follower.answer(link, number, "")))
             case _:
                 raise AssertionError(
                     f"the worker process received an unknown output from its state machine: {output!r}"
                 )
+
+    async def _check_restart(self, request: follower.MayRestart) -> None:
+        reason = await self._host.postpones_restart(request.role)
+        self._driver.act(self._follower.answer(request.link, request.id, "", reason.encode(errors="replace")))
 
     def _configure(self, view: role.View, roles: tuple[events.WantedRole, ...]) -> None:
         if self._follower.refers:

@@ -26,6 +26,7 @@ from nodeagent.roles.programs import (
     duty,
     finished,
     judging,
+    probes,
     process_tree,
     program,
     readiness,
@@ -42,6 +43,7 @@ RELOAD_TAKEN_S = 30.0  # a program that has not read its files by then never wil
 HOOK_TIMEOUT_S = 4.0  # of `post_stop`, which must fit into limits.NODE_STOP_TIMEOUT_S after the longest stop
 DAEMONIZED = "; the program moves itself to the background, so configure it to run in the foreground"
 _LOG = logs.Log("process")
+RESTART_CHECK_TIMEOUT = "10s"  # a program that does not respond by then counts as busy
 STARTED = (machine.State.RUNNING, machine.State.BACKOFF, machine.State.DONE)
 
 
@@ -157,6 +159,18 @@ class ProcessRole:
         if self._activity is not None:
             await self._activity.ended(anyio.current_time() - began_s)
         self._program.files.discard()
+
+    async def postpones_restart(self) -> str:
+        """Run the program's `restart_when` check. Return why a planned restart must wait, or an empty string."""
+        check = self._program.params.restart_when
+        if check is None or not self._is_running():
+            return ""
+        return (
+            await probes.run(
+                self._program, process_params.Ready(exec=check.exec, timeout=RESTART_CHECK_TIMEOUT)
+            )
+            or ""
+        )
 
     def report(self) -> role.Report:
         report = self._report_program()

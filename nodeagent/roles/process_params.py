@@ -20,6 +20,7 @@ LEASE_ABOVE_STOP_S = 10.0  # for a few lost renewals before an active program mu
 WITH_ACTIVE = ("standby", "synced", "promote", "position")
 """The commands of a program in which the placeholder `{active}` is replaced."""
 START_TIMEOUT_MAX_S = 24 * 3600.0  # a day; a longer start is an error
+GIVE_UP_MAX_S = 7 * 86400.0  # a program that is busy for a week is never idle
 assert limits.NODE_STOP_TIMEOUT_S > STOP_TIMEOUT_MAX_S
 
 Ready = probe_params.Ready
@@ -65,6 +66,20 @@ class Stop(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
         signal_number(self.signal)
         if durations.seconds(self.timeout) > STOP_TIMEOUT_MAX_S:
             raise ValueError(f"stop.timeout is too long: {self.timeout} (limit {STOP_TIMEOUT_MAX_S:g}s)")
+
+
+class RestartWhen(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """A check with which a running program postpones a planned restart, for example during a sale."""
+
+    exec: Annotated[Words, msgspec.Meta(min_length=1)]
+    """The restart waits until this command exits with status 0."""
+    give_up: Duration = "1h"
+    """The longest time for which the program can postpone a restart."""
+
+    def __post_init__(self) -> None:
+        """Raise `ValueError` if the parameters are invalid."""
+        if not 1 <= durations.seconds(self.give_up) <= GIVE_UP_MAX_S:
+            raise ValueError(f"restart_when.give_up must be between 1s and 7d, but it is {self.give_up}")
 
 
 class File(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -163,6 +178,12 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
         Literal["always", "on-failure", "never"],
         _described("Whether the program is restarted after it exits without being asked to."),
     ] = "always"
+    restart_when: Annotated[
+        RestartWhen | None,
+        _described(
+            "A check with which the program postpones a planned restart. This parameter requires `schema: tiercast/2`."
+        ),
+    ] = None
     pre_start: Annotated[Words | None, _described("A command that runs before each start.")] = None
     post_stop: Annotated[Words | None, _described("A command that runs after each exit.")] = None
     start_after: Annotated[
@@ -342,7 +363,7 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
 
 
 QUIET = (
-    *("check", "applied", "health", "start_timeout", "post_stop", "start_after", "drift"),
+    *("check", "applied", "health", "start_timeout", "post_stop", "start_after", "drift", "restart_when"),
     *("standby", "synced", "promote", "position", "standby_on", "lease", "voters"),
 )
 """The parameters that affect only how Tiercast manages the program, and that the program itself does not see."""
@@ -396,7 +417,7 @@ def patience_s(params: role.Params) -> float:
 
 def commands(params: ProcessParams) -> Iterator[tuple[str, ...]]:
     """Yield every command that may be run for the program."""
-    probes = [probe.exec for probe in (params.ready, params.health) if probe is not None]
+    probes = [probe.exec for probe in (params.ready, params.health, params.restart_when) if probe is not None]
     result = (params.command, *probes, params.check, params.applied, params.pre_start, params.post_stop)
     result += (params.standby, params.synced, params.promote, params.position)
     return (item for item in result if item)

@@ -323,7 +323,7 @@ class Shell:
             if isinstance(output, hop.Store):
                 outputs += (*self._keep(), output)
             elif isinstance(output, requests.Answered) and output.id < 0:
-                outputs += self._permit_answered(output, now)
+                outputs += (self._program_answered if output.id % 2 else self._permit_answered)(output, now)
             elif isinstance(output, _OUTWARD):
                 outputs.append(output)
             elif isinstance(output, requests.Asked):
@@ -416,7 +416,27 @@ class Shell:
             outputs += self._changed(now)
         failed = {ack.role for ack in self._verdict().roles if ack.outcome is not messages.Outcome.OK}
         self.running.deferral.read(wall, now, failed)
-        return outputs + (self._changed(now) if self.running.deferral.is_due else self._ask_for_permit(now))
+        return outputs + self._continue_restart(now)
+
+    def _continue_restart(self, now: float) -> list[Output]:
+        if self.running.deferral.is_due:
+            return self._changed(now)
+        return self._ask_program(now) + self._ask_for_permit(now)
+
+    def _ask_program(self, now: float) -> list[Output]:
+        """Ask a program with `restart_when` whether it postpones the restart. The request gets an odd negative id."""
+        if (due := self.running.deferral.next_question(now)) is None:
+            return []
+        number, role = due
+        link = next((worker.link for worker in self.nodes.values() if role in worker.roles), None)
+        owner, verb = requests.Owner(None, -2 * number - 1), operations.MAY_RESTART.name
+        return self._route_outputs(self.asks.ask(owner, link, verb, "", role.encode(), now), now)
+
+    def _program_answered(self, answer: requests.Answered, now: float) -> list[Output]:
+        is_silent = answer.code not in {"", errors.NotAllowedError.code}
+        reason = "its worker process does not respond" if is_silent else answer.data.decode(errors="replace")
+        self.running.deferral.program_answered(-answer.id // 2, reason, now)
+        return self._continue_restart(now)
 
     def _open_window(self, request: requests.Asked, now: float) -> list[Output]:
         """Let the waiting revision start outside its maintenance window, and respond with the revision's number. The
@@ -432,7 +452,7 @@ class Shell:
         """When it is this server's turn in a maintenance window, ask the site relay for permission to restart the
         server's replicas.
 
-        The request gets a negative id, so that the state machine handles the response itself instead of passing it
+        The request gets an even negative id, so that the state machine handles the response itself instead of passing it
         to the caller.
         """
         own, expanded, parent = self.admission, self.expanded, self.subscriber.parent
@@ -440,12 +460,12 @@ class Shell:
             return []
         relays = {(relay.address, relay.port) for relay in topology.ics(expanded, own.name)}
         link = self.subscriber.link if parent and (parent.address, parent.port) in relays else None
-        owner, data = requests.Owner(None, -due[0]), operations.PERMIT.encode_request(due[1])
+        owner, data = requests.Owner(None, -2 * due[0]), operations.PERMIT.encode_request(due[1])
         return self._route_outputs(self.asks.ask(owner, link, operations.PERMIT.name, "", data, now), now)
 
     def _permit_answered(self, answer: requests.Answered, now: float) -> list[Output]:
         replicas_down = None if answer.code else answer.data.decode(errors="replace")
-        self.running.deferral.answered(-answer.id, replicas_down, now)
+        self.running.deferral.answered(-answer.id // 2, replicas_down, now)
         return self._changed(now) if self.running.deferral.is_due else []
 
     def _keep(self) -> list[Output]:

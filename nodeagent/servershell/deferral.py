@@ -7,6 +7,7 @@ The decision does not depend on the coordinator. The server waits for these cond
   time and corrections of the clock take effect immediately.
 - The servers restart one after another, and this server's turn must have come. That delay is measured with the
   monotonic clock.
+- Programs with `restart_when` must agree to the restart (`postponement`).
 - If the site has other replicas of the server's roles, the site relay must permit the restart.
 """
 
@@ -27,6 +28,7 @@ from coordinator.config import (
 from coordinator.propagation import needs
 from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import messages, objects, restarts
+from nodeagent.servershell import postponement
 
 READ_S = 1.0
 ASK_S = 2.0  # between requests for a permit
@@ -58,6 +60,7 @@ class Schedule(msgspec.Struct, frozen=True):
     """The roles that an urgent change or a revert replaces. If one of them has failed, the server skips its turn."""
     is_overdue: bool = False
     """Whether the running revision was not confirmed in time, in which case the server waits for at most `TURN_S`."""
+    checks: postponement.Checks = ()
 
 
 class Switch(msgspec.Struct, frozen=True):
@@ -107,6 +110,7 @@ def schedule(
         frozen_until,
         tuple(role for role, _ in changing) if restarts.passes(owed) else (),
         is_overdue,
+        () if owed.forced else postponement.checks(current, (role for role, _ in changing)),
     )
 
 
@@ -169,6 +173,8 @@ class Deferral:
         """Whether the coordinator has held this server back and then released it, which proves that its turn has come."""
         self._due_by = math.inf
         self._wall = 0.0
+        self._postponement = postponement.Postponement()
+        self._questions = 0
 
     @property
     def is_undecided(self) -> bool:
@@ -189,6 +195,8 @@ class Deferral:
             self._open_until, self._was_released = -math.inf, False
         elif self.schedule.is_held and not wanted.is_held:
             self._was_released = True
+        self._postponement = postponement.Postponement() if wanted is None else self._postponement
+        self._postponement.start_again()
         self._ask_at, self._replicas_down = None, ""
         self.schedule, self.is_due, self._is_open, self._turns_began = wanted, False, None, None
         self.deadline = None if wanted is None else now
@@ -219,6 +227,7 @@ class Deferral:
         self._is_open = now < self._open_until or now < self._turn_at + GRACE_S
         if not self._is_open:
             self._turns_began = self._ask_at = None
+            self._postponement.start_again()
             return
         self.is_due |= any(role in failed for role in self.schedule.repairs)
         if self.schedule.is_overdue:
@@ -226,9 +235,36 @@ class Deferral:
             self.is_due |= now >= self._due_by
         if not self.schedule.is_held:
             self._turns_began = now if self._turns_began is None else self._turns_began
-            if now >= self._turn_at:
-                self.is_due |= self.schedule.permit is None
-                self._ask_at = now if self._ask_at is None else self._ask_at
+            self._take_turn(now, failed)
+
+    def _take_turn(self, now: float, failed: Container[names.RoleName] = ()) -> None:
+        assert self.schedule is not None
+        if self._has_turn(now) and self._postponement.is_over(self.schedule.checks, failed):
+            self.is_due |= self.schedule.permit is None
+            self._ask_at = now if self._ask_at is None else self._ask_at
+
+    def _has_turn(self, now: float) -> bool:
+        return self._turns_began is not None and now >= self._turn_at
+
+    def next_question(self, now: float) -> tuple[int, names.RoleName] | None:
+        """If it is time to ask a program whether it postpones the restart, return a sequence number and the role."""
+        if self.schedule is None or not self._has_turn(now):
+            return None
+        if (role := self._postponement.next_question(self.schedule.checks, now)) is None:
+            return None
+        self._questions += 1
+        return self._questions, role
+
+    def program_answered(self, number: int, reason: str, now: float) -> None:
+        """Handle a program's response, which is empty if the program agrees to the restart. A program that is busy
+        when the window closes waits for the next window.
+        """
+        if number != self._questions or self.schedule is None:
+            return
+        self._postponement.answered(reason, now)
+        if reason and not self._is_in_window:
+            self._open_until, self._turns_began, self._is_open = -math.inf, None, False
+        self._take_turn(now)
 
     @property
     def _is_in_window(self) -> bool:
@@ -261,6 +297,7 @@ class Deferral:
             or self.schedule.permit is None
             or self._ask_at is None
             or now < self._ask_at
+            or not self._postponement.is_over(self.schedule.checks)
         ):
             return None
         self._ask_at, self._requests = math.inf, self._requests + 1
@@ -278,6 +315,7 @@ class Deferral:
         if number != self._requests or self._ask_at != math.inf:
             return  # the schedule has changed, or the window has closed
         self._ask_at = now + ASK_S
+        self._postponement.start_again()
         if replicas_down is None:
             assert self.schedule is not None
             self.is_due = self.schedule.is_overdue or (
@@ -298,6 +336,8 @@ class Deferral:
             code = messages.TURN_PENDING if self._is_in_window else messages.WINDOW_CLOSED
             return code, self._why_closed(self.schedule)
         revision = self.schedule.revision
+        if self._postponement.remark:
+            return messages.TURN_PENDING, f"{self._postponement.remark}, which delays revision {revision}"
         if replicas := self._replicas_down or ("another replica" if self.schedule.is_queued else ""):
             return messages.REPLICAS_DOWN, (
                 f"revision {revision} cannot start until {replicas} is ready (--keep); "

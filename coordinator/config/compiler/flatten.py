@@ -18,6 +18,7 @@ from coordinator.config import (
     core_params,
     expansion,
     findings,
+    maintenance_windows,
     model,
     networks,
     public_addresses,
@@ -309,11 +310,13 @@ class _Flattener:
         blueprint = site.blueprint
         private = {networks.LABEL: networks.PRIVATE} if blueprint.field("network") == networks.PRIVATE else {}
         heartbeat = {site_heartbeat.LABEL: text} if (text := blueprint.field("heartbeat")) else {}
+        periods = maintenance_windows.as_text(blueprint.field("window") or "")
+        window = {maintenance_windows.LABEL: periods} if periods else {}
         return model.Site(
             type=blueprint.field("type"),
             domains=blueprint.field("domains") or (),
             description=blueprint.field("description") or "",
-            labels=site.labels | private | heartbeat,
+            labels=site.labels | private | heartbeat | window,
             former=self._source.sites[names.SiteName(site.name)].former,
             timezone=blueprint.field("timezone") or "",
             bandwidth=blueprint.field("bandwidth") or "",

@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from coordinator.config import findings, networks, public_addresses, site_heartbeat
+from coordinator.config import findings, maintenance_windows, networks, public_addresses, site_heartbeat
 from coordinator.config.compiler import layout, source
 
 Path = findings.Path
@@ -76,6 +76,7 @@ class Origins:
         fields: dict[Path, Path] = {
             ("labels", networks.LABEL): ("network",),
             ("labels", site_heartbeat.LABEL): ("heartbeat",),
+            ("labels", maintenance_windows.LABEL): ("window",),
         }
         return self._deepest((path for path, _layer in layers), fields.get(below, below))
 

@@ -127,6 +127,12 @@ class SiteTemplate(_Struct, frozen=True):
     timezone: Annotated[
         str | None, described("The IANA time zone of the site, such as `Europe/Berlin`. The default is UTC.")
     ] = None
+    window: Annotated[
+        str | tuple[str, ...] | None,
+        described(
+            "The site's maintenance window, such as `Sun 02:00-06:00`, or a list of such periods. It replaces the window in the `rollout` section."
+        ),
+    ] = None
     bandwidth: Annotated[
         str | None,
         described(

@@ -9,18 +9,28 @@ from coordinator.support import units
 
 
 def settings(scope: rule_input.Scope, collector: findings.Findings) -> None:
-    """Check that the stages, the stage time and the maintenance window are valid (rule S19)."""
+    """Check that the stages, the stage time and the maintenance windows are valid (rule S19)."""
     rollout = rollout_settings.of(scope.document)
     checks = {
         "stages": lambda: rollout_settings.check_stages(tuple(map(str, rollout.stages)), lenient=True),
         "stage_time": lambda: rollout_settings.check_stage_time(units.seconds(rollout.stage_time)),
-        "window": lambda: rollout.window and maintenance_windows.Window.parse(rollout.window),
+        "window": lambda: (
+            rollout.window and maintenance_windows.Window.parse(maintenance_windows.as_text(rollout.window))
+        ),
     }
     for key, check in checks.items():
         try:
             check()  # type: ignore[no-untyped-call]
         except errors.UsageError as error:
             collector.error("S19", ("rollout", key), error.message, error.hint)
+    for name, site in scope.document.sites.items():
+        try:
+            if site.labels.get(maintenance_windows.LABEL):
+                maintenance_windows.Window.parse(site.labels[maintenance_windows.LABEL])
+        except errors.UsageError as error:
+            collector.error(
+                "S19", ("sites", name, "labels", maintenance_windows.LABEL), error.message, error.hint
+            )
 
 
 def time_zones(scope: rule_input.Scope, collector: findings.Findings) -> None:

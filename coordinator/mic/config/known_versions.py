@@ -5,7 +5,7 @@ those versions (rule D13). An offline server counts with the versions that it la
 from collections.abc import Collection, Iterator
 
 from coordinator import errors, features, names
-from coordinator.config import topology
+from coordinator.config import maintenance_windows, topology
 from coordinator.config.changes import change_summary, diff, transition
 from coordinator.config.rules import versions
 from coordinator.mic.holds import freezes
@@ -108,7 +108,15 @@ def _of_rollout(
         return
     changed = {server for _, servers in change_summary.summary(difference).servers for server in servers}
     if policy.window:
-        yield features.WINDOW, changed, "apply the change with --now at a suitable time"
+        is_daily = (
+            policy.window != maintenance_windows.PER_SITE
+            and maintenance_windows.Window.parse(policy.window).is_daily
+        )
+        yield (
+            features.WINDOW if is_daily else features.WEEKLY_WINDOW,
+            changed,
+            "apply the change with --now at a suitable time",
+        )
     if frozen:
         places = topology.places(ctx.state.document)
         yield (

@@ -1,13 +1,14 @@
 """Explains when servers will restart, for plans, `status` and bundles."""
 
 import datetime as dt
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from coordinator import names
-from coordinator.config import maintenance_windows, rollout_settings
+from coordinator.config import maintenance_windows, model, rollout_settings
 from coordinator.mic.request import context
 from coordinator.mic.restarts import pending
-from coordinator.propagation.protocol import objects, restarts
+from coordinator.mic.state import holds
+from coordinator.propagation.protocol import messages, objects, restarts
 from coordinator.support import wording
 
 
@@ -88,6 +89,47 @@ def opening(ctx: context.RequestContext) -> Iterator[str]:
     """Yield the line of a plan that lists the servers which `--now` restarts, if any server waits for a window."""
     if waiting := waiting_for_windows(ctx):
         yield f"with --now, the servers that wait for the maintenance window restart now, in turn: {named(ctx, waiting)}"
+
+
+def next_restarts(
+    ctx: context.RequestContext,
+    windows: Mapping[names.SiteName, Collection[str]],
+    document: model.Document,
+    *,
+    is_staged: bool,
+) -> Iterator[str]:
+    """Yield the lines of a plan that say when each site restarts next, earliest first. `windows` holds the maintenance
+    windows of each site's servers, with an empty string for a server that has none.
+    """
+    wall, by_time = ctx.clock.wall(), dict[tuple[float, str], set[str]]()
+    thaws = {hold.site: hold.until for hold in holds.in_force(ctx.state.holds, wall, holds.FREEZE)}
+    for site, periods in windows.items():
+        known = document if site in document.sites else ctx.state.document
+        zone, earliest = rollout_settings.timezone(known, site), max(wall, thaws.get(site, wall))
+        for period in periods:
+            at = dt.datetime.fromtimestamp(earliest, zone)
+            at = maintenance_windows.Window.parse(period).next_opening(earliest, zone) if period else at
+            is_now = at.timestamp() < wall + 1
+            text = "now" if is_now else f"{at:%a %Y-%m-%d %H:%M} {rollout_settings.zone_name(known, site)}"
+            by_time.setdefault((0.0 if is_now else at.timestamp(), text), set()).add(site)
+    for (_, text), sites in sorted(by_time.items()):
+        yield f"{'earliest' if is_staged else 'next'} restart {text}: {', '.join(sorted(sites))}"
+
+
+def only_windows_remain(ctx: context.RequestContext) -> bool:
+    """Return whether every reachable server that is not ready waits for its maintenance window or for a thaw."""
+    view, waiting = ctx.master.convergence, 0
+    for server, restart in pending.owing(ctx).items():
+        facts = view.facts[server]
+        if (
+            facts.links
+            and facts.ack is not None
+            and view.defers(server)
+            and not view.expected.is_ahead(server)
+        ):
+            is_frozen = frozen_until(ctx, restart.conditions, view.asked[server].site)
+            waiting += facts.ack.code == messages.WINDOW_CLOSED or bool(is_frozen)
+    return 0 < waiting >= view.summary.reachable - view.summary.ready
 
 
 def urgent(ctx: context.RequestContext, servers: Collection[names.ServerId]) -> Iterator[str]:

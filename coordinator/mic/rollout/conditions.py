@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Sequence
 import msgspec
 
 from coordinator import features, names
-from coordinator.config import maintenance_windows, model, rollout_settings
+from coordinator.config import maintenance_windows, model, replica_sets, rollout_settings, topology
 from coordinator.config.changes import change_summary, diff
 from coordinator.mic.config import known_versions
 from coordinator.mic.holds import freezes
@@ -121,7 +121,8 @@ def _entries(
 ) -> tuple[pending.Owed, ...]:
     """Return the entries for the servers that a change affects. A server is left out if it has no conditions."""
     policy, kind = change.policy, kind_of(change.policy)
-    if not (policy.window or policy.in_turn or policy.skip_frozen or earlier):
+    postponing = () if policy.forced else postponing_servers(ctx, change.difference)
+    if not (policy.window or policy.in_turn or policy.skip_frozen or postponing or earlier):
         return ()
     servers = _affected(ctx, change)
     in_turn = _restarting_in_turn(ctx, change, servers, is_active=is_active)
@@ -134,8 +135,14 @@ def _entries(
         together = change.together or entry.name in simultaneous or (policy.forced and not policy.in_turn)
         keep = policy.keep if server in in_turn and not together else 0
         period = _period(ctx, change, entry.site, is_active=is_active)
-        if period or keep or entry.site in frozen or (entry.name in overriding and kind != restarts.PLANNED):
-            forced = policy.forced or change.is_opened
+        if (
+            period
+            or keep
+            or entry.site in frozen
+            or (entry.name in postponing and entry.name not in simultaneous)
+            or (entry.name in overriding and kind != restarts.PLANNED)
+        ):
+            forced = policy.forced or change.is_opened or entry.name in simultaneous
             result[entry.name] = objects.Conditions(period, keep, policy.keep_per, kind, together, forced)
     return pending.grouped(change.revision, result)
 
@@ -156,6 +163,17 @@ def _affected(ctx: context.RequestContext, change: Change) -> list[names.ServerI
 def changed_servers(difference: diff.Difference) -> set[names.ServerName]:
     """Return the servers that a change affects."""
     return {server for _, servers in change_summary.summary(difference).servers for server in servers}
+
+
+def postponing_servers(ctx: context.RequestContext, difference: diff.Difference) -> set[names.ServerName]:
+    """Return the servers on which a change stops or restarts a program that has `restart_when`."""
+    return {
+        change.old.server
+        for change in difference.roles
+        if change.old
+        and change.action is not diff.Action.HOT
+        and replica_sets.postpones_s(ctx.state.expanded.roles[change.role])
+    }
 
 
 def _restarting_in_turn(
@@ -194,6 +212,25 @@ def window_of(
     return own or maintenance_windows.of_site(document, site)
 
 
+def with_site_windows(
+    ctx: context.RequestContext, policy: Policy, document: model.Document, difference: diff.Difference
+) -> Policy:
+    """Return the policy of a change that follows the document, after adding the windows that its sites set."""
+    documents = (document, ctx.state.document)
+    if not any(map(maintenance_windows.has_site_windows, documents)):
+        return policy
+    by_document, places = (
+        msgspec.structs.replace(policy, from_document=True),
+        topology.places(ctx.state.document),
+    )
+    sites = {places[server] for server in changed_servers(difference) if server in places}
+    if {window_of(ctx, by_document, document, site) for site in sites} <= {policy.window}:
+        return msgspec.structs.replace(
+            policy, respects_windows=policy.respects_windows or maintenance_windows.has_site_windows(document)
+        )
+    return msgspec.structs.replace(by_document, window=maintenance_windows.PER_SITE)
+
+
 def _for_change(
     ctx: context.RequestContext,
     state: mic_state.State,
@@ -226,7 +263,7 @@ def _for_release_0_3(
     force unless one of those agents must start this change immediately.
     """
     policy = change.policy
-    window = rollout_settings.of(change.document).window if policy.from_document else policy.window
+    window = maintenance_windows.of_document(change.document) if policy.from_document else policy.window
     if window and maintenance_windows.Window.parse(window).is_daily:
         return "" if change.is_opened else window, 0 if change.together else policy.keep, policy.keep_per
     if not before.period or not any(owed.change.conditions.period for owed in changes):

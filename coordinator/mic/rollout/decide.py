@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from coordinator import limits, names
-from coordinator.config import replica_sets
+from coordinator.config import maintenance_windows, replica_sets
 from coordinator.config.migration import kinds, steps
 from coordinator.host import durations
 from coordinator.mic.rollout import cohorts
@@ -436,7 +436,12 @@ def _wait_for_window(record: Record, observed: Observed, waiting: Sequence[Serve
     if due:
         return _wait_for("turn", due, "to restart in turn")
     sites = wording.listing(dict.fromkeys(server.site for server in waiting), 3)
-    text = f"waiting for the maintenance window ({record.policy.window} local time) of {sites}"
+    period = (
+        ""
+        if record.policy.window in {"", maintenance_windows.PER_SITE}
+        else f" ({record.policy.window} local time)"
+    )
+    text = f"waiting for the maintenance window{period} of {sites}"
     hint = "to restart the waiting servers now, run `tiercast rollout resume --now`"
     return Wait("window", text, hint, Skip(tuple(server.id for server in waiting)))
 

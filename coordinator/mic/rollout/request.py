@@ -192,7 +192,7 @@ def policy_of(request: ChangeRequest, document: document_source.Prepared) -> rol
         healthy_s=healthy_s,
         keep=keep,
         keep_per=options.keep_per or settings.keep_per or (replica_sets.SITE if by_site else ""),
-        window=options.window or ("" if options.at_once else settings.window),
+        window=options.window or ("" if options.at_once else maintenance_windows.as_text(settings.window)),
         confirm_s=options.confirm_s,
         auto_revert=options.auto_revert or settings.auto_revert,
         respects_windows=request.rotation is not None and not options.at_once,

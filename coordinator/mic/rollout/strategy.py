@@ -11,7 +11,7 @@ from coordinator.host import durations
 from coordinator.mic.config import document_source, known_versions
 from coordinator.mic.holds import freezes
 from coordinator.mic.request import context
-from coordinator.mic.restarts import outlook
+from coordinator.mic.restarts import outlook, pending
 from coordinator.mic.rollout import cohorts, conditions, replicas, windows
 from coordinator.mic.state import failover, membership, records, rollout_record
 from coordinator.mic.state import state as mic_state
@@ -61,12 +61,7 @@ def with_steps(
     needs_download = waits_for_downloads and _needs_download(difference)
     if policy.is_plain and not needs_download:
         return msgspec.structs.replace(record, steps=(last,))
-    members = affected(ctx, document.document, difference)
-    if policy.skip_frozen:  # a frozen site cannot test the change
-        frozen = freezes.frozen_sites(ctx)
-        members = [
-            msgspec.structs.replace(one, online=one.online and one.site not in frozen) for one in members
-        ]
+    members = _without_frozen(ctx, policy, affected(ctx, document.document, difference))
     obstacle = (
         _obstacle_to_stages(ctx, record, document.document, difference) if members else "it affects no server"
     )
@@ -105,6 +100,14 @@ def with_steps(
         restarts=left_over | (replicas.restarts(ctx, document, difference) if is_gradual else {}),
         already_failing=replicas.already_failing(ctx, difference),
     )
+
+
+def _without_frozen(
+    ctx: context.RequestContext, policy: rollout_record.Policy, members: list[cohorts.Member]
+) -> list[cohorts.Member]:
+    """Treat the servers of a skipped frozen site as offline, because they cannot test the change."""
+    frozen = freezes.frozen_sites(ctx) if policy.skip_frozen else ()
+    return [msgspec.structs.replace(one, online=False) if one.site in frozen else one for one in members]
 
 
 def _needs_download(difference: diff.Difference) -> bool:
@@ -206,7 +209,33 @@ def describe(
 ) -> str:
     """Return the lines that a plan adds to explain how the change will be rolled out."""
     lines = (*_stage_lines(ctx, record), *_policy_lines(ctx, record, document))
-    return "\n".join((*lines, *_restart_lines(ctx, record.policy, difference)))
+    return "\n".join(
+        (
+            *lines,
+            *_next_restarts(ctx, record, document, difference),
+            *_restart_lines(ctx, record.policy, difference),
+        )
+    )
+
+
+def _next_restarts(
+    ctx: context.RequestContext, record: Record, document: model.Document, difference: diff.Difference
+) -> Iterator[str]:
+    policy, view = record.policy, ctx.master.convergence
+    if not policy.forced and (postponing := conditions.postponing_servers(ctx, difference)):
+        yield f"programs on these servers can postpone their restart (restart_when): {wording.listing(sorted(postponing))}"
+    if policy.kind or not (policy.window or (policy.respects_windows and pending.of(ctx, ctx.state))):
+        return
+    changed = conditions.changed_servers(difference)
+    by_site: dict[names.SiteName, set[str]] = {}
+    for server, entry in view.asked.items():
+        own = conditions.window_of(ctx, policy, document, entry.site) if entry.name in changed else ""
+        earlier = None if own else pending.restart_of(ctx, server)
+        if entry.name in changed or earlier is not None:
+            by_site.setdefault(entry.site, set()).add(
+                own or ("" if earlier is None else earlier.conditions.period)
+            )
+    yield from outlook.next_restarts(ctx, by_site, document, is_staged=len(record.steps) > 1)
 
 
 def _restart_lines(

@@ -14,8 +14,8 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import base, stages
 from coordinator.apitypes import prepare as prepare_types
-from coordinator.config import topology
-from coordinator.config.changes import excerpt, rendering, transition
+from coordinator.config import maintenance_windows, topology
+from coordinator.config.changes import diff, excerpt, rendering, transition
 from coordinator.mic.artifacts import pinning
 from coordinator.mic.config import document_source, known_versions, returning, secret_pins, undone
 from coordinator.mic.config import plan as planning
@@ -250,10 +250,27 @@ async def _resolve_rollback(
 
 
 def _policy(
-    ctx: context.RequestContext, change: request.ChangeRequest, requested: document_source.Prepared
+    ctx: context.RequestContext,
+    change: request.ChangeRequest,
+    requested: document_source.Prepared,
+    difference: diff.Difference,
 ) -> rollout_record.Policy:
-    policy = request.policy_of(change, requested)
-    if change.rotation is not None and not (policy.window or policy.forced or policy.kind):
+    policy, options = request.policy_of(change, requested), change.options
+    if not (
+        options.window
+        or options.at_once
+        or options.urgent
+        or change.is_rollback
+        or change.prepare_only
+        or requested.has_new_source
+    ):
+        policy = conditions.with_site_windows(ctx, policy, requested.document, difference)
+    if change.rotation is not None and not (
+        policy.window
+        or policy.forced
+        or policy.kind
+        or maintenance_windows.has_site_windows(requested.document)
+    ):
         # A rotation shows no plan, so it waits as long as the servers do unless it is asked not to.
         return msgspec.structs.replace(policy, window=windows.awaited(ctx))
     if not change.is_rollback or policy.stages or policy.window:
@@ -274,16 +291,17 @@ async def _propose(
 ) -> request.Proposal:
     # This is not a resolver: it applies to rollbacks too, and a rotation must not be committed after it.
     requested = change.adopted or await secret_pins.pinned(ctx, requested, change.rotation)
-    record, policy = ctx.state.latest_rollout.in_progress, _policy(ctx, change, requested)
+    record = ctx.state.latest_rollout.in_progress
     passes = urgent.passes(record, change)
     document, merged, staged = await _beside_running(ctx, change, requested, passes=passes)
+    restored = change.source.revision if change.is_rollback else 0
+    is_known = restored and not history.was_never_active(ctx, restored)
+    change_plan = await planning.plan(ctx, document, caller.entry, restored=restored if is_known else 0)
+    policy = _policy(ctx, change, requested, change_plan.difference)
     if merged is not None:
         policy = msgspec.structs.replace(policy, stages=())
     elif passes:
         policy = msgspec.structs.replace(policy, auto_revert=False)  # only the document's default
-    restored = change.source.revision if change.is_rollback else 0
-    is_known = restored and not history.was_never_active(ctx, restored)
-    change_plan = await planning.plan(ctx, document, caller.entry, restored=restored if is_known else 0)
     if change_plan.verdict != "unchanged" and not (change.is_rollback or change.source.revision):
         warnings = (*change_plan.warnings, *await undone.warnings(ctx, document))
         change_plan = msgspec.structs.replace(change_plan, warnings=warnings)

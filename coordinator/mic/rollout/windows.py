@@ -8,7 +8,14 @@ the servers that must not restart yet.
 from collections.abc import Iterator
 
 from coordinator import errors, limits, names
-from coordinator.config import core_params, expansion, replica_sets, rollout_settings, standby
+from coordinator.config import (
+    core_params,
+    expansion,
+    maintenance_windows,
+    replica_sets,
+    rollout_settings,
+    standby,
+)
 from coordinator.config.changes import diff
 from coordinator.mic.config import plan
 from coordinator.mic.request import context
@@ -115,6 +122,7 @@ def check_urgent(ctx: context.RequestContext, proposal: request.Proposal) -> Non
 
 def _obstacles(ctx: context.RequestContext, proposal: request.Proposal) -> Iterator[str]:
     difference, active = proposal.plan.difference, ctx.state.expanded
+    wanted = proposal.document.document
     for change in difference.roles:
         if (
             change.placed or active.roles[change.role]
@@ -126,5 +134,16 @@ def _obstacles(ctx: context.RequestContext, proposal: request.Proposal) -> Itera
         if old_zone != rollout_settings.zone_name(proposal.document.document, change.new.site):
             if change.action is diff.Action.MOVE:
                 yield f"{change.role} moves to another time zone, so it would run twice or not at all for hours"
+        elif (
+            change.action is diff.Action.MOVE
+            and proposal.policy.from_document
+            and (
+                maintenance_windows.of_site(
+                    active.document if change.old.site not in wanted.sites else wanted, change.old.site
+                )
+                != maintenance_windows.of_site(wanted, change.new.site)
+            )
+        ):
+            yield f"{change.role} moves to a site with another window, so it would run twice or not at all for hours"
         elif not any(role.enabled for role in active.by_server.get(change.new.server, ())):
             yield f"{change.role} moves to {change.new.server}, which runs no role yet and would start it immediately"

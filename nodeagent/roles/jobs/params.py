@@ -12,7 +12,7 @@ from nodeagent.roles.jobs import schedule as schedules
 SPREAD_MAX_S = 24 * 3600.0
 TIMEOUT_MAX_S = 30 * 24 * 3600.0
 SERVICE_ONLY = (
-    *("reload", "applied", "ready", "health", "restart", "drift"),
+    *("reload", "applied", "ready", "health", "restart", "restart_when", "drift"),
     *("standby", "synced", "promote", "standby_on", "lease", "voters"),
 )
 """The parameters of `process` that only make sense for a program that keeps running."""

@@ -49,7 +49,7 @@ class Request(msgspec.Struct, eq=False, kw_only=True):
         if f"--{name}" in self.words:
             rest = self.words[self.words.index(f"--{name}") + 1 :]
             return rest[0] if rest and not rest[0].startswith("--") else True
-        if "--now" in self.words or self.kind not in {"apply", "rotate"}:
+        if "--now" in self.words or "--urgent" in self.words or self.kind not in {"apply", "rotate"}:
             return None
         return self.document.get("rollout", {}).get(name.replace("-", "_"))
 
@@ -104,6 +104,12 @@ class Records:
         """For each site, the run of the database that has last acknowledged a write, and all of its writes."""
         self.walls = []
         """The kernel's time and the time of day before each move of the calendar."""
+        self.overrides = []
+        """The server and the time of each `server open-window`."""
+        self.sales = []
+        """The site, the start and the end of each period in which the shops are busy."""
+        self.postponed = []
+        """The role and the time of each `restart_when` check that has failed."""
 
     def accepted(self):
         """Return the requests that may have taken effect."""

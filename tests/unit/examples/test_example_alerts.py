@@ -66,7 +66,9 @@ CASES: dict[str, Case] = {
         "The rollout of the active revision has failed", "tiercast rollout status",
     ),
     "TiercastRolloutSlow": Case(
-        *of('tiercast_rollout_state{state="running"}', "1x60", "1x10 0x50"), 16, {"severity": "warning"},
+        {'tiercast_rollout_state{state="running"}': "1x60", "tiercast_rollout_waiting_for_window": "0x60"},
+        {'tiercast_rollout_state{state="running"}': "1x40 0x20", "tiercast_rollout_waiting_for_window": "0x10 1x20 0x30"},
+        16, {"severity": "warning"},
         "The rollout of the active revision has been in progress for 15 minutes", "tiercast rollout status",
     ),
     "TiercastRolesUnhealthy": Case(

@@ -46,15 +46,15 @@ def prepare(world, options, seconds, then):
 @registry.action(weight=3)
 def rollback(world):
     words = ("rollback", "--yes", "--replace", "--wait", "none", "--allow-removals", len(world.servers))
-    _check_possible(world.request("rollback", words))
+    check_possible(world.request("rollback", words))
 
 
 @registry.action(weight=3)
 def abort(world):
-    _check_possible(world.request("abort", ("rollout", "abort")))
+    check_possible(world.request("abort", ("rollout", "abort")))
 
 
-def _check_possible(result):
+def check_possible(result):
     if "the last site relay" in result.errors:
         return  # the first revision has no relay, and no change may leave a site without one
     if result.status and (rule := re.search(r"\bD\d+\b", result.errors)):

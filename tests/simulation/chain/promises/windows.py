@@ -9,6 +9,9 @@ from tests.simulation.chain.records import BrokenPromiseError
 BEGUN_S = 20.0  # from a server's decision to the stop of its program
 TURNS_S = 900.0  # the turns of a site that has begun, and ten minutes for a replica that is late
 RELAY_SILENT_S = 75.0
+GIVE_UP_S = 300
+CHECK_S = 2.0
+DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
 
 
 def check_start(records, run):
@@ -28,6 +31,7 @@ def check_start(records, run):
                 "P2",
                 f"{run.role} was restarted for {question[2]} {question[4]} at {_local(records, stopped):%a %H:%M}, outside its window",
             )
+    _check_sale(records, stopped)
     if run.program == "shop" and all(_must_keep(*question) for question in questions):
         _check_keep(records, stopped)
 
@@ -46,24 +50,65 @@ def _is_in_time(stopped, records, role, setting, old, new):
     )
     if not asking or not _window(asking[0], stopped.site):
         return True
+    if any(
+        server == stopped.server and asking[0].at <= at <= stopped.stopped_at
+        for server, at in records.overrides
+    ):
+        return True
     later = [one for one in records.accepted() if one.number >= asking[0].number]
-    return any(_releases(one, stopped.site) or _is_open(records, one, stopped) for one in later)
+    windows = [(one, _window(one, stopped.site)) for one in later]
+    if any(
+        "--window" not in one.words and window for one, window in windows
+    ):  # it follows the active document
+        undone = records.accepted() if any(map(changes.can_undo, later)) else later
+        windows += [(asking[0], _document_window(one.document, stopped.site)) for one in undone]
+    return any(_releases(records, one, stopped) for one in later) or any(
+        _is_open(records, one, window, stopped) for one, window in windows
+    )
 
 
 def _window(request, site):
-    return request.option("window")
+    if "--window" in request.words:
+        return request.option("window")
+    is_planned = request.kind in {"apply", "rotate"} and not {"--now", "--urgent"} & set(request.words)
+    return _document_window(request.document, site) if is_planned else None
 
 
-def _releases(request, site):
-    """Return whether a request also starts the earlier changes that wait for a window."""
-    if request.kind == "rotate":
-        return "--now" in request.words
-    return request.kind not in {"abort", "prepare", "restore"} and not _window(request, site)
+def _document_window(document, site):
+    own = document["sites"].get(site, {}).get("window")
+    return ", ".join(own) if own else document.get("rollout", {}).get("window")
 
 
-def _is_open(records, request, stopped):
+def _releases(records, request, stopped):
+    """Return whether a request also starts the earlier changes for which the stopped program waits."""
+    if "--urgent" in request.words:
+        return request.kind == "rollback" or _affects(records, request, stopped.server)
+    if "--now" in request.words:
+        return True
+    if request.kind == "apply" and any(site.get("window") for site in request.document["sites"].values()):
+        return False
+    return request.kind not in {"abort", "prepare", "restore", "rotate"} and not _window(
+        request, stopped.site
+    )
+
+
+def _affects(records, request, server):
+    """Return whether a request can have changed a role of the server."""
+    earlier = [one for one in records.accepted() if one.number < request.number]
+    is_certain = all(
+        one.is_certain and not changes.can_undo(one) and one.kind in {"apply", "rotate"}
+        for one in earlier[1:]
+    )
+    return not is_certain or _roles(earlier[-1], server) != _roles(request, server)
+
+
+def _roles(request, server):
+    placed = [role for servers in request.document["structure"].values() for role in servers.get(server, ())]
+    return {role: request.programs.get(role) for role in placed}
+
+
+def _is_open(records, request, window, stopped):
     """Return whether the window was open when the restart, or the first restart of the site, was decided."""
-    window = _window(request, stopped.site)
     if not window:
         return False
     turns = [
@@ -81,9 +126,32 @@ def _is_open(records, request, stopped):
 
 
 def _contains(window, local):
-    opens, closes = window.split("-")
+    return any(_period_contains(*period.rpartition(" ")[::2], local) for period in window.split(", "))
+
+
+def _period_contains(days, hours, local):
+    opens, closes = hours.split("-")
     time = f"{local:%H:%M}"
-    return opens <= time < closes if opens < closes else not closes <= time < opens
+    if not (opens <= time < closes if opens < closes else not closes <= time < opens):
+        return False
+    ends = [DAYS.index(day) for day in days.split("-")] if days else [0, 6]
+    return ends[0] <= (local.weekday() - (time < opens)) % 7 <= ends[-1]
+
+
+def _check_sale(records, stopped):
+    """A program that has postponed its restart is not stopped for a change before its sale has ended."""
+    now = stopped.stopped_at
+    postponed = [at for role, at in records.postponed if role == stopped.role and at < now]
+    began = [start for site, start, end in records.sales if site == stopped.site and start <= now < end]
+    if not (began and postponed and postponed[-1] >= max(began[-1], stopped.started_at)):
+        return
+    hurried = [
+        one
+        for one in records.accepted()
+        if "--now" in one.words or changes.can_undo(one) or one.kind == "restore"
+    ]
+    if len(postponed) * CHECK_S < GIVE_UP_S / 2 and not (hurried[1:] or records.overrides):
+        raise BrokenPromiseError("P2", f"{stopped.role} was restarted during a sale, against `restart_when`")
 
 
 def _zone(records, site):
@@ -99,7 +167,7 @@ def _local(records, run):
 
 
 def _wants_turns(request):
-    return any(request.option(name) for name in ("stages", "keep", "by", "window"))
+    return any(request.option(name) for name in ("stages", "keep", "by", "window", "urgent"))
 
 
 def _must_keep(records, role, setting, old, new):
@@ -111,10 +179,7 @@ def _must_keep(records, role, setting, old, new):
         return False
     later = [one for one in records.accepted() if one.number > first.number]
     return not any(
-        "skip" in one.words
-        or (one.kind == "apply" and not _wants_turns(one))
-        or (one.words[-1:] == ["--now"] and one.kind != "release")
-        for one in later
+        "skip" in one.words or (one.words[-1:] == ["--now"] and one.kind != "release") for one in later
     )
 
 

@@ -1,11 +1,14 @@
 """The window and `keep` of a change stay in force until each of its servers has started the change."""
 
+import re
+
 import msgspec
 import pytest
 
 from coordinator import limits
 from coordinator.apitypes import base, bundles, holds
-from coordinator.mic.restarts import pending
+from coordinator.config import maintenance_windows
+from coordinator.mic.restarts import outlook, pending
 from coordinator.mic.rollout import transaction
 from coordinator.propagation.protocol import objects, restarts
 from tests.support import branches
@@ -118,6 +121,25 @@ async def test_the_window_of_a_0_3_0_coordinator_is_taken_over(chain):
     await chain.set_line("b", is_up=True)
     await chain.run(10)
     assert chain.versions() == "v3 v1 v1 v1 v1 v1"
+
+
+async def test_a_site_restarts_in_its_own_window(chain):
+    def own_window(plain):
+        plain["sites"]["b"]["labels"][maintenance_windows.LABEL] = "Mon-Sun 15:00-16:00"
+
+    response = await chain.change(document("v2", rollout={"window": [NIGHT]}, change=own_window), 10)
+    restarts_at = re.findall(r"next restart .* (\S+ \S+): (.*)", response["plan_text"])
+    assert restarts_at == [
+        ("22:00 Asia/Tokyo", "d"),
+        ("15:00 Europe/Berlin", "b"),
+        ("22:00 Europe/Berlin", "a"),
+    ]
+    assert outlook.only_windows_remain(chain.ctx)
+    await chain.at_utc(13, 10)
+    assert not outlook.only_windows_remain(chain.ctx)
+    await chain.run(90, tick_s=5.0)
+    await chain.at_utc(14)
+    assert chain.versions() == "v1 v1 v2 v2 v2 v2"
 
 
 async def test_the_list_does_not_grow_while_a_branch_stays_offline(chain):

@@ -157,3 +157,21 @@ def test_an_unconfirmed_revision_does_not_wait_long_for_other_replicas(replicas_
         if machine.is_due:
             break
     assert now == start_s
+
+
+@pytest.mark.parametrize(
+    ("busy_s", "give_up_s", "result"),
+    [(20, 7200, 20), (50, 30, 32), (120, 7200, "window_closed")],
+    ids=["idle", "gives up", "window closes"],
+)
+def test_a_busy_program_postpones_the_restart(busy_s, give_up_s, result):
+    machine = deferral.Deferral()
+    machine.follow(replace(NIGHTLY, checks=(("till", give_up_s),)), 0.0)
+    for now in range(2, 300, 2):
+        machine.read(utc("2026-01-10 03:59") + now, now)
+        if question := machine.next_question(now):
+            machine.program_answered(question[0], "a sale is open" if now < busy_s else "", now)
+        if machine.is_due:
+            break
+        assert now > 10 or "till postpones its restart" in machine.remark[1]
+    assert (now if machine.is_due else machine.remark[0]) == result

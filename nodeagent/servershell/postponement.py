@@ -1,0 +1,83 @@
+"""Lets programs postpone a planned restart of their server (`restart_when`). The module is pure.
+
+The server agent asks the worker process of each such program in turn. The restart goes ahead once all programs have
+agreed in one round, or have used up their time.
+"""
+
+import math
+from collections.abc import Container, Iterable
+
+from coordinator import limits, names
+from coordinator.config import expansion, replica_sets
+from coordinator.host import durations
+
+AGAIN_S = 2.0  # after a program has postponed the restart
+
+Checks = tuple[tuple[names.RoleName, float], ...]
+"""The roles that may postpone a restart, each with the longest time in seconds."""
+
+
+def checks(current: expansion.Expanded, roles: Iterable[names.RoleName]) -> Checks:
+    """Return the checks of those `roles` that have `restart_when` in the running document."""
+    limits_s = ((role, replica_sets.postpones_s(current.roles[role])) for role in roles)
+    return tuple((role, seconds) for role, seconds in limits_s if seconds)
+
+
+class Postponement:
+    """Tracks the programs that postpone one restart."""
+
+    def __init__(self) -> None:
+        self.remark = ""
+        """Which program postpones the restart, or an empty string."""
+        self._agreed: set[names.RoleName] = set()
+        self._used_s: dict[names.RoleName, float] = {}
+        self._asked: tuple[names.RoleName, float] | None = None
+        """The role whose response is outstanding, with its limit."""
+        self._ask_at = -math.inf
+        self._postponed_at: float | None = None
+
+    def start_again(self) -> None:
+        """Forget the responses, because the restart has not followed them. The used time stays."""
+        self._agreed.clear()
+        self._asked, self._postponed_at, self.remark = None, None, ""
+
+    def _remaining(self, wanted: Checks) -> Checks:
+        return tuple(
+            (role, limit_s)
+            for role, limit_s in wanted
+            if role not in self._agreed and self._used_s.get(role, 0.0) < limit_s
+        )
+
+    def is_over(self, wanted: Checks, failed: Container[names.RoleName] = ()) -> bool:
+        """Return whether no program postpones the restart any longer. A program that has failed is not asked."""
+        self._agreed.update(role for role, _ in wanted if role in failed)
+        if self._remaining(wanted):
+            return False
+        self.remark = ""
+        return True
+
+    def next_question(self, wanted: Checks, now: float) -> names.RoleName | None:
+        """Return the role to ask now, if any."""
+        remaining = self._remaining(wanted)
+        if self._asked is not None or now < self._ask_at or not remaining:
+            return None
+        self._asked = remaining[0]
+        return self._asked[0]
+
+    def answered(self, reason: str, now: float) -> None:
+        """Record the response of the role that was asked. `reason` is empty if the program agrees to the restart."""
+        if self._asked is None:
+            return
+        (role, limit_s), self._asked = self._asked, None
+        if not reason:
+            self._agreed.add(role)
+            return
+        if self._postponed_at is not None:
+            self._used_s[role] = self._used_s.get(role, 0.0) + now - self._postponed_at
+        self._agreed.clear()
+        self._postponed_at, self._ask_at = now, now + AGAIN_S
+        if not self.remark.startswith(f"{role} "):  # every new text is an ack that crosses the site's line
+            cause = reason[: limits.DETAIL_CHARACTERS // 3]
+            self.remark = (
+                f"{role} postpones its restart for up to {durations.written(limit_s)} (restart_when: {cause})"
+            )

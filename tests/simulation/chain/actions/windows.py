@@ -1,0 +1,49 @@
+"""The operator sets windows for single sites and makes urgent changes, and the shops postpone restarts."""
+
+import functools
+import pathlib
+
+from tests.simulation.chain import document, registry
+from tests.simulation.chain.actions import changes
+from tests.simulation.chain.promises import windows
+from tests.simulation.linux import launcher
+from tests.simulation.linux.kernel import KERNEL
+
+registry.OPTIONS += ["--urgent", "--urgent", "--skip-frozen", "--skip-frozen --window 22:00-05:00"]
+WINDOWS = ("Mon-Sun 01:00-03:00", "Mon-Thu 22:00-05:00, Fri-Sun 10:00-20:00", "Sun 02:00-06:00", "")
+
+
+@registry.action(weight=3, site=registry.site, window=WINDOWS)
+def set_site_window(world, site, window):
+    world.apply(lambda wanted: wanted["sites"][site].update(window=window.split(", ") if window else []))
+
+
+@registry.action(weight=2, options=("--urgent", "--keep 1", "--window 22:00-05:00", "--now"))
+def rollback_with(world, options):
+    words = ("rollback", "--yes", "--wait", "none", "--allow-removals", len(world.servers), *options.split())
+    changes.check_possible(world.request("rollback", words))
+
+
+@registry.action(weight=1, server=registry.server)
+def open_window_on_site(world, server):
+    world.records.overrides.append((server, KERNEL.now))
+    world.servers[server].tiercast("server", "open-window")
+
+
+@registry.action(weight=2, site=registry.site, seconds=(20, 200))
+def ring_up_sales(world, site, seconds):
+    """The shops get a `restart_when` check, and those of one site are busy for a time."""
+    pathlib.Path("bin", "idle").touch(0o755)
+    pathlib.Path("bin", "idle").write_text("#!/bin/sh\n")
+    launcher.PROGRAMS["idle"] = functools.partial(_idle, world)
+    check = {"exec": [f"{document.BIN}/idle"], "give_up": f"{windows.GIVE_UP_S}s"}
+    world.apply(lambda wanted: wanted["templates"]["shop"]["params"].update(restart_when=check))
+    world.records.sales.append((site, KERNEL.now, KERNEL.now + seconds))
+
+
+def _idle(world, process, _command):
+    site = world.servers[process.machine.name].site
+    is_busy = any(one == site and began <= KERNEL.now < ends for one, began, ends in world.records.sales)
+    if is_busy:
+        world.records.postponed.append((process.environment["TIERCAST_ROLE"], KERNEL.now))
+    KERNEL.after(0.05, KERNEL.end, process, int(is_busy), process=process)
