@@ -5,8 +5,10 @@ import base64
 import contextlib
 import json
 import socket
+import ssl
 import subprocess
 
+import aiohttp
 import anyio
 import grpc
 import grpc.aio
@@ -14,6 +16,8 @@ import pytest
 from aetcd.rpc import rpc_pb2, rpc_pb2_grpc
 
 from bench import ports
+from coordinator import limits
+from coordinator.api.etcd import budgets
 from tests.security import test_etcd_strangers as strangers
 
 pytestmark = [pytest.mark.anyio, pytest.mark.integration]
@@ -151,3 +155,28 @@ async def test_curl_gets_the_json_api_over_http2(tmp_path):
         assert (await curl("/etcdserverpb.KV/Put", "--http1.1", "-H", "Content-Type: application/grpc"))[
             0
         ] == "1.1 505"
+
+
+async def test_json_responses_over_http1_take_turns_at_the_budget_of_the_port(tmp_path, monkeypatch):
+    monkeypatch.setattr(limits, "KV_ETCD_PORT_BYTES", 2**20)  # for one response
+    async with strangers.serving(tmp_path) as served:
+        context = ssl.create_default_context(cadata=served._pems[0].decode())
+        context.load_cert_chain(tmp_path / "both.pem")
+        connector, headers = aiohttp.TCPConnector(ssl=context), {"Authorization": served._token}
+        async with aiohttp.ClientSession(
+            f"https://{ADDRESS}:{served.port}", connector=connector, headers=headers
+        ) as http:
+
+            async def post(path, **body):
+                async with http.post(f"/v3/kv/{path}", json={"key": "YQ==", **body}) as response:
+                    return await response.json()
+
+            value = base64.b64encode(bytes(2**19)).decode()
+            await post("put", value=value)
+            budget = served.listener.http2.responses
+            (slow_reader := budgets.Claim(budgets.Share(budget))).set(2**20)
+            reads = asyncio.gather(*(post("range") for _ in range(3)))
+            while len(budget.waiting) < 3:
+                await anyio.sleep(0.01)
+            slow_reader.set(0)
+            assert [response["kvs"][0]["value"] for response in await reads] == [value] * 3

@@ -82,6 +82,7 @@ async def serving(directory: pathlib.Path) -> AsyncIterator[Served]:
         try:
             port = await made.listen(ADDRESS, ports.free(), lambda: given)
             found = Served(world, port, directory)
+            found.listener = made
             found.known(world.authority.ca_pem, key, cert)
             yield found
         finally:

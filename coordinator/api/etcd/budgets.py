@@ -8,6 +8,7 @@ therefore cannot keep the other clients waiting.
 from collections.abc import Callable
 from typing import Final
 
+SMALL_BYTES: Final = 4096  # a smaller message is not counted
 FREE_BYTES: Final = 64 * 1024  # for each connection, even if the port's budget is used up
 OVERDRAFT: Final = 2  # times the budgets, for the responses to writes, which cannot be built again
 

@@ -17,7 +17,7 @@ import msgspec
 from google.protobuf import message as protobuf
 
 from coordinator import errors, limits
-from coordinator.api.etcd import http2, http2_headers, http2_server, refusals
+from coordinator.api.etcd import budgets, http2, http2_headers, http2_server, refusals
 
 REQUEST_BYTES: Final = 2 * limits.KV_TXN_BYTES
 DETAIL_CHARACTERS: Final = 1000  # percent-encoding can make them twelve times as long
@@ -173,7 +173,7 @@ class Call(http2_server.Exchange):
     async def _inflate(self, data: bytes) -> bytes:
         """Decompress a request message. A message that turns out to be large needs an authorized caller."""
         encoding = self.stream.headers.get(b"grpc-encoding", b"")
-        if len(plain := _decompressed(data, encoding, http2_server.SMALL_BYTES)) > http2_server.SMALL_BYTES:
+        if len(plain := _decompressed(data, encoding, budgets.SMALL_BYTES)) > budgets.SMALL_BYTES:
             await self.hold(max(len(data), http2.WINDOW_BYTES + 1), self._method.authorize)
             plain = _decompressed(data, encoding, REQUEST_BYTES)
             _check_size(len(plain))

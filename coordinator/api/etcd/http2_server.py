@@ -18,33 +18,25 @@ import contextlib
 import socket
 import ssl
 import typing
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, Final
 
-import grpc
-
 from coordinator import errors, limits
-from coordinator.api.etcd import budgets, client_certificates, http2, logins, refusals
+from coordinator.api.etcd import budgets, client_certificates, http2, logins, responders
 from coordinator.api.http import connections
 from coordinator.hop import tls_transport
 from coordinator.support import tcp
 
 CLOSE_S: Final = 0.2  # for the client to read the last responses
 CHECK_S: Final = 2.0  # between two checks for progress
-SMALL_BYTES: Final = (
-    4096  # a smaller message does not count towards the budgets, and less data is no progress
-)
 FEW_CALLS: Final = (
     16  # for a connection without credentials, and for any connection when the port is nearly full
 )
-SCANS: Final = 8  # reads of key ranges whose responses one connection builds at the same time
+SCANS: Final = 16  # reads of key ranges that a port builds at the same time; one connection gets half of them
 BURSTS: Final = 32  # writes to one connection before the other connections get their turn
 BACKLOG_BYTES: Final = (
     128 * 1024
 )  # of headers and control frames; above this, the client's requests are not read
-_DROPPED: Final = (
-    "tiercast: the request was executed, but its response was dropped because too many responses are unread"
-)
 
 Authorize = Callable[[Any], Awaitable[None]]
 """A function that takes a call, and raises an error unless the caller may make it."""
@@ -61,6 +53,7 @@ class Server:
         self.guests = guests
         self.requests = budgets.Budget(limits.KV_ETCD_PORT_BYTES, limits.KV_ETCD_REQUEST_BYTES)
         self.responses = budgets.Budget(limits.KV_ETCD_PORT_BYTES, limits.KV_ETCD_RESPONSE_BYTES)
+        self.scans = asyncio.Semaphore(SCANS)
         self.connections: set[Connection] = set()
         self.calls: dict[Exchange, asyncio.Task[None]] = {}
         self.is_closing = False
@@ -112,7 +105,7 @@ class Connection(asyncio.Protocol):
         self.http2 = http2.Connection(self, limits.KV_ETCD_CONNECTION_STREAMS)
         self.server = server
         self.requests, self.responses = budgets.Share(server.requests), budgets.Share(server.responses)
-        self.scans = asyncio.Semaphore(SCANS)
+        self.scans = asyncio.Semaphore(SCANS // 2)
         self.is_trusted = False
         """Whether a call on this connection has been authorized."""
         self.anonymous: set[Exchange] = set()
@@ -259,19 +252,17 @@ class Connection(asyncio.Protocol):
             self.close()
 
 
-class Exchange(abc.ABC):
+class Exchange(responders.Responder):
     """One request and its response. A subclass implements the protocol on top of HTTP/2, which is gRPC or JSON."""
 
     def __init__(self, connection: Connection, stream: http2.Stream) -> None:
+        super().__init__(connection.responses)
         self.connection = connection
         self.stream = stream
         self.is_stream = False
         """Whether the call can have many requests and responses."""
         self.has_responded = self._is_over = self._is_authorized = False
-        self._request, self._response = (
-            budgets.Claim(connection.requests),
-            budgets.Claim(connection.responses),
-        )
+        self._request = budgets.Claim(connection.requests)
         self._task: asyncio.Task[Any] | None = None
         self._waiters: list[asyncio.Future[None]] = []
 
@@ -310,7 +301,7 @@ class Exchange(abc.ABC):
             self._task = None
             self.reset(http2.Code.INTERNAL_ERROR)  # unless the response is complete
             self._request.set(0)
-            self._response.set(0)
+            self.response_claim.set(0)
 
     def wake(self) -> None:
         """Wake the tasks that are waiting to read or to write."""
@@ -332,7 +323,7 @@ class Exchange(abc.ABC):
         any time. Raises `TiercastError` if the request is denied, exceeds the budget or makes no progress.
         """
         stream = self.stream
-        if size_bytes > SMALL_BYTES:
+        if size_bytes > budgets.SMALL_BYTES:
             await self.hold(size_bytes, authorize)
         if len(stream.received) < size_bytes and not stream.ended:
             await self.admit(authorize)
@@ -346,7 +337,7 @@ class Exchange(abc.ABC):
         exceeds the budget.
         """
         if authorize is None:
-            raise errors.TooLargeError(f"the request is too large (limit {SMALL_BYTES} bytes)")
+            raise errors.TooLargeError(f"the request is too large (limit {budgets.SMALL_BYTES} bytes)")
         if size_bytes > http2.WINDOW_BYTES or not self.connection.is_trusted:
             await self._authorize(authorize)
         if not self._request.resize(size_bytes):
@@ -383,45 +374,25 @@ class Exchange(abc.ABC):
             return None
         self.connection.http2.expect(self.stream, size_bytes)
         self.connection.flush_soon()
-        return self.connection.http2.received_bytes // SMALL_BYTES
+        return self.connection.http2.received_bytes // budgets.SMALL_BYTES
 
     # The response.
 
-    async def build(
-        self, make: Callable[[], Awaitable[bytes]], request: Any, only_reads: Callable[[Any], bool]
-    ) -> bytes:
-        """Return the encoded response that `make` builds for a request, and count it towards the budget.
-
-        If the response to a read does not fit, it is discarded and built again when there is room. Raises
-        `TiercastError` if no room becomes free, or if the response to a write exceeds the budget by far.
-        """
-        is_scan = getattr(request, "range_end", b"") and only_reads(request)
-        while True:
-            if is_scan:
-                async with self.connection.scans:
-                    data = await make()
-            else:
-                data = await make()
-            size_bytes = len(data)
-            if size_bytes <= SMALL_BYTES or self._response.resize(size_bytes):
-                return data
-            if not only_reads(request):
-                if self._response.resize(size_bytes, budgets.OVERDRAFT):
-                    return data
-                raise refusals.refused(grpc.StatusCode.UNAVAILABLE, _DROPPED)
-            del data
-            await self.room(size_bytes)
+    @contextlib.asynccontextmanager
+    async def scanning(self) -> AsyncIterator[None]:
+        async with self.connection.scans, self.connection.server.scans:
+            yield
 
     async def room(self, size_bytes: int) -> None:
         """Wait until the budget has room for the next response message, and reserve that room. Raises
         `TimedOutError` if the connection sends nothing for a long time.
         """
-        if size_bytes <= SMALL_BYTES:
+        if size_bytes <= budgets.SMALL_BYTES:
             return
-        claim, connection = self._response, self.connection
+        claim, connection = self.response_claim, self.connection
         claim.wait(size_bytes, self.wake)
         if not await self._wait(
-            lambda: None if claim.size_bytes else connection.http2.sent_bytes // SMALL_BYTES,
+            lambda: None if claim.size_bytes else connection.http2.sent_bytes // budgets.SMALL_BYTES,
             lambda: 2 * self._stall_s,
         ):
             raise errors.TimedOutError("too many responses are unread")
@@ -439,11 +410,11 @@ class Exchange(abc.ABC):
         frames.send_data(self.stream, data)
         self.connection.flush_soon()
         if self.stream.unsent:
-            if len(data) > SMALL_BYTES:
-                self._response.set(len(data))
+            if len(data) > budgets.SMALL_BYTES:
+                self.response_claim.set(len(data))
             await self.drain()
-        if self._response.size_bytes:
-            self._response.set(0)
+        if self.response_claim.size_bytes:
+            self.response_claim.set(0)
 
     async def drain(self) -> None:
         """Wait until all response data is on its way. If the client stops reading, reset the stream and raise
@@ -473,7 +444,7 @@ class Exchange(abc.ABC):
         position = (
             self.connection.http2.sent_bytes if self.stream.send_window > 0 else -len(self.stream.unsent)
         )
-        return position // SMALL_BYTES
+        return position // budgets.SMALL_BYTES
 
     @property
     def _stall_s(self) -> float:
@@ -481,7 +452,8 @@ class Exchange(abc.ABC):
 
     def _reader_patience_s(self) -> float:
         is_in_the_way = (
-            self._response.size_bytes > budgets.FREE_BYTES and self.connection.server.responses.is_contended
+            self.response_claim.size_bytes > budgets.FREE_BYTES
+            and self.connection.server.responses.is_contended
         )
         return min(limits.KV_ETCD_CONTENDED_S, self._stall_s) if is_in_the_way else self._stall_s
 

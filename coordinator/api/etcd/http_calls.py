@@ -5,10 +5,19 @@ import functools
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, Final, Protocol
 
+import anyio
 from aiohttp import hdrs, web
 
-from coordinator import errors
-from coordinator.api.etcd import client_certificates, http2, http2_headers, http2_server, logins
+from coordinator import errors, limits
+from coordinator.api.etcd import (
+    budgets,
+    client_certificates,
+    http2,
+    http2_headers,
+    http2_server,
+    logins,
+    responders,
+)
 from coordinator.api.http import connections
 from coordinator.api.requests import bodies
 from coordinator.apitypes import routes
@@ -46,7 +55,7 @@ class Call(Protocol):
     async def build(
         self, make: Callable[[], Awaitable[bytes]], request: Any, only_reads: Callable[[Any], bool], /
     ) -> bytes:
-        """Return the response body that `make` builds. See `http2_server.Exchange.build`."""
+        """Return the response body that `make` builds. See `responders.Responder.build`."""
 
     async def room(self, size_bytes: int) -> None:
         """Wait until the next message of a stream may be built."""
@@ -58,8 +67,17 @@ class Call(Protocol):
 Serve = Callable[[Call], Awaitable[None]]
 
 
-class _Http1Call:
-    def __init__(self, request: web.Request, budget: bodies.Budget, held: contextlib.ExitStack) -> None:
+class _Http1Call(responders.Responder):
+    def __init__(
+        self,
+        request: web.Request,
+        server: http2_server.Server,
+        budget: bodies.Budget,
+        held: contextlib.ExitStack,
+    ) -> None:
+        super().__init__(budgets.Share(server.responses))
+        held.callback(self.response_claim.set, 0)
+        self._server = server
         self._request, self._budget, self._held = request, budget, held
         self.is_stream = self.has_responded = False
         self.target = request.method, request.path
@@ -89,38 +107,52 @@ class _Http1Call:
         return self._request.content.iter_any()
 
     def _keep_connection(self) -> None:
-        self._held.enter_context(self._request.app[connections.GUESTS].at_work(self._request.protocol))
+        self._held.enter_context(self._server.guests.at_work(self._request.protocol))
 
-    async def build(self, make: Callable[[], Awaitable[bytes]], *_request: Any) -> bytes:
-        return await make()
+    def scanning(self) -> contextlib.AbstractAsyncContextManager[object]:
+        return self._server.scans
 
     async def room(self, size_bytes: int) -> None:
-        """Return immediately, because an HTTP/1.1 connection has one response at a time."""
+        if size_bytes <= budgets.SMALL_BYTES:
+            return None
+        granted = anyio.Event()
+        self.response_claim.wait(size_bytes, granted.set)
+        with anyio.move_on_after(2 * limits.KV_ETCD_STALL_S):
+            return await granted.wait()
+        raise errors.TimedOutError("too many responses are unread")
 
     async def respond(self, status: int, content_type: str, data: bytes) -> None:
         headers = {hdrs.CONTENT_TYPE: content_type, hdrs.SERVER: _SERVER}
-        if not self.has_responded and (not self.is_stream or status != web.HTTPOk.status_code):
+        is_chunked = self.is_stream and status == web.HTTPOk.status_code
+        if not self.has_responded and not is_chunked and not self.response_claim.size_bytes:
             self.response = web.Response(body=data, status=status, headers=headers)
             return
         if not self.has_responded:
-            self.response, self.has_responded = web.StreamResponse(headers=headers), True
+            self.response, self.has_responded = web.StreamResponse(status=status, headers=headers), True
+            self.response.content_length = None if is_chunked else len(data)
             await self.response.prepare(self._request)
-        await self.response.write(data)
+        for start in range(
+            0, len(data), bodies.CHUNK_BYTES
+        ):  # TLS would take one large write without waiting
+            await self.response.write(data[start : start + bodies.CHUNK_BYTES])
+        self.response_claim.set(0)
 
 
-def application(serve: Serve, guests: connections.Guests) -> web.Application:
-    """Create the application that passes every HTTP/1.1 request to `serve`."""
+def application(serve: Serve, server: http2_server.Server) -> web.Application:
+    """Create the application that passes every HTTP/1.1 request to `serve`. The requests share the limits on
+    connections and responses with the HTTP/2 `server` of the same port.
+    """
     budget = bodies.Budget()
 
     async def handle(request: web.Request) -> web.StreamResponse:
-        guests.begun(request.protocol)
+        server.guests.begun(request.protocol)
         with contextlib.ExitStack() as held:
-            call = _Http1Call(request, budget, held)
+            call = _Http1Call(request, server, budget, held)
             await serve(call)
         return call.response
 
     app = web.Application(client_max_size=_BODY.size_bytes)
-    app[connections.GUESTS] = guests
+    app[connections.GUESTS] = server.guests
     app.router.add_route("*", "/{path:.*}", handle, expect_handler=_defer_continue)
     return app
 
@@ -155,7 +187,7 @@ class Http2Call(http2_server.Exchange):
 
     async def read_body(self, authorize: http2_server.Authorize | None) -> bytes:
         announced = int(self.header("content-length") or 0)
-        size_bytes = announced or http2_server.SMALL_BYTES
+        size_bytes = announced or budgets.SMALL_BYTES
         while size_bytes <= _BODY.size_bytes:
             if not await self.receive(size_bytes, authorize) or announced:
                 return bytes(self.stream.received)

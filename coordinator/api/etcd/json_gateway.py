@@ -147,6 +147,8 @@ class Gateway:
             await _refuse(call, refused)
         except errors.TiercastError as error:
             await _refuse(call, _RefusedError(*refusals.status_and_message(error)))
+        except ConnectionError:
+            pass  # the client is gone
         except Exception:  # noqa: BLE001 the handler has written it into the log; never a stack trace to a client
             await _refuse(call, _RefusedError(_CODE.UNKNOWN, "tiercast: an unexpected error occurred"))
 

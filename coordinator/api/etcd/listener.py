@@ -135,7 +135,7 @@ class Port:
         each new connection. Raises `InUseError` if the port cannot be opened.
         """
         switch = _Switch(self.http2, given, certificates=self._certificates)
-        app = http_calls.application(self._serve_http, self.http2.guests)
+        app = http_calls.application(self._serve_http, self.http2)
         try:
             self._http = await http_server.serve(app, address, port, None, switch)
         except OSError as problem:

@@ -1,0 +1,56 @@
+"""Builds the responses of an etcd port within the port's budget, for both versions of HTTP."""
+
+import abc
+import contextlib
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
+
+import grpc
+
+from coordinator.api.etcd import budgets, refusals
+
+_DROPPED: Final = (
+    "tiercast: the request was executed, but its response was dropped because too many responses are unread"
+)
+
+
+class Responder(abc.ABC):
+    """The part of a call that counts its responses towards the budget."""
+
+    def __init__(self, share: budgets.Share) -> None:
+        self.response_claim = budgets.Claim(share)
+
+    @abc.abstractmethod
+    async def room(self, size_bytes: int) -> None:
+        """Wait until the budget has room for the next response message, and reserve that room. Raises
+        `TimedOutError` if that takes too long.
+        """
+
+    @abc.abstractmethod
+    def scanning(self) -> contextlib.AbstractAsyncContextManager[object]:
+        """Return a context manager that limits how many reads of key ranges are being built at the same time."""
+
+    async def build(
+        self, make: Callable[[], Awaitable[bytes]], request: Any, only_reads: Callable[[Any], bool]
+    ) -> bytes:
+        """Return the encoded response that `make` builds for a request, and count it towards the budget.
+
+        If the response to a read does not fit, it is discarded and built again when there is room. Raises
+        `TiercastError` if no room becomes free, or if the response to a write exceeds the budget by far.
+        """
+        is_scan = getattr(request, "range_end", b"") and only_reads(request)
+        while True:
+            if is_scan:
+                async with self.scanning():
+                    data = await make()
+            else:
+                data = await make()
+            size_bytes = len(data)
+            if size_bytes <= budgets.SMALL_BYTES or self.response_claim.resize(size_bytes):
+                return data
+            if not only_reads(request):
+                if self.response_claim.resize(size_bytes, budgets.OVERDRAFT):
+                    return data
+                raise refusals.refused(grpc.StatusCode.UNAVAILABLE, _DROPPED)
+            del data
+            await self.room(size_bytes)
