@@ -68,11 +68,16 @@ class Claim:
 
     def wait(self, size_bytes: int, granted: Callable[[], None]) -> None:
         """Release the current bytes. Hold `size_bytes` as soon as there is room, and then call `granted`."""
-        self.set(0)
+        self.release()
         if self.resize(size_bytes):
             granted()
         else:
             self._share.budget.waiting[self] = size_bytes, granted
+
+    def release(self) -> None:
+        """Hold nothing, and stop waiting."""
+        if self.size_bytes or self._share.budget.waiting:
+            self.set(0)
 
     def set(self, size_bytes: int) -> None:
         """Hold exactly `size_bytes`, whether or not there is room, and stop waiting."""

@@ -98,9 +98,12 @@ class Call(http2_server.Exchange):
         self.finish(trailers if self.has_responded else _RESPONSE + trailers)
 
     async def serve(self) -> None:
+        timer = None
         try:
-            timeout = self.stream.headers.get(b"grpc-timeout")
-            await (self._respond() if timeout is None else self._respond_within(_seconds(timeout)))
+            if (timeout := self.stream.headers.get(b"grpc-timeout")) is not None:
+                loop, timeout_s = self.connection.loop, _seconds(timeout)
+                self._deadline, timer = loop.time() + timeout_s, loop.call_later(timeout_s, self._expire)
+            await self._respond()
         except errors.TiercastError as error:
             with contextlib.suppress(ConnectionError):
                 await self.drain()
@@ -108,20 +111,16 @@ class Call(http2_server.Exchange):
         except Exception:  # noqa: BLE001 the handler has logged it, and a client never sees a stack trace
             if not self.stream.unsent:
                 self.reject(refusals.refused(_CODE.UNKNOWN, "tiercast: an unexpected error occurred"))
+        finally:
+            if timer is not None:
+                timer.cancel()
 
-    async def _respond_within(self, timeout_s: float) -> None:
-        self._deadline = self.connection.loop.time() + timeout_s
-        if timeout_s > 0:
-            limit = asyncio.timeout_at(self._deadline)
-            try:
-                async with limit:
-                    return await self._respond()
-            except TimeoutError:
-                if not limit.expired():
-                    raise
+    def _expire(self) -> None:
         if self.stream.unsent:  # a status cannot follow half of a message
-            return self.reset(http2.Code.CANCEL)
-        raise refusals.refused(_CODE.DEADLINE_EXCEEDED, "context deadline exceeded")
+            self.reset(http2.Code.CANCEL)
+        else:
+            self.reject(_expired())
+            self.cancel()
 
     async def _respond(self) -> None:
         method = self._method
@@ -157,7 +156,8 @@ class Call(http2_server.Exchange):
         is_compressed, size = _PREFIX.unpack_from(received)
         _check_size(size)
         end = _PREFIX.size + size
-        if not await self.receive(end, authorize):
+        is_at_hand = end <= len(received) and end <= budgets.SMALL_BYTES
+        if not is_at_hand and not await self.receive(end, authorize):
             raise _truncated()
         data = bytes(received[_PREFIX.size : end])
         del received[:end]
@@ -193,6 +193,8 @@ def _seconds(timeout: bytes) -> float:
     match = _TIMEOUT.fullmatch(timeout)
     if match is None:
         raise refusals.refused(_CODE.INTERNAL, "tiercast: the header grpc-timeout is malformed")
+    if not int(match[1]):
+        raise _expired()
     return int(match[1]) * _UNITS_S[match[2]]
 
 
@@ -200,6 +202,10 @@ def _seconds(timeout: bytes) -> float:
 def _trailers(status: grpc.StatusCode, detail: str) -> bytes:
     message = urllib.parse.quote(detail[:DETAIL_CHARACTERS].strip(), safe=_PRINTABLE, errors="replace")
     return http2_headers.encode_headers(("grpc-status", str(status.value[0])), ("grpc-message", message))
+
+
+def _expired() -> refusals.EtcdError:
+    return refusals.refused(_CODE.DEADLINE_EXCEEDED, "context deadline exceeded")
 
 
 def _truncated() -> refusals.EtcdError:

@@ -15,8 +15,9 @@ _PSEUDO: Final = frozenset({*_REQUIRED, b":authority"})
 _OF_HTTP1: Final = frozenset(
     {b"connection", b"proxy-connection", b"keep-alive", b"transfer-encoding", b"upgrade"}
 )
-_NAME: Final = re.compile(rb"[!-9;-@\[-~]+")  # visible characters, except for the colon and capital letters
-_INVALID_VALUE: Final = re.compile(rb"[\0\r\n]|\A[ \t]|[ \t]\Z")
+_RESTRICTED: Final = frozenset({b"te", b"content-length"})
+_NAMES: Final = re.compile(rb"[!-9;-@\[-~]*")  # visible characters, except for the colon and capital letters
+_FORBIDDEN: Final = re.compile(rb"[\0\r\n]")
 _LENGTH: Final = re.compile(rb"[0-9]{1,18}")
 
 Headers = Mapping[bytes, bytes]
@@ -70,17 +71,22 @@ class Decoder:
 
 
 def _validated(fields: Sequence[tuple[bytes, bytes]]) -> Block:
+    """Check a block's headers. All names, and all values, are searched at once, because that is faster."""
     headers = dict(reversed(fields))
+    names, values = zip(*fields, strict=True) if fields else ((), ())
     pseudo = len(_PSEUDO & headers.keys())  # these headers must come first, and each only once
-    is_valid = all(_is_regular(name, value, headers) for name, value in fields[pseudo:]) and not any(
-        _INVALID_VALUE.search(value) for _, value in fields
+    is_valid = (
+        b"" not in headers
+        and _NAMES.fullmatch(b"".join(names[pseudo:])) is not None
+        and _OF_HTTP1.isdisjoint(headers)
+        and _FORBIDDEN.search(b"".join(values)) is None
+        and tuple(map(bytes.strip, values)) == values
+        and all(_is_allowed(name, value, headers) for name, value in fields if name in _RESTRICTED)
     )
     return Block(headers, is_valid and all(map(headers.get, _REQUIRED)), is_valid and not pseudo)
 
 
-def _is_regular(name: bytes, value: bytes, headers: Headers) -> bool:
-    if name == b"te":
-        return value.lower() == b"trailers"
+def _is_allowed(name: bytes, value: bytes, headers: Headers) -> bool:
     if name == b"content-length":
         return value == headers[name] and _LENGTH.fullmatch(value) is not None
-    return name not in _OF_HTTP1 and _NAME.fullmatch(name) is not None
+    return value.lower() == b"trailers"

@@ -113,6 +113,8 @@ class Connection(asyncio.Protocol):
         self.lost = asyncio.Event()
         self.peer = ""
         self.auth_context: dict[str, list[bytes]] = {}
+        self.login: tuple[object, str] = None, ""
+        """The headers of the last request, and their token. Requests with equal headers share one object."""
         self.loop = asyncio.get_running_loop()
         self._guest = guest
         self._calls: dict[int, Exchange] = {}
@@ -285,7 +287,10 @@ class Exchange(responders.Responder):
     @property
     def token(self) -> str:
         """The token with which the client has logged in, or an empty string."""
-        return logins.token(self.header)
+        connection, headers = self.connection, self.stream.headers
+        if connection.login[0] is not headers:
+            connection.login = headers, logins.token(self.header)
+        return connection.login[1]
 
     def header(self, name: str) -> str:
         return self.stream.headers.get(name.encode(), b"").decode("latin-1")
@@ -300,8 +305,8 @@ class Exchange(responders.Responder):
         finally:
             self._task = None
             self.reset(http2.Code.INTERNAL_ERROR)  # unless the response is complete
-            self._request.set(0)
-            self.response_claim.set(0)
+            self._request.release()
+            self.response_claim.release()
 
     def wake(self) -> None:
         """Wake the tasks that are waiting to read or to write."""
@@ -311,9 +316,9 @@ class Exchange(responders.Responder):
 
     def cancel(self) -> None:
         """Cancel the call's handler. This method is used when nothing more can be sent to the client."""
-        if not self._is_over and self._task is not None:
-            self._task.cancel()
-        self._is_over = True
+        task, self._task, self._is_over = self._task, None, True
+        if task is not None:
+            task.cancel()
 
     # The request.
 
@@ -345,7 +350,7 @@ class Exchange(responders.Responder):
 
     def release_request(self) -> None:
         """Stop counting the last request message of a stream towards the budget."""
-        self._request.set(0)
+        self._request.release()
 
     async def admit(self, authorize: Authorize | None) -> None:
         """Allow the call to stay open for a long time. Raises `TiercastError` if a client without credentials
@@ -413,8 +418,7 @@ class Exchange(responders.Responder):
             if len(data) > budgets.SMALL_BYTES:
                 self.response_claim.set(len(data))
             await self.drain()
-        if self.response_claim.size_bytes:
-            self.response_claim.set(0)
+        self.response_claim.release()
 
     async def drain(self) -> None:
         """Wait until all response data is on its way. If the client stops reading, reset the stream and raise

@@ -76,7 +76,7 @@ class _Http1Call(responders.Responder):
         held: contextlib.ExitStack,
     ) -> None:
         super().__init__(budgets.Share(server.responses))
-        held.callback(self.response_claim.set, 0)
+        held.callback(self.response_claim.release)
         self._server = server
         self._request, self._budget, self._held = request, budget, held
         self.is_stream = self.has_responded = False
@@ -135,7 +135,7 @@ class _Http1Call(responders.Responder):
             0, len(data), bodies.CHUNK_BYTES
         ):  # TLS would take one large write without waiting
             await self.response.write(data[start : start + bodies.CHUNK_BYTES])
-        self.response_claim.set(0)
+        self.response_claim.release()
 
 
 def application(serve: Serve, server: http2_server.Server) -> web.Application:
