@@ -7,11 +7,6 @@ import msgspec
 
 from coordinator import limits, names
 
-ROSTER = "dc.roster"
-"""The API operation with which a domain centre requests the list of accounts (`Roster`). The request is sent over
-the role's own connection and needs no token.
-"""
-
 
 class Login(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """A login with name and password. This request needs no token."""

@@ -319,7 +319,7 @@ class Mic:
     ) -> tuple[str, bytes]:
         """Respond to a web role or a domain centre. The caller is authenticated by its connection."""
         try:
-            if verb == ws_certificate.CERTIFICATE:
+            if verb == operations.WS_CERTIFICATE.name:
                 return "", msgspec.json.encode(ws_certificate.issue(self.ctx, child, data))
             return "", msgspec.json.encode(await domain_roster.roster(self.ctx, child))
         except errors.TiercastError as error:

@@ -14,10 +14,6 @@ from coordinator.propagation.protocol import events, messages
 from coordinator.trust import signing
 
 KIND = "bundle"
-IMPORT = "import"
-"""Asks the local server agent to verify and adopt the bundle that `tiercast server import` has put into the
-server's directory.
-"""
 _NO_LINK = names.LinkId(0)
 
 

@@ -13,7 +13,7 @@ from typing import Any, Generic, TypeVar, cast
 import msgspec
 
 from coordinator import errors, limits
-from coordinator.propagation import bundles, holdings, stopwatch
+from coordinator.propagation import holdings, stopwatch
 from coordinator.propagation.child import prepared_body
 from coordinator.propagation.keys import messages as key_messages
 from coordinator.propagation.parent import requests, restart_permits
@@ -154,7 +154,7 @@ RETRY = Operation("retry", _Empty, _Empty, _LOCAL, 1)
 REFRESH = Operation("refresh", _Empty, _Empty, _LOCAL, 3)
 REFRESH_ALL = Operation("refresh-all", _Empty, _Empty, _LOCAL, 3)
 RENEW_NOW = Operation("renew", bytes, _Empty, _LOCAL, 3)
-IMPORT = Operation(bundles.IMPORT, _Empty, bytes, _LOCAL, 4)
+IMPORT = Operation("import", _Empty, bytes, _LOCAL, 4)
 PROMOTE = Operation("promote", bytes, bytes, _LOCAL, 4)
 OPEN_WINDOW = Operation("open-window", _Empty, int, _LOCAL, 5)
 

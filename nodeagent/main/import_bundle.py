@@ -83,7 +83,7 @@ def _hand_over(layout: settings.Layout, identity: authority.Identity, path: path
         parts = bundle_file.parts_of(file)
         files.write(courier.INCOMING, b"".join(bundle_file.blocks(file, parts[0])))
         try:
-            code, response = control_client.ask(layout, identity.cluster, bundles.IMPORT)
+            code, response = control_client.ask(layout, identity.cluster, operations.IMPORT.name)
         finally:
             files.remove(courier.INCOMING)
         if code:

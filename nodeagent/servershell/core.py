@@ -18,6 +18,7 @@ from typing import Any, cast
 import msgspec
 
 from coordinator import errors, limits, names, program
+from coordinator import role as role_contract
 from coordinator.config import expansion, site_heartbeat, topology
 from coordinator.propagation import mirror, operations
 from coordinator.propagation.child import intake, prepared_body, subscriber
@@ -672,7 +673,9 @@ class Shell:
         remark = acks.remark(self.intake.distrust, self._papers, stale=since is not None)
         code, detail = (verdict.code, verdict.detail) if verdict.code else remark
         if revert_reason := self.running.reverted:
-            code, detail = messages.REVERTED, revert_reason
+            if code in {messages.ARTIFACT_PENDING, role_contract.SECRET_MISSING}:
+                revert_reason += f"; the unconfirmed version still runs: {detail}"
+            code, detail = messages.REVERTED, revert_reason[: limits.DETAIL_CHARACTERS]
         elif refused is None and (wait := self.running.remark)[0]:
             code, detail = wait[0], "; ".join(filter(None, (detail, wait[1])))[: limits.DETAIL_CHARACTERS]
         return msgspec.structs.replace(

@@ -17,6 +17,7 @@ from coordinator import names, role
 from coordinator.apitypes import base
 from coordinator.config import core_params, model
 from coordinator.mic.servers import ws_certificate as servers_ws_certificate
+from coordinator.propagation import operations
 from coordinator.runtime.roles import mic, ws, ws_certificate
 from coordinator.trust import certificates, tls
 from tests.integration import test_mic_roles as town
@@ -241,7 +242,7 @@ def test_mic_certifies_the_addresses_of_the_document_and_nothing_that_is_asked_f
             assert link is not None
             request = certificates.signing_request(certificates.new_key(), "c1").decode()
             code, data = await link.ask(
-                servers_ws_certificate.CERTIFICATE,
+                operations.WS_CERTIFICATE.name,
                 msgspec.json.encode(servers_ws_certificate.Wanted(request)),
             )
             assert code == ""
@@ -252,7 +253,7 @@ def test_mic_certifies_the_addresses_of_the_document_and_nothing_that_is_asked_f
             assert named.get_values_for_type(x509.IPAddress) == [ipaddress.ip_address(town.N1)]
             assert named.get_values_for_type(x509.DNSName) == ["n1", "localhost"]
             for wrong in (b"", b"{}", b'{"request_pem": "x"}', b'{"request_pem": "x", "addresses": []}'):
-                assert (await link.ask(servers_ws_certificate.CERTIFICATE, wrong))[0] == "usage"
+                assert (await link.ask(operations.WS_CERTIFICATE.name, wrong))[0] == "usage"
             assert (await get(c1, token, STATUS)) == 200
 
     anyio.run(main)

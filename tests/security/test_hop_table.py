@@ -8,6 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from coordinator import names
+from coordinator.propagation import operations
 from coordinator.propagation.parent import publisher, requests
 from coordinator.propagation.protocol import events, messages, objects, permissions
 from nodeagent.servershell import core
@@ -319,6 +320,25 @@ def test_a_servershell_is_asked_by_local_programs_and_lets_others_say_that_they_
         assert outcome(outputs) == allowed.get(verb, "not_allowed"), verb
         stops = any(isinstance(one, shell_events.AllStopped | shell_events.SignalNode) for one in outputs)
         assert not stops or verb in {"stop", "rest"}
+
+
+@pytest.mark.parametrize("verb", operations.TABLE)
+def test_a_server_and_a_relay_deny_exactly_what_the_table_of_operations_denies(
+    made: cluster.Cluster, verb: str
+) -> None:
+    sender, peer = operations.Sender, (cluster.sid("n2"), made.hello(KINDS.SHELL, "", "n2"))
+    for who, start, child in (
+        (sender.PARENT, made.shell, None),
+        (sender.PEER, made.shell, peer),
+        (sender.LOCAL, made.shell, ("process 7", made.hello(KINDS.LOCAL, "", "process 7"))),
+        (sender.RELAY_CHILD, made.ic, peer),
+    ):
+        served = start()
+        link = cluster.linked_upwards(served, made)
+        if child is not None:
+            cluster.come(served, link := 1, *child)
+        outputs = cluster.hear(served, link, messages.Ask(1, verb, "", True, b"1"))
+        assert (outcome(outputs) != "not_allowed") == (who in operations.TABLE[verb].senders), who
 
 
 def test_a_parent_may_look_and_not_touch(made: cluster.Cluster) -> None:

@@ -56,7 +56,9 @@ def _state(
     for server, target in convergence.asked.items():
         if target.site not in sites:
             continue
-        if publisher.is_delivered(target.site, target.name, revision):
+        ack = convergence.facts[server].ack
+        is_current = ack is None or ack.version >= ctx.state.version
+        if publisher.is_delivered(target.site, target.name, revision, is_current=is_current):
             confirmed += 1
         elif convergence.facts[server].links or not ctx.settled:
             waiting.append(target.name)

@@ -56,9 +56,13 @@ class Publisher:
                 self.origin.advance(sites)
         return self._sites
 
-    def is_delivered(self, site: names.SiteName, server: names.ServerName, revision: int) -> bool:
+    def is_delivered(
+        self, site: names.SiteName, server: names.ServerName, revision: int, *, is_current: bool
+    ) -> bool:
         """Return whether a server of the site is known to have stored the change at `revision`. If the server runs a
         site relay with an etcd port, the relay must have stored the change too.
+
+        `is_current` says whether the server runs the active revision. If not, its relay may not exist yet.
         """
         if (
             self.origin is None
@@ -67,7 +71,7 @@ class Publisher:
         ):
             return False
         copies = [self.service.stored.get(server, (0, 0))]
-        if self._serves_etcd(server):
+        if (is_current or server in self.service.stored_by_relay) and self._serves_etcd(server):
             copies.append(self.service.stored_by_relay.get(server, (0, 0)))
         return all(
             generation == self._ctx.state.version.generation and self.origin.includes(site, stored, revision)

@@ -11,6 +11,7 @@ from coordinator.domains import accounts
 from coordinator.mic.people import accounts as keeping
 from coordinator.mic.people import domains as people_domains
 from coordinator.mic.request import context
+from coordinator.propagation import operations
 from coordinator.propagation.parent import children
 from coordinator.propagation.protocol import messages
 
@@ -33,7 +34,7 @@ async def roster(ctx: context.RequestContext, child: children.Child | None) -> a
         )
     master = ctx.master_domain
     centre = accounts.Person(child.hello.name, accounts.Rank.VIEWER, "", master)
-    caller = context.Caller(centre.name, child.peer, apitypes_people.ROSTER, "", centre)
+    caller = context.Caller(centre.name, child.peer, operations.ROSTER.name, "", centre)
     domains = await people_domains.listed(ctx, caller, apitypes_people.ListDomains())
     everyone = await keeping.listed(ctx, caller, apitypes_people.ListPeople())
     return apitypes_people.Roster(ctx.clock.wall(), ctx.state.version, domains.domains, everyone.people)

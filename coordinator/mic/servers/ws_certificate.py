@@ -18,7 +18,6 @@ from coordinator.propagation.protocol import messages
 from coordinator.support import endpoints
 from coordinator.trust import authority
 
-CERTIFICATE = "ws.certificate"
 OVER = frozenset({messages.ChildKind.WS, messages.ChildKind.IC})
 """The kinds of connection on which this operation is accepted. The connection identifies the caller."""
 

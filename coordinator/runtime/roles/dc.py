@@ -22,6 +22,7 @@ from coordinator.apitypes import people
 from coordinator.config import core_params
 from coordinator.hop import mic_client
 from coordinator.host import disk, logs, settings
+from coordinator.propagation import operations
 from coordinator.propagation.protocol import messages
 from coordinator.runtime import credentials, server_state
 from coordinator.support import redaction
@@ -71,7 +72,7 @@ class DcRole:
         while True:
             asked_again_s = AGAIN_S
             try:
-                code, data = await self._link.ask(people.ROSTER, b"")
+                code, data = await self._link.ask(operations.ROSTER.name, b"")
                 if code:
                     _LOG.info("cannot fetch the domain roster", code=code)
                 elif _is_unchanged(data, saved_roster):

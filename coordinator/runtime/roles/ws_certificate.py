@@ -23,6 +23,7 @@ from coordinator.config import expansion, model
 from coordinator.hop import mic_client, parent_requests
 from coordinator.host import disk, logs
 from coordinator.mic.servers import ws_certificate
+from coordinator.propagation import operations
 from coordinator.propagation.parent import authorization
 from coordinator.propagation.transfer import encoding
 from coordinator.runtime import server_state
@@ -141,7 +142,7 @@ class Certificate:
         key = certificates.new_key()
         request = certificates.signing_request(key, self._context.server).decode()
         code, data = await self._link.ask(
-            ws_certificate.CERTIFICATE, msgspec.json.encode(ws_certificate.Wanted(request))
+            operations.WS_CERTIFICATE.name, msgspec.json.encode(ws_certificate.Wanted(request))
         )
         if code:
             raise errors.NoCoordinatorError(

@@ -53,3 +53,31 @@ def expect_site_online(world, site):
     rows = world.tiercast("servers", "--site", site, "-o", "json", must=True).json()
     if offline := [row["server"] for row in rows if not row["linked"]]:
         raise BrokenPromiseError("P4", f"{offline} count as offline, although a relay of {site} has a line")
+    if world.chain.keys:
+        _expect_delivery(world, site)
+
+
+def _expect_delivery(world, site):
+    """`kv put --wait` must succeed, and by then every relay with an etcd port must have the value on its disk."""
+    value = f"relays at {KERNEL.now:.0f}"
+    world.tiercast("kv", "put", "flags/relays", value, "--wait", "--timeout", "10s", must=True)
+    for server in world.servers_of(site):
+        if "params" in world.document["roles"].get(f"ic-{server.name}", {}):
+            stored = server.directory / "state" / f"ic-{server.name}" / "published" / "keys.log"
+            if value.encode() not in stored.read_bytes():
+                raise BrokenPromiseError(
+                    "P4", f"`kv put --wait` has succeeded, but the relay on {server.name} lacks the value"
+                )
+
+
+@registry.action(
+    weight=2, needs=lambda draw: draw.chain.keys and _has_two_relays(draw), site=_site_with_two_relays
+)
+def open_relay_ports(world, site):
+    def edit(document):
+        for name, role in document["roles"].items():
+            if name.startswith(f"ic-{site}"):
+                role["params"] = {"etcd_port": 2479}
+
+    world.apply(edit, "--now")
+    world.wait(5)

@@ -6,6 +6,7 @@ import pytest
 
 from coordinator import errors, names
 from coordinator.mic.servers import ws_certificate
+from coordinator.propagation import operations
 from coordinator.propagation.parent import children, publisher
 from coordinator.propagation.protocol import messages, objects
 from coordinator.trust import certificates
@@ -52,6 +53,6 @@ def test_no_person_can_ask_for_one() -> None:
     async def main() -> None:
         world = mic_world.World()
         served, _ = await world.open()
-        assert (await world.ask(served, ws_certificate.CERTIFICATE))[0] == "not_found"
+        assert (await world.ask(served, operations.WS_CERTIFICATE.name))[0] == "not_found"
 
     anyio.run(main)

@@ -4,9 +4,9 @@ import msgspec
 import pytest
 
 from coordinator import errors, names
-from coordinator.apitypes import people as apitypes_people
 from coordinator.domains import accounts
 from coordinator.mic.people import domain_roster
+from coordinator.propagation import operations
 from coordinator.propagation.parent import children, publisher
 from coordinator.propagation.protocol import messages, objects
 from tests.support import mic_world, people_world
@@ -53,4 +53,4 @@ async def test_nobody_else_is_told(kind: messages.ChildKind, name: str, server: 
         await domain_roster.roster(served.ctx, child(kind, name, server))
     with pytest.raises(errors.NotAllowedError):
         await domain_roster.roster(served.ctx, None)
-    assert (await world.ask(served, apitypes_people.ROSTER))[0] == "not_found"
+    assert (await world.ask(served, operations.ROSTER.name))[0] == "not_found"

@@ -1,0 +1,84 @@
+"""A site relay forwards writes over its own connection, within that connection's limits."""
+
+from types import SimpleNamespace
+
+import anyio
+import grpc
+import pytest
+from aetcd.rpc import rpc_pb2
+
+from coordinator import limits, names
+from coordinator.api.etcd import forwarded_writes, listener, refusals
+from coordinator.hop import parent_requests
+from coordinator.propagation import operations
+from coordinator.propagation.keys import messages
+from coordinator.propagation.parent import requests
+
+pytestmark = pytest.mark.anyio
+PUT = next(row for row in listener.ROWS if row.method == "Put")
+CALL = SimpleNamespace(token="secret", peer=lambda: "10.1.0.5", time_remaining=lambda: 90.0)
+
+
+class Relay:
+    def __init__(self):
+        self.sent = {}
+        self.upward = parent_requests.Upward(lambda number, _verb, data: self.sent.update({number: data}))
+        leader = forwarded_writes.Leader(operations.KV_WRITE.since, None)
+        self.forwarder = forwarded_writes.Forwarder(self.upward, lambda: leader, None)
+
+    async def put(self, size_bytes=1):
+        return await self.forwarder.forward(PUT, rpc_pb2.PutRequest(key=b"k", value=bytes(size_bytes)), CALL)
+
+    async def respond(self, code="", written=None):
+        await anyio.wait_all_tasks_blocked()
+        number, data = self.sent.popitem()
+        write = operations.KV_WRITE.decode_request(data)
+        assert (write.token, write.within_s) == ("secret", 90.0)
+        self.upward.answered(number, code, operations.KV_WRITE.encode_response(written or messages.Written()))
+
+
+async def test_writes_that_their_clients_have_given_up_cannot_overflow_a_slow_connection():
+    relay = Relay()
+    for _ in range(3):
+        async with anyio.create_task_group() as tasks:
+            for size_bytes in (limits.STORE_VALUE_BYTES, 8000) * 40:
+                tasks.start_soon(relay.put, size_bytes)
+            await anyio.wait_all_tasks_blocked()
+            tasks.cancel_scope.cancel()
+    assert len(relay.sent) == limits.ASKS_UNDER_WAY // 2
+    assert sum(map(len, relay.sent.values())) < limits.WRITE_BUFFER_BYTES
+    relay.upward.abandon()
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(relay.respond)
+        assert await relay.put(limits.STORE_VALUE_BYTES) == rpc_pb2.PutResponse()
+
+
+@pytest.mark.parametrize(
+    ("code", "written", "status", "words"),
+    [
+        (requests.UNREACHABLE, None, grpc.StatusCode.UNAVAILABLE, "nothing was written"),
+        (requests.LOST, None, grpc.StatusCode.UNAVAILABLE, "may or may not"),
+        (
+            "",
+            messages.Written(status="PERMISSION_DENIED", message="no"),
+            grpc.StatusCode.PERMISSION_DENIED,
+            "no",
+        ),
+    ],
+)
+async def test_a_failure_says_whether_the_write_may_have_been_made(code, written, status, words):
+    relay = Relay()
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(relay.respond, code, written)
+        with pytest.raises(refusals.EtcdError, match=words) as raised:
+            await relay.put()
+    assert raised.value.status is status
+
+
+def test_a_write_may_take_longer_than_other_requests():
+    asks, link = requests.Asks(), names.LinkId(1)
+    asks.timeouts_s = {operations.KV_WRITE.name: operations.KV_WRITE.timeout_s}
+    for number, verb in enumerate((operations.KV_WRITE.name, operations.SECRET.name)):
+        asks.ask(requests.Owner(None, number), link, verb, "", b"", 0.0)
+    assert [ended.id for ended in asks.tick(asks.deadline)] == [1]
+    assert asks.deadline == limits.KV_FORWARDED_S
