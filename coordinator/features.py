@@ -27,8 +27,8 @@ class Reader(enum.Flag):
     AGENT = enum.auto()
     """The server agent of each server that uses the feature."""
     WORKER = enum.auto()
-    """The worker processes of the roles that use the feature. A new parameter does not need this flag, because the
-    agent replaces a worker process that rejects a parameter.
+    """The worker processes of the roles that use the feature. A new parameter does not need this flag; the rule
+    adds it unless the change restarts all roles of the worker process anyway.
     """
     RELAY = enum.auto()
     """The relays of each site that uses the feature."""
@@ -126,6 +126,7 @@ IN_DOCUMENTS: Final = (
 REFERENCES: Final = behaviour(2, "a reference to another role")
 STAGES: Final = behaviour(2, "a staged rollout")
 CONFIRMATION: Final = behaviour(2, "the automatic revert of an unconfirmed revision")
+SITE_FAILOVER: Final = behaviour(4, "a failover without the coordinator")
 SITE_LIMITS: Final = behaviour(4, "an account that is limited to sites", Reader.COORDINATOR)
 WINDOW: Final = behaviour(4, "a maintenance window")
 WEEKLY_WINDOW: Final = behaviour(5, "a maintenance window with days, with several periods or for one site")

@@ -33,8 +33,8 @@ class Obstacle(msgspec.Struct, frozen=True):
     """Something that must be resolved before a downgrade."""
 
     code: str
-    """The kind of obstacle: `rollout`, `prepared`, `window`, `document`, `behind`, `store_level` or `site_limit`. Later
-    versions may add values.
+    """The kind of obstacle: `rollout`, `prepared`, `window`, `document`, `behind`, `store_level`,
+    `site_limit` or `standby`. Later versions may add values.
     """
     message: str
     hint: str

@@ -81,7 +81,7 @@ def update_server(layout: settings.Layout, *, explicit: str, published: str | No
     The mode includes `explicit`. Apart from that, the first of these rules that applies decides:
 
     - If the coordinator has published a mode (`published`), the server follows it. A configuration that release
-      0.1.0 or 0.2.0 issued contains no mode.
+      0.1.0 issued contains no mode.
     - If the server has recorded a mode before, it keeps that mode.
     - Otherwise, the mode is 0.2 if the server has already run release 0.2.0, and 0.1 if it has not.
     """

@@ -16,6 +16,10 @@ from coordinator.mic.state import holds, keys
 from coordinator.propagation import signed_revision
 from coordinator.store import commands, port
 
+_OF_0_2 = (keys.EVENTS, keys.TRACES, keys.HOLDS, keys.TRIES)
+_OF_0_3 = (keys.ROLLOUT, keys.VOTES)
+"""The keys that show that a coordinator of that release or a later one has used the store."""
+
 
 async def settle(ctx: context.RequestContext) -> None:
     """Decide on the compatibility mode. This function runs when the coordinator becomes the leader. It publishes
@@ -23,27 +27,30 @@ async def settle(ctx: context.RequestContext) -> None:
     """
     if ctx.state.content.target is None:
         return
-    target = ctx.state.content.target.content
+    target, published = ctx.state.content.target.content, ctx.state.content.target.published_mode
     stored = await ctx.store.get(keys.COMPATIBILITY)
     if stored is not None:
         mode = compatibility.oldest(stored.value.decode(errors="replace"))
-    elif target.published_mode is not None:
-        mode = target.published_mode
+    elif (
+        published == compatibility.MODE_0_2
+        and not target.compatible_0_2
+        and await _has_any(ctx.store, _OF_0_3)
+    ):
+        mode = compatibility.OFF  # 0.3.0 has run, but has not replaced the last target of 0.2.0
+    elif published is not None:
+        mode = published
     else:  # 0.2.0 writes its first key only after some seconds, so this server's own files count as well
-        from_0_1 = ctx.deps.server_mode() == compatibility.MODE and not await _ran_later_release(ctx.store)
+        from_0_1 = ctx.deps.server_mode() == compatibility.MODE and not await _has_any(ctx.store, _OF_0_2)
         mode = compatibility.MODE if from_0_1 else compatibility.MODE_0_2
     is_unmarked = not target.second_schema and bool(await kept_source.last_source_revision(ctx))
-    if mode != target.published_mode or (mode and stored is None) or is_unmarked:
+    if mode != published or (mode and stored is None) or is_unmarked:
         marked = (target.active.revision,) if is_unmarked else target.second_schema
         async with ctx.write_lock:
             await ctx.commit(_change(ctx, None, mode, marked))
 
 
-async def _ran_later_release(store: port.Store) -> bool:
-    """Return whether a coordinator of release 0.2.0 or later has used the store, judging by the keys that only
-    those releases write.
-    """
-    for prefix in (keys.EVENTS, keys.TRACES, keys.HOLDS, keys.TRIES):
+async def _has_any(store: port.Store, prefixes: tuple[bytes, ...]) -> bool:
+    for prefix in prefixes:
         if (await store.scan(prefix)).items:
             return True
     return False
@@ -93,7 +100,7 @@ async def switch(
             current.content.target.content,
             request.release if request.enabled else compatibility.OFF,
         )
-        changed = mode != target.published_mode
+        changed = mode != current.content.target.published_mode
         restarts = target.compatible != (mode == compatibility.MODE)
         if restarts and not target.compatible:
             await _check_schema(ctx)

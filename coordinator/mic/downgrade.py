@@ -12,9 +12,10 @@ from coordinator.domains import accounts
 from coordinator.mic.config import kept_source, plan
 from coordinator.mic.request import context
 from coordinator.mic.rollout import guards
+from coordinator.mic.state import failover
 from coordinator.propagation import convergence
 from coordinator.store import commands
-from coordinator.support import wording
+from coordinator.support import group_states, wording
 
 Obstacle = compatibility.Obstacle
 
@@ -32,7 +33,17 @@ async def check(
     if limited := [person.name for person in people if person.sites is not None]:
         message = f"these accounts are limited to sites, and would get access to every site: {wording.listing(limited)}"
         obstacles.append(Obstacle("site_limit", message, "remove the accounts with `tiercast admin remove`"))
+    groups = ctx.component(failover.Board).states() if protocol < features.SITE_FAILOVER.since else []
+    if unsettled := [
+        one.group for one in groups if one.state in {group_states.NO_ACTIVE, group_states.UNKNOWN}
+    ]:
+        message = f"these standby groups have no known active instance, and the release cannot choose one safely: {wording.listing(unsettled)}"
+        obstacles.append(Obstacle("standby", message, "run `tiercast status` to see why"))
     warnings = [warning async for warning in _ignored(ctx, protocol)]
+    if groups:
+        warnings.append(
+            "a standby group has no active instance while its servers cannot reach the coordinator"
+        )
     return compatibility.Downgrade(request.release, tuple(obstacles), tuple(warnings))
 
 

@@ -31,9 +31,26 @@ class UnknownKindError(errors.SignatureError):
     """The signed object is of a kind that only newer versions of Tiercast know. The caller should skip the object."""
 
 
+_NINE_FIELDS = b"\x99"  # how msgpack begins an array of that length
+
+
 class SignedTarget(msgspec.Struct, frozen=True):
     raw: bytes
     content: objects.Target
+
+    @property
+    def published_mode(self) -> str | None:
+        """Return the compatibility mode of the system, or an empty string if it is in none.
+
+        A target from release 0.1.0 has no `record`, and gives None. A target from release 0.2.0 ends with that field,
+        and gives mode 0.2.
+        """
+        content = self.content
+        if not content.record:
+            return None
+        if content.compatible:
+            return "0.1"
+        return "0.2" if content.compatible_0_2 or signing.opened(self.raw).payload[:1] == _NINE_FIELDS else ""
 
 
 class SignedRecord(msgspec.Struct, frozen=True):

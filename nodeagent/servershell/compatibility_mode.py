@@ -27,10 +27,10 @@ class Mode:
         """Update this server's compatibility mode to the one that the coordinator has published in `content`.
         Return the worker processes that must restart because the mode has changed.
         """
-        if content.target is None or self._published == (content.target.content.published_mode,):
+        if content.target is None or self._published == (content.target.published_mode,):
             return ()
         published, first, before = (
-            content.target.content.published_mode,
+            content.target.published_mode,
             self._published is None,
             self.enabled,
         )

@@ -141,7 +141,8 @@ def plan(  # noqa: PLR0913 the state of the world, each part by name
     of_keys = tuple(Warned("keys", text) for text in key_warnings.warnings(before, expanded, older or {}))
     if live and target == live[0].document:
         return Plan("unchanged", difference, warnings=of_keys, absent=offline_outcomes)
-    unreadable = tuple(versions.obstacles(before, expanded, catalogue, older or {}))
+    restarting = {change.role for change in difference.roles if change.action is not diff.Action.HOT}
+    unreadable = tuple(versions.obstacles(before, expanded, catalogue, older or {}, restarting))
     obstacles = _obstacles(inputs, catalogue, members) + _stranded(outcomes) + unreadable
     obstacles += tuple(standby_changes.obstacles(before, expanded))
     refusals, warnings = _apply_overrides(obstacles, target.overrides, today)

@@ -130,12 +130,16 @@ def lacking(
 
 
 def _unsupported(
-    expanded: expansion.Expanded, catalogue: role.Catalogue, older: Older, newest: int
+    expanded: expansion.Expanded, catalogue: role.Catalogue, older: Older, restarting: Collection[str]
 ) -> dict[tuple[str, str], set[names.ServerName]]:
-    """Map the subject and the description of each feature in a document to the servers that are too old for it."""
+    """Map the subject and the description of each feature in a document to the servers that are too old for it.
+
+    An agent replaces a worker process that rejects a parameter. That is acceptable only if the change restarts all
+    roles of the process anyway (`restarting`).
+    """
     by_protocol: dict[int, list[tuple[names.ServerName, topology.Node | None]]] = {}
     for server, protocol, node in components(expanded, older):
-        if protocol < newest:
+        if protocol < max(features.RELEASES):
             by_protocol.setdefault(protocol, []).append((server, node))
     result: dict[tuple[str, str], set[names.ServerName]] = {}
     for protocol, readers in by_protocol.items():
@@ -145,18 +149,32 @@ def _unsupported(
             roles += [use.role] if use.role else []
         for (subject, description, needed), roles in grouped.items():
             users = Users.of(roles)
-            if servers := {server for server, node in readers if users.depend_on(needed, server, node)}:
+            with_worker = needed | features.Reader.WORKER
+            if servers := {
+                server
+                for server, node in readers
+                if users.depend_on(needed if _is_restarted(node, restarting) else with_worker, server, node)
+            }:
                 result.setdefault((subject, description), set()).update(servers)
     return result
 
 
+def _is_restarted(node: topology.Node | None, restarting: Collection[str]) -> bool:
+    return node is None or all(one.name in restarting for one in node.roles)
+
+
 def obstacles(
-    active: expansion.Expanded, target: expansion.Expanded, catalogue: role.Catalogue, older: Older
+    active: expansion.Expanded,
+    target: expansion.Expanded,
+    catalogue: role.Catalogue,
+    older: Older,
+    restarting: Collection[str] = (),
 ) -> Iterator[change_rules.Obstacle]:
-    """Check a change from the document `active` to `target` against rule D13."""
-    newest = max(features.RELEASES)
-    needed = _unsupported(target, catalogue, older, newest)
-    before = _unsupported(active, catalogue, older, newest) if needed else {}
+    """Check a change from the document `active` to `target` against rule D13. The change starts or restarts the
+    roles in `restarting`.
+    """
+    needed = _unsupported(target, catalogue, older, restarting)
+    before = _unsupported(active, catalogue, older, restarting) if needed else {}
     for (subject, description), servers in sorted(needed.items()):
         new = servers - before.get((subject, description), set())
         blocking = {server for server in new if older[server].connected}

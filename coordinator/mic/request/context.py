@@ -276,7 +276,7 @@ class RequestContext:
     def mode(self, caller: Caller | None = None) -> str:
         """Return the compatibility mode of the system, or that of a request if its caller asks for an older one."""
         target = self.state.content.target
-        published = target and target.content.published_mode
+        published = target and target.published_mode
         return compatibility.oldest(published or "", self.deps.server_mode(), caller.mode if caller else "")
 
     def may_change(self) -> leadership.Office:

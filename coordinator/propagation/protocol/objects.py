@@ -187,15 +187,6 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
         return names.Serial(self.generation, self.seq)
 
     @property
-    def published_mode(self) -> str | None:
-        """Return the compatibility mode of the system, or an empty string if it is in none. Return None for a
-        target from release 0.1.0 or 0.2.0, which is recognised by its empty `record` field.
-        """
-        if not self.record:
-            return None
-        return "0.1" if self.compatible else "0.2" if self.compatible_0_2 else ""
-
-    @property
     def version(self) -> names.Version:
         return names.Version(self.generation, self.active.revision)
 

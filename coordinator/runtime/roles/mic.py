@@ -372,7 +372,7 @@ class MicRole:
         identity = home.own.identity
         self._authority = await credentials.newest(store, home.root, identity, self._authority)
         # A server agent of 0.1.0 records no mode, and may restart this role after a newer version was installed.
-        from_0_1 = home.content.target is not None and home.content.target.content.published_mode is None
+        from_0_1 = home.content.target is not None and home.content.target.published_mode is None
         deps = request_context.Dependencies(
             identity.cluster,
             identity.server_id,

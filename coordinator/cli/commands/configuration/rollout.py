@@ -2,7 +2,6 @@
 
 import contextlib
 import urllib.parse
-from collections.abc import Iterator
 
 import click
 import msgspec
@@ -47,9 +46,10 @@ def show(form: str, *, any_kind: bool = False) -> int:
     console = session.current()
     client = console.client()
     response = stages_wait.of_any_kind(client)
+    if response is None and (any_kind or not console.mode) and _is_migrating(client):
+        return int(click.get_current_context().invoke(migration.show, form=form))
     if response is None or not (any_kind or _covers(console, response)):
-        with _explaining_mode(console):
-            response = client.call(api_client.Ask(path=stages_wait.PATH))
+        response = client.call(api_client.Ask(path=stages_wait.PATH))
     return _print(console, response, form)
 
 
@@ -58,25 +58,17 @@ def _covers(console: session.Session, current: api_client.Answer) -> bool:
     recent staged rollout instead, unless the current one uses an option that release 0.2.0 lacks.
     """
     view = current.as_(apitypes_stages.StagesView)
-    return not console.mode or bool(view.window) or view.auto_revert
-
-
-@contextlib.contextmanager
-def _explaining_mode(console: session.Session) -> Iterator[None]:
-    try:
-        yield
-    except errors.TiercastError as error:
-        if console.mode and api_client.code_of(error) in {
-            errors.NotFoundError.code,
-            errors.ConflictError.code,
-        }:
-            error.hint = (
-                "in a compatibility mode, this command covers only staged rollouts unless you add --any-kind"
-            )
-        raise
+    if not console.mode or view.window or view.auto_revert:
+        return True
+    if view.state in stages_text.IN_PROGRESS and (view.migration or view.outcome or view.confirmation):
+        console.message(
+            f"warning: in a compatibility mode, this command ignores revision {view.version.revision} unless you add --any-kind"
+        )
+    return False
 
 
 def _is_migrating(client: api_client.Client) -> bool:
+    """Return whether a migration is in progress. A coordinator of 0.2.0 does not count one as a rollout."""
     try:
         view = client.call(api_client.Ask(path=migration_wait.PATH)).as_(apitypes_migration.MigrationView)
     except errors.TiercastError as error:
@@ -120,8 +112,7 @@ def _action_command(action: apitypes_stages.Action, text: str) -> click.Command:
         elif (any_kind or not console.mode) and action != "skip" and not revision and _is_migrating(client):
             return migration.send_action("cancel" if action == "abort" else action, form)
         body, key = msgspec.json.encode(request), console.random.token(16)
-        with contextlib.nullcontext() if "any_kind" in request else _explaining_mode(console):
-            response = client.call(api_client.post(f"{stages_wait.PATH}/{action}", body, key))
+        response = client.call(api_client.post(f"{stages_wait.PATH}/{action}", body, key))
         if on:
             console.message(f"{on} may now restart, even if that leaves its site without a replica")
         return _print(console, response, form)

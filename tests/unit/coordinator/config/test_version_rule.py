@@ -25,8 +25,10 @@ def expanded(feature):
     return expansion.expand(msgspec.convert(plain, type(BEFORE.document)))
 
 
-def verdicts(feature, older, before=BEFORE):
-    return [one.forbids for one in versions.obstacles(before, expanded(feature), CATALOGUE, older)]
+def verdicts(feature, older, before=BEFORE, restarting=("web1",)):
+    return [
+        one.forbids for one in versions.obstacles(before, expanded(feature), CATALOGUE, older, restarting)
+    ]
 
 
 @pytest.mark.parametrize("feature", CHANGES)
@@ -48,3 +50,8 @@ def test_an_old_worker_process_blocks_the_features_that_its_roles_must_know(role
     assert {feature for feature in CHANGES if verdicts(feature, older) == [True]} == blocked
     (obstacle,) = versions.obstacles(BEFORE, expanded("keys"), CATALOGUE, older)
     assert "refresh --all" in obstacle.steps[0]
+
+
+def test_a_new_parameter_must_not_restart_a_program_that_the_plan_leaves_running():
+    (node,) = (node for node in topology.nodes(BEFORE, "n1") if BEFORE.roles["web1"] in node.roles)
+    assert verdicts("position", {"n1": versions.Installed(5, {node.name: 3})}, restarting=()) == [True]

@@ -59,7 +59,7 @@ async def after_0_1(world, served, *, only_0_1, server_mode=True):
 
 async def mode(world, served):
     _, status = await world.ask(served, base.Verb.STATUS, base.Status())
-    assert served.ctx.state.content.target.content.published_mode == status["compatibility"]
+    assert served.ctx.state.content.target.published_mode == status["compatibility"]
     return status["compatibility"]
 
 
@@ -174,3 +174,15 @@ async def test_in_the_first_schema_programs_without_a_template_are_replicas_of_e
     else:
         await chain.apply(programs("v2"), stages=("1", "rest"))
     assert ["process" in sets for sets in chain.record.restarts.values()] == [not is_source] * 6
+
+
+@pytest.mark.parametrize(("evidence", "expected"), [((), "0.2"), ((keys.VOTES + b"x",), "")])
+async def test_a_system_whose_target_comes_from_0_2_is_in_that_mode_unless_0_3_has_run(evidence, expected):
+    world = World()
+    served = await lead(world)
+    fields = msgspec.structs.astuple(served.ctx.state.content.target.content)[:9]
+    raw = served.ctx.signer.sign("target", msgspec.msgpack.encode((fields[0], fields[1] + 1, *fields[2:])))
+    await served.ctx.may_change().release()
+    writes = (commands.put(keys.TARGET, raw), *(commands.put(key, b"") for key in evidence))
+    await memory.MemoryStore.commit(world.store, commands.Txn((), writes, ()))
+    assert await mode(world, await lead(world)) == expected

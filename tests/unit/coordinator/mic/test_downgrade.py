@@ -3,6 +3,8 @@
 import pytest
 
 from coordinator.apitypes import base, compatibility
+from coordinator.mic.state import failover
+from coordinator.support import group_states
 from tests.support import branches
 
 pytestmark = pytest.mark.anyio
@@ -47,3 +49,9 @@ async def test_an_offline_server_that_is_too_old_for_a_window_causes_only_a_warn
     await chain.run(2)
     code, response = await chain.apply(branches.document("v2"), window="22:00-05:00")
     assert (code, any("b2 (0.2.0, offline)" in warning for warning in response["warnings"])) == ("", True)
+
+
+async def test_a_group_without_a_known_active_instance_is_an_obstacle_before_site_failover():
+    chain = await branches.Chain().open()
+    chain.ctx.component(failover.Board).groups["db"] = group_states.Group("db", group_states.UNKNOWN)
+    assert (await obstacles(chain, "0.2.0"), await obstacles(chain, "0.3.0")) == (["standby"], [])
