@@ -39,6 +39,7 @@ def begin(check: fixture.Check) -> None:
         running.start(name, address)
     system.until(lambda: running.run("status").code != 8, "the API responds")
     check_0_1.log_in_within(lambda: check_0_1.log_in(running, manifest["logins"]["ada"]))
+    check.same("0.2", running.ask("status")["compatibility"], "compatibility mode")
     greets(check, manifest["greetings"])
     running.converged(check.found["version"][1] + ("trial" in manifest))
     if "rollout show" in manifest["said"]:
@@ -64,6 +65,8 @@ def history(check: fixture.Check) -> None:
         number, fields = revision["version"][1], list(revision)
         if "trial" in manifest and number >= manifest["trial"]["previous"][1]:
             fields = ["version", "digest", "author", "message"]  # the revert has changed the others
+        elif revision["state"] == "active" and revision["outcome"] == "reached":
+            fields.remove("outcome")  # the offline servers have returned
         check.same({key: revision[key] for key in fields}, revisions.get(number), f"revision {number}")
     check_0_1.documents(check)
     running.do("audit", "--export", "audit.jsonl")

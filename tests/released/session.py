@@ -1,11 +1,14 @@
-"""Replays the session of a release with another program: `python -m tests.released.session TIERCAST VERSION [--record]`.
+"""Replays a session of a release with another program: `python -m tests.released.session TIERCAST VERSION [--states] [--record]`.
 
-The session of 0.1.0 starts on a system that 0.1.0 created, so a later program must choose the compatibility mode by itself. The
-session of 0.2.0 starts on a new system. The command prints every difference from `session.json` in the folder of the release,
-and exits with 1 if there is any. With `--record`, TIERCAST must be the released program, and the file is written.
+There are two sessions: ordinary use (`session.json` in the folder of the release), and with `--states` the troubled states
+(`states.json`). The sessions of 0.1.0 start on a system that 0.1.0 created, so a later program must choose the compatibility mode by
+itself. The others start on a new system, which is put into mode 0.2 for that release. The command prints every difference from the
+recording that `upgrade_notes` does not name, and exits with 1 if there is any. With `--record`, TIERCAST must be the released
+program, and the file is written.
 """
 
 import argparse
+import contextlib
 import json
 import pathlib
 import sys
@@ -20,16 +23,21 @@ from tests.released import (
     releases,
     session_player,
     session_script,
+    session_states,
     session_switch,
     system,
+    upgrade_notes,
 )
 
 GROWING = ("findings", "errors")
 """Lists that may get further entries, such as new warnings."""
 
 
-def play(program: str, release: releases.Release, *, switch: bool = False) -> dict[str, Any]:
-    """Return the results of all steps by name. With `switch`, continue with the steps of `session_switch`."""
+@contextlib.contextmanager
+def _system(
+    program: str, release: releases.Release, *, is_recording: bool
+) -> Iterator[tuple[system.System, str]]:
+    """Run a system of one server, and yield it with the address of the server."""
     address = releases.V0_1.read("first")["servers"]["c1"]
     with (
         tempfile.TemporaryDirectory(prefix="tf-") as place,
@@ -46,18 +54,31 @@ def play(program: str, release: releases.Release, *, switch: bool = False) -> di
             lambda: running.do("login", "ada", "--password-stdin", given="the first login\n")
         )
         running.converged()
+        if release == releases.V0_2 and not is_recording:
+            running.do("compat", "0.2", "-y")
+            system.until((running.directory("c1") / "compatibility").exists, "c1 follows the mode")
+        yield running, address
+
+
+def play(program: str, release: releases.Release, *, is_recording: bool) -> dict[str, Any]:
+    """Return the results of the ordinary session by the names of its steps."""
+    with _system(program, release, is_recording=is_recording) as (running, address):
         player = session_player.Player(running, address)
         for chapter in session_script.CHAPTERS:
             chapter(player)
-        if switch:
+        if release == releases.V0_1 and not is_recording:
             session_switch.play(player)
         return player.steps
 
 
-def expected(release: releases.Release) -> dict[str, Any]:
-    """Return the results that a later program must give."""
-    first = releases.V0_1.read("session")
-    return {**release.read("session"), **{name: first[name] for name in session_script.CORRECTED}}
+def play_states(
+    program: str, release: releases.Release, chapters: int | None, *, is_recording: bool
+) -> dict[str, Any]:
+    """Return the results of the session in troubled states, or of its first chapters."""
+    with _system(program, release, is_recording=is_recording) as (running, address):
+        player = session_player.Player(running, address, session_player.values)
+        session_states.Script(player, release).play(chapters)
+        return player.steps
 
 
 def differences(recorded: Any, current: Any, where: str = "") -> Iterator[str]:
@@ -85,16 +106,27 @@ def main() -> int:
     parser.add_argument("tiercast", type=pathlib.Path)
     parser.add_argument("version", choices=by_version)
     parser.add_argument("--record", action="store_true")
+    parser.add_argument("--states", action="store_true")
+    parser.add_argument("--chapters", type=int, help="With --states, play only the first N chapters.")
     arguments = parser.parse_args()
-    release = by_version[arguments.version]
-    switch = release == releases.V0_1 and not arguments.record
-    steps = play(str(arguments.tiercast.absolute()), release, switch=switch)
+    release, program = by_version[arguments.version], str(arguments.tiercast.absolute())
+    name = "states" if arguments.states else "session"
+    if arguments.states:
+        steps = play_states(program, release, arguments.chapters, is_recording=arguments.record)
+    else:
+        steps = play(program, release, is_recording=arguments.record)
     if arguments.record:
-        lines = [f"{json.dumps(name)}: {json.dumps(result)}" for name, result in steps.items()]
-        (release.folder / "session.json").write_text("{\n" + ",\n".join(lines) + "\n}\n", encoding="utf-8")
+        lines = [f"{json.dumps(step)}: {json.dumps(result)}" for step, result in steps.items()]
+        (release.folder / f"{name}.json").write_text("{\n" + ",\n".join(lines) + "\n}\n", encoding="utf-8")
         print(f"recorded {len(steps)} steps")
         return 0
-    found = list(differences(expected(release) | (session_switch.expected() if switch else {}), steps))
+    expected = release.read(name)
+    if arguments.chapters:
+        played = {step.partition(":")[0] for step in steps}
+        expected = {step: result for step, result in expected.items() if step.partition(":")[0] in played}
+    if release == releases.V0_1 and not arguments.states:
+        expected |= session_switch.expected()
+    found = list(differences(upgrade_notes.corrected(release, expected), steps))
     print("\n".join(found) or f"all {len(steps)} steps give the results of {release}")
     return 1 if found else 0
 

@@ -1,12 +1,14 @@
 """Runs the steps of a session and records what a script can rely on: exit codes, machine-readable output, and what programs find.
 
-Prose is never recorded. Of JSON, the values of the fields in `STABLE` are recorded, and only the presence of all other fields.
+Prose is never recorded. Of JSON, `essence` keeps the values of the fields in `STABLE`, and `values` keeps all values except
+those in `VOLATILE`. Of every other field, only its presence is recorded.
 """
 
 import json
 import ssl
 import urllib.error
 import urllib.request
+from collections.abc import Callable
 from typing import Any
 
 from tests.released import system
@@ -21,6 +23,13 @@ STABLE = frozenset(
 )
 OPAQUE = frozenset({"plan", "difference", "counts", "params", "warnings", "contexts", "programs"})
 """The content of these fields is prose, or depends on timing or the version. The surface check covers their structure."""
+VOLATILE = frozenset(
+    """
+    index digest base_digest id rollout request_id traceparent trace issued started begun until since_s age_s elapsed_s
+    converged_after_ms size_bytes program reason detail hint text plan_text message changed title waiting_for programs warnings
+    """.split()  # noqa: SIM905 as above
+)
+"""These fields hold times, random values, the version of the program or prose."""
 RAW_FORMS = frozenset({"value", "name", "plain"})
 
 
@@ -35,15 +44,30 @@ def essence(value: Any, field: str = "") -> Any:
     return value if field in STABLE else PRESENT
 
 
+def values(value: Any, field: str = "") -> Any:
+    """Return a JSON value without the parts that differ from run to run."""
+    is_incidental = (field, type(value)) in {
+        ("revision", int),
+        ("parent", str),
+    }  # of the store, and of a connection
+    if is_incidental or field == "programs" or (field in VOLATILE and not isinstance(value, dict)):
+        return PRESENT
+    if isinstance(value, dict):
+        return {key: values(item, key) for key, item in value.items()}
+    return [values(item, field) for item in value] if isinstance(value, list) else value
+
+
 class Player:
     """Plays steps on a running system of one server, `c1`."""
 
-    def __init__(self, running: system.System, address: str) -> None:
-        self.system, self.address = running, address
+    def __init__(self, running: system.System, address: str, keep: Callable[[Any], Any] = essence) -> None:
+        self.system, self.address, self.keep = running, address, keep
+        self.chapter = ""
         self.steps: dict[str, Any] = {}
 
     def record(self, name: str, result: dict[str, Any]) -> None:
         """Record a result. A repeated name gets a number."""
+        name = f"{self.chapter}: {name}" if self.chapter else name
         unique, number = name, 1
         while unique in self.steps:
             number += 1
@@ -59,7 +83,7 @@ class Player:
         result: dict[str, Any] = {"exit": ran.code}
         form = words[words.index("-o") + 1] if "-o" in words else ""
         if form == "json" and ran.out:
-            result["json"] = essence(json.loads(ran.out))
+            result["json"] = self.keep(json.loads(ran.out))
         elif form in RAW_FORMS:
             result["stdout"] = ran.out
         self.record(name or line, result)
@@ -93,7 +117,7 @@ class Player:
                 "etag": response.headers.get("ETag") or PRESENT,
             }
             if media_type.endswith("json"):
-                result["json"] = essence(json.load(response))
+                result["json"] = self.keep(json.load(response))
         self.record(f"{method} {path}", result)
 
     def report(self, role: str, name: str) -> None:

@@ -34,8 +34,6 @@ percent sign=%{site}
 dollar sign=${site}
 other braces={ "a": {other} } {port:d}
 """
-CORRECTED = ("validate javascript.json", "rollback of the revision that opened a site")
-"""Steps that 0.2.0 rejected by mistake. Later versions must give the result of 0.1.0. They come last in the script."""
 
 
 def document(address: str, **programs: dict[str, Any]) -> dict[str, Any]:

@@ -14,6 +14,8 @@ from tests.released import check, etcd, releases, surface, surface_diff
 
 TIERCAST = pathlib.Path(sys.executable).with_name("tiercast")
 END_S = 30.0
+IN_SOAK = {"window", "bundle"}
+"""The soak test `releases` opens these fixtures, and replays the sessions that this file leaves out."""
 
 
 def run(module: str, *words: object) -> tuple[int, str]:
@@ -32,7 +34,7 @@ def run(module: str, *words: object) -> tuple[int, str]:
     return running.returncode, out
 
 
-@pytest.mark.parametrize("name", sorted({*check.fixtures()} - {surface.FIXTURE}))
+@pytest.mark.parametrize("name", sorted({*check.fixtures()} - {surface.FIXTURE, *IN_SOAK}))
 def test_stored_data_opens_complete_and_can_be_changed(name: str) -> None:
     if name == "etcd" and not etcd.installed():
         pytest.skip("needs Debian's etcd-server")
@@ -40,9 +42,9 @@ def test_stored_data_opens_complete_and_can_be_changed(name: str) -> None:
     assert code == 0, out
 
 
-@pytest.mark.parametrize("release", releases.ALL, ids=str)
-def test_the_recorded_session_of_a_release_gives_the_same_results(release: releases.Release) -> None:
-    code, out = run("session", TIERCAST, release.version)
+@pytest.mark.parametrize("session", ["0.1.0", "0.3.0"])
+def test_the_recorded_session_of_a_release_gives_the_same_results(session: str) -> None:
+    code, out = run("session", TIERCAST, *session.split())
     assert code == 0, out
 
 

@@ -35,6 +35,7 @@ SUITES: Final = {
     "web-demo": "tests.soak.web_demo:SUITE",
     "upgrades": "tests.soak.upgrades:SUITE",
     "lost-head-office": "tests.soak.lost_head_office:SUITE",
+    "releases": "tests.soak.upgrades:RELEASES",
 }
 """Where each stands: `module:name` of a `rounds.Suite`."""
 

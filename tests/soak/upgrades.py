@@ -1,27 +1,45 @@
-"""A running system of the released version is upgraded server by server, in another order each time, and taken back."""
+"""A running system of each release is upgraded and taken back, and the data and the sessions of each release are replayed."""
 
 import pathlib
 import random
+import subprocess
 import sys
 
-from tests.released import releases, rolling
+from tests.released import check, downgrade, releases, rolling
 from tests.soak import rounds
 from tests.support import released_program
 
+NEW = str(pathlib.Path(sys.executable).with_name("tiercast"))
+
 
 def play(seed: int, base: pathlib.Path) -> rounds.Round:
-    """Any four consecutive seeds cover both releases, each with whole servers restarted and with `server refresh`."""
-    order = list(rolling.ORDER)
-    random.Random(seed).shuffle(order)
-    release = releases.ALL[seed // 2 % len(releases.ALL)]
-    programs = {
-        "old": str(released_program.install(base, release.commit)),
-        "new": str(pathlib.Path(sys.executable).with_name("tiercast")),
-    }
-    failures = rolling.play(programs, order, adopt=seed % 2 == 0, back=True)
-    return rounds.Round(
-        seed, 0.0, {f"servers replaced, from {release} and back": 2 * len(order)}, tuple(failures)
-    )
+    """Every seed covers all releases. Two consecutive seeds cover both whole restarts and `server refresh` for each."""
+    chance, counts, failures = random.Random(seed), {}, []
+    for index, release in enumerate(releases.ALL):
+        old = str(released_program.install(base / release.version, release.commit))
+        order = chance.sample(rolling.ORDER, len(rolling.ORDER))
+        found = rolling.play({"old": old, "new": NEW}, order, adopt=(seed + index) % 2 == 0, back=True)
+        found += downgrade.play(old, NEW, chance.choice(downgrade.ORDERS).split(","))
+        counts[f"servers replaced, from {release} and back"] = 2 * (len(order) + len(downgrade.PLACES))
+        failures += [f"{release}: {failure}" for failure in found]
+    return rounds.Round(seed, 0.0, counts, tuple(failures))
+
+
+def replay(seed: int, _base: pathlib.Path) -> rounds.Round:
+    """Open every fixture, and replay both sessions of every release."""
+    runs = [("check", NEW, name) for name in sorted(check.fixtures())]
+    runs += [
+        ("session", NEW, release.version, *more) for release in releases.ALL for more in ((), ("--states",))
+    ]
+    failures = []
+    for module, *words in runs:
+        command = [sys.executable, "-m", f"tests.released.{module}", *words]
+        ran = subprocess.run(command, cwd=released_program.ROOT, capture_output=True, text=True, check=False)
+        failures += (
+            [f"{module} {' '.join(words[1:])}: {(ran.stdout + ran.stderr)[-1000:]}"] if ran.returncode else []
+        )
+    return rounds.Round(seed, 0.0, {"fixtures and sessions": len(runs)}, tuple(failures))
 
 
 SUITE = rounds.Suite("a running system goes to this version and back, server by server", play)
+RELEASES = rounds.Suite("the stored data and the recorded sessions of every release", replay)

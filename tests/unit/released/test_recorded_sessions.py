@@ -1,8 +1,10 @@
-"""The recorded sessions detect each way in which 0.2.0 broke scripts and programs that were written for 0.1.0."""
+"""The recorded sessions detect each way in which a release broke scripts and programs, and the manual names each one."""
+
+import re
 
 import pytest
 
-from tests.released import releases, session
+from tests.released import releases, session, upgrade_notes
 
 BREAKS = list(session.differences(releases.V0_1.read("session"), releases.V0_2.read("session")))
 
@@ -45,3 +47,29 @@ def test_a_known_break_is_detected(step):
 def test_only_new_fields_new_findings_and_unstable_values_may_differ(current, compatible):
     recorded = {"state": "ok", "at": "<present>", "items": [1], "findings": [{"rule": "S05"}]}
     assert (not list(session.differences(recorded, current))) is compatible
+
+
+def test_every_difference_between_0_2_and_0_3_is_a_correction_or_a_row_of_the_mode():
+    found = [
+        line
+        for name in ("session", "states")
+        for line in session.differences(
+            upgrade_notes.corrected(releases.V0_2, releases.V0_2.read(name)), releases.V0_3.read(name)
+        )
+    ]
+    assert [
+        line for line in found if not any(re.match(steps, line) for steps in upgrade_notes.MODE_0_2)
+    ] == []
+    assert [
+        steps for steps in upgrade_notes.MODE_0_2 if not any(re.match(steps, line) for line in found)
+    ] == []
+
+
+def test_the_manual_names_every_accepted_difference():
+    page = " ".join((releases.HERE.parents[1] / "docs/compatibility.md").read_text(encoding="utf-8").split())
+    table, notes = (
+        page.partition("### Mode 0.2")[2].partition("### Mode 0.1")[0],
+        page.partition("## Upgrade notes")[2],
+    )
+    assert [row for row in upgrade_notes.MODE_0_2.values() if row not in table] == []
+    assert [one.note for one in upgrade_notes.CORRECTIONS if one.note not in notes] == []
