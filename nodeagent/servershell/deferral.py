@@ -95,8 +95,7 @@ def schedule(
     changing = replica_sets.changing(current, wanted, own.name)
     keep = 0 if own.server_id in window.exempt else owed.keep
     is_queued = bool(keep) and own.server_id in window.queued and not is_cut_off
-    is_overdue = owed.kind == restarts.REVERT and owed.forced
-    needs_stock = stock is not None and bool(owed.period or keep) and not is_overdue
+    needs_stock = stock is not None and bool(owed.period or keep) and not owed.overdue
     return Schedule(
         pointer.revision,
         owed.period,
@@ -109,7 +108,7 @@ def schedule(
         next(needs.items(wanted, own.name).lacking(stock), "") if needs_stock and stock is not None else "",
         frozen_until,
         tuple(role for role, _ in changing) if restarts.passes(owed) else (),
-        is_overdue,
+        owed.overdue,
         () if owed.forced else postponement.checks(current, (role for role, _ in changing)),
     )
 

@@ -218,7 +218,7 @@ class Running:
             return None
         period = restarts.period(owed, own.site, new.document, active.document)
         if self.opened == (target.generation, wanted.version.revision):
-            owed, period = msgspec.structs.replace(owed, forced=owed.kind != restarts.REVERT), ""
+            owed, period = msgspec.structs.replace(owed, forced=True), ""
         return deferral.schedule(
             target.window or objects.Window(""),
             msgspec.structs.replace(owed, period=period),

@@ -99,10 +99,10 @@ def activated(
 
 def opened(changes: Iterable[pending.Owed], *, forced: bool) -> Iterable[pending.Owed]:
     """Remove the maintenance windows from pending changes. The replicas still restart in turn."""
-    for owed in changes:
-        conditions = owed.change.conditions
-        is_forced = conditions.forced or (forced and conditions.kind != restarts.REVERT)
-        yield pending.with_conditions(owed, period="", forced=is_forced)
+    return (
+        pending.with_conditions(owed, period="", forced=forced or owed.change.conditions.forced)
+        for owed in changes
+    )
 
 
 def with_changes(state: mic_state.State, changes: Iterable[pending.Owed]) -> objects.Window | None:
@@ -129,7 +129,7 @@ def _entries(
     simultaneous = changed_servers(freezes.indivisible(ctx, change.difference))
     frozen = freezes.frozen_sites(ctx) if policy.skip_frozen else ()
     overriding = frozenset[names.ServerName]().union(*(owed.servers for owed in earlier))
-    result = {}
+    result, overdue = {}, kind == restarts.REVERT and policy.forced
     for server in servers:
         entry = ctx.master.convergence.asked[server]
         together = change.together or entry.name in simultaneous or (policy.forced and not policy.in_turn)
@@ -143,7 +143,9 @@ def _entries(
             or (entry.name in overriding and kind != restarts.PLANNED)
         ):
             forced = policy.forced or change.is_opened or entry.name in simultaneous
-            result[entry.name] = objects.Conditions(period, keep, policy.keep_per, kind, together, forced)
+            result[entry.name] = objects.Conditions(
+                period, keep, policy.keep_per, kind, together, forced, overdue
+            )
     return pending.grouped(change.revision, result)
 
 

@@ -92,8 +92,9 @@ def _withdraw(txn: transaction.Transaction, record: Record) -> None:
     remaining = (owed for owed in pending.of(txn.ctx, txn.state) if owed.change.revision != revision)
     txn.set_window(conditions.with_changes(txn.state, remaining))
     if canaries and policy.in_turn and not record.restarts_together:
+        is_overdue = _is_overdue(txn, record)
         undo = objects.Conditions(
-            "", policy.keep, policy.keep_per, restarts.REVERT, forced=_is_overdue(txn, record)
+            "", policy.keep, policy.keep_per, restarts.REVERT, forced=is_overdue, overdue=is_overdue
         )
         _add_pending(txn, objects.Pending(revision, undo, withdrawn=True), canaries)
 

@@ -70,7 +70,7 @@ class Policy(msgspec.Struct, frozen=True, array_like=True):
     respects_windows: bool = False
     """Whether servers that wait for the window of an earlier change keep waiting although this change has no window."""
     forced: bool = False
-    """Whether the operator passed `--now`."""
+    """Whether the operator passed `--now` or, in a revert, whether the confirmation has expired."""
     from_document: bool = False
     """Whether each site uses the window that the document sets for it. `window` then only describes those windows."""
     skip_frozen: bool = False

@@ -98,6 +98,8 @@ class Conditions(msgspec.Struct, frozen=True, array_like=True):
     """Whether the servers restart together, even if an earlier change asked for `keep`."""
     forced: bool = False
     """Whether the restart ignores the `restart_when` check of programs."""
+    overdue: bool = False
+    """Whether the change reverts a revision that was not confirmed in time, which limits the wait for other replicas."""
 
 
 class Pending(msgspec.Struct, frozen=True, array_like=True):

@@ -48,6 +48,7 @@ def _followed_by(older: objects.Conditions, newer: objects.Conditions) -> object
         older.kind if newer.kind == REVERT else newer.kind,
         newer.together or (older.together and not newer.keep),
         newer.forced,
+        newer.overdue and not older.period,
     )
 
 
@@ -78,7 +79,7 @@ def conditions(
 
 def overdue(unconfirmed: objects.Unconfirmed) -> objects.Conditions | None:
     """Return the conditions under which a server leaves a revision that was not confirmed in time."""
-    revert = objects.Conditions("", unconfirmed.keep, unconfirmed.keep_per, REVERT, forced=True)
+    revert = objects.Conditions("", unconfirmed.keep, unconfirmed.keep_per, REVERT, forced=True, overdue=True)
     return revert if unconfirmed.keep else None
 
 
