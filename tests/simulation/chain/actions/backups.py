@@ -1,5 +1,7 @@
 """The operator takes backups, loses the head office's server, and restores it on a new machine."""
 
+import pathlib
+
 from tests.simulation.chain import document, registry
 from tests.simulation.chain.actions import public_addresses
 
@@ -16,8 +18,14 @@ def back_up(world):
         world.notes["backups"].append(archive)
 
 
-@registry.action(weight=3, place=("same", "elsewhere"), listen=("20s", "2s"))
-def restore(world, place, listen):
+@registry.action(
+    weight=3,
+    place=("same", "elsewhere"),
+    listen=("20s", "2s"),
+    mishap=("", "", "", "passphrase", "truncated", "power"),
+    decision=("adopt", "adopt", "overwrite"),
+)
+def restore(world, place, listen, mishap, decision):
     """The head office can only move if it has a public name."""
     old, archive = world.servers["hq1"], world.notes["backups"][-1]
     old.scrap()
@@ -25,6 +33,8 @@ def restore(world, place, listen):
     has_returned = world.disturb("power", old, 1000)
     new = world.add_machine("hq1", "hq", old.machine.addresses[0])
     public_addresses.connect(world, new, is_elsewhere=place == "elsewhere")
+    if mishap:
+        _fail_to_restore(world, new, archive, mishap)
     words = ("server", "restore", archive, *FROM_STDIN, "--listen", listen, "--yes")
     address = new.machine.addresses[0]
     moved = document.edited(
@@ -35,14 +45,34 @@ def restore(world, place, listen):
     world.notes.pop("revisions", None)
     new.enable()
     has_returned()
-    world.at_end(lambda: _repair_losses(world))
+    world.await_coordinator()
+    back_up(world)
+    world.at_end(lambda: _repair_losses(world, decision))
 
 
-def _repair_losses(world):
+def _fail_to_restore(world, new, archive, mishap):
+    """Make a first attempt that fails. It must leave nothing in the way of the next attempt."""
+    if mishap == "power":
+        words = ("server", "restore", archive, *FROM_STDIN, "--dir", new.directory, "--yes")
+        attempt = world.start(words, new.machine, given=PASSPHRASE["given"].encode())
+        world.wait(0.001)
+        assert attempt.is_alive, attempt.streams.errors
+        new.power_off()
+        new.power_on()
+        return
+    given, status = "other words for the archive\n", 9
+    if mishap == "truncated":
+        pathlib.Path("part.tcb").write_bytes(pathlib.Path(archive).read_bytes()[:-1])
+        archive, given, status = "part.tcb", PASSPHRASE["given"], 10
+    result = new.tiercast("server", "restore", archive, *FROM_STDIN, "--yes", given=given)
+    assert (result.status, new.directory.exists()) == (status, False), result
+
+
+def _repair_losses(world, decision):
     """Do what "After the restore" in the manual says."""
     world.wait_for(RECONNECT_S, lambda: _have_all_connected(world), pause_s=4.0)
     if world.tiercast("status", "-o", "json").json().get("newer_sites"):
-        world.request("rollback", ("recovery", "adopt", "--yes"))
+        world.request("rollback", ("recovery", decision, "--yes"))
     world.upload(int(world.document["variables"]["version"]))
     for name in list(world.secrets):
         if (
