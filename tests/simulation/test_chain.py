@@ -11,6 +11,7 @@ from tests.simulation.chain import planted, records, registry, scenario, shrink
 
 ROOT = pathlib.Path(__file__).parents[2]
 STORIES = ROOT / "tests/simulation/chain/stories"
+QUICK_BUGS = 5
 
 
 def simulate(*arguments):
@@ -40,10 +41,20 @@ def test_the_promises_hold_in_the_stories():
     expect_kept(simulate(*sorted(STORIES.iterdir())))
 
 
-def test_each_planted_bug_breaks_a_promise_in_its_story():
-    outcomes = simulate("--plant", "own", *(STORIES / f"{name}.txt" for name in planted.BUGS))
+def expect_found(bugs):
+    outcomes = simulate("--plant", "own", *bugs)
     assert [(one["name"], one["problem"]) for one in outcomes if one["promise"] in {"", "error"}] == []
-    assert len(outcomes) == len(planted.BUGS)
+    assert len(outcomes) == len(bugs)
+
+
+def test_planted_bugs_break_a_promise():
+    expect_found(list(planted.BUGS)[:QUICK_BUGS])
+
+
+@pytest.mark.soak
+def test_the_steps_of_every_bug_break_a_promise_only_if_the_bug_is_planted():
+    expect_found(list(planted.BUGS))
+    expect_kept(simulate(*planted.BUGS))
 
 
 def test_a_failing_scenario_is_shrunk_to_the_steps_that_matter():

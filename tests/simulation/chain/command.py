@@ -6,6 +6,7 @@ import gc
 import importlib
 import pathlib
 import pkgutil
+import signal
 import sys
 
 import msgspec
@@ -13,7 +14,7 @@ import msgspec
 import coordinator
 import nodeagent
 from coordinator.host import role_types
-from tests.simulation.chain import play, registry, scenario, shrink
+from tests.simulation.chain import planted, play, registry, scenario, shrink
 from tests.simulation.linux import host, shortcuts
 
 NOT_PRELOADED = ("__main__", "coordinator.api.etcd", "coordinator.store.backends.etcd", "nodeagent.testing")
@@ -21,7 +22,11 @@ NOT_PRELOADED = ("__main__", "coordinator.api.etcd", "coordinator.store.backends
 
 def main():
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.chain")
-    parser.add_argument("what", nargs="+", help="a seed, a range such as 0-299, a file with steps, or steps")
+    parser.add_argument(
+        "what",
+        nargs="+",
+        help="a seed, a range such as 0-299, steps, a file with steps, or the name of a planted bug for its steps",
+    )
     parser.add_argument(
         "-v", dest="detail", action="count", default=0, help="print the story; -vv adds all logs"
     )
@@ -30,11 +35,12 @@ def main():
     )
     parser.add_argument("--shrink", action="store_true", help="shorten each failing scenario")
     parser.add_argument(
-        "--plant", default="", help="plant this bug, or with `own` the bug that each story is named after"
+        "--plant", default="", help="plant this bug, or with `own` each bug whose steps are played"
     )
     parser.add_argument("--first", action="store_true", help="stop at the first failure")
     parser.add_argument("--json", action="store_true", help="print one object for each run")
     options = parser.parse_args()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the files are removed
     prepare()
     outcomes = []
     with contextlib.closing(play.Player(options.detail)) as player:
@@ -71,6 +77,8 @@ def _scenarios(options):
         if first.isdecimal():
             for seed in range(int(first), int(last or first) + 1):
                 yield f"seed {seed}", scenario.generate(seed, options.always)
+        elif word in planted.STORIES:
+            yield word, scenario.parse(planted.STORIES[word])
         elif "branch name=" in word:
             yield "steps", scenario.parse(word)
         else:
@@ -78,9 +86,7 @@ def _scenarios(options):
 
 
 def _run(player, name, one, options):
-    one = msgspec.structs.replace(
-        one, bug=pathlib.Path(name).stem if options.plant == "own" else options.plant
-    )
+    one = msgspec.structs.replace(one, bug=name if options.plant == "own" else options.plant)
     outcome = player.play(one)
     if outcome.promise and options.shrink:
         one, outcome = shrink.shrink(one, outcome, player.play)

@@ -100,6 +100,7 @@ class Databases:
         if standby.source is source or len(passwords) == 1:
             standby.source, standby.heard_at = source, KERNEL.now
             standby.store(source.writes)
+            self._world.records.replicated_at[standby.process.run.site] = KERNEL.now
 
     def _beside(self, process):
         role = process.environment["TIERCAST_ROLE"]

@@ -8,15 +8,18 @@ from tests.simulation.linux.kernel import KERNEL
 SETTLE_S = 100.0
 FAILOVER_S = 65.0
 PAUSE_S = 4.0
-EXPLAINED = frozenset({"converged", "held", "failed", "reverted", "maintenance", "parked", "expelled"})
+DONE = frozenset({"converged", "parked", "expelled"})
+WAITING = frozenset({"held", "reverted", "maintenance"})
 
 
 def finish(world):
     world.end_faults()
     if not world.wait_for(FAILOVER_S, lambda: not service.without_active(world.records, KERNEL.now)):
         standbys.force_where_data_was_destroyed(world)
-    _await(world, "nothing says what these servers wait for", lambda: _unexplained(world))
+    _await(world, "nothing says what these servers wait for", lambda: _unexplained(world, _explained(world)))
     changes.abort(world)
+    if world.records.requests[-1].is_certain:
+        world.wait(PAUSE_S)
     for name in world.secrets:  # an abort may have brought an earlier value back
         if (shown := world.tiercast("secret", "get", name)).status == 0:
             world.secrets[name] = int(shown.output.split()[-1])
@@ -36,13 +39,19 @@ def finish(world):
     _await(
         world,
         "these servers do not converge",
-        lambda: _unexplained(world, {"converged", "parked", "expelled"}),
+        lambda: _unexplained(world, DONE),
     )
     for check in world.final_checks:
         _await(world, "after the faults", check)
 
 
-def _unexplained(world, states=EXPLAINED):
+def _explained(world):
+    """Return the states in which a server may remain. Without a broken release or a fault, no server may fail."""
+    may_fail = world.records.broken_versions or world.records.disturbances
+    return DONE | WAITING | ({"failed"} if may_fail else set())
+
+
+def _unexplained(world, states):
     rows = looking.servers(world)
     if rows is None:
         return ["the coordinator does not respond"]

@@ -1,18 +1,34 @@
 """Bugs that the simulation must find. Most of them were real, and planting one undoes its fix.
 
-The story of the same name in `stories` is a short scenario that shows the bug.
+Each bug comes with the steps of a scenario that shows it.
 """
 
-from coordinator.propagation import expected
-from coordinator.propagation.child import intake
-from nodeagent.servershell import trial
+import msgspec
+
+from coordinator import role
+from coordinator.config import standby
+from coordinator.mic.backup import memberships
+from coordinator.mic.restarts import pending
+from coordinator.mic.rollout import conditions
+from coordinator.propagation import expected, needs
+from coordinator.propagation.child import freshness, intake
+from coordinator.propagation.failover import copies, electorate, placements, protection
+from coordinator.propagation.protocol import objects, restarts
+from coordinator.support import group_states
+from nodeagent.roles import process_params
+from nodeagent.roles.jobs import job_role
+from nodeagent.servershell import deferral, running, trial
 
 BUGS = {}
+STORIES = {}
 
 
-def bug(plant):
-    BUGS[plant.__name__] = plant
-    return plant
+def bug(story):
+    def register(plant):
+        BUGS[plant.__name__], STORIES[plant.__name__] = plant, story
+        return plant
+
+    return register
 
 
 def replace(owner, name, replacement):
@@ -25,24 +41,175 @@ def returning(result):
     return lambda *_given, **_named: result
 
 
-@bug
+def alter(owner, name, change):
+    """Pass the result of a function, followed by its arguments, through `change`."""
+    original = getattr(owner, name)
+    replace(owner, name, lambda *given, **named: change(original(*given, **named), *given))
+
+
+# --- stages and confirmations ---------------------------------------------------------------------------------------
+
+
+@bug("branch name=b1; release options='--confirm 10s'; wait seconds=3; cut_line site=b1; wait seconds=42")
 def unconfirmed_change_stays():
     replace(trial.Trial, "deadline", None)
     replace(trial.Trial, "expires", returning(False))
 
 
-@bug
+@bug(
+    "branch name=b1; release options='--confirm 50s'; wait seconds=3; cut_line site=b1; wait seconds=37;"
+    "kill_agent server=b1a; wait seconds=42"
+)
 def agent_restart_extends_the_deadline():
     begin = trial.Trial.__init__
     replace(trial.Trial, "__init__", lambda self, _target: begin(self, None))
     replace(trial.Trial, "resume", returning(None))
 
 
-@bug
+@bug("branch name=b1 servers=2 shops=2; release options='--stages 1'; wait seconds=8")
 def workers_run_the_active_revision():
     replace(intake.Intake, "_choose", returning(None))
 
 
-@bug
+@bug("branch name=b1 servers=2 shops=2; release options='--stages 1'; wait seconds=8")
 def canaries_are_expected_on_the_active_revision():
     replace(expected.Expected, "of", returning(None))
+
+
+# --- standby groups -------------------------------------------------------------------------------------------------
+
+
+@bug("branch name=b1 servers=2 databases=2; wipe server=b1b folder=state; wait seconds=15")
+def empty_instance_becomes_active():
+    replace(copies, "has_data", returning(True))
+    replace(standby.Marker, "continues", returning(True))
+
+
+@bug("branch name=b1 servers=2 databases=2; change_lease seconds=40; wait seconds=3")
+def changed_lease_crashes_the_comparison():
+    def mix(is_hot, old, new):
+        msgspec.structs.replace(old, lease=new.lease)
+        msgspec.structs.replace(new, lease=old.lease)
+        return is_hot
+
+    alter(process_params, "hot", mix)
+
+
+@bug("branch name=b1 servers=2 databases=2; break_replication site=b1; wait seconds=35")
+def unsynced_standby_counts_as_protection():
+    def flatter(group, *_given):
+        is_flattered = group.state == group_states.UNPROTECTED
+        return msgspec.structs.replace(group, state=group_states.PROTECTED) if is_flattered else group
+
+    alter(protection, "describe", flatter)
+
+
+@bug(
+    "chain secrets=1; branch name=b1 servers=2 databases=2; rotate site=b1 program=db options='--stages 1,rest';"
+    "wait seconds=35"
+)
+def rotation_of_the_group_password_stalls():
+    replace(placements, "awaits_secret", returning(False))
+
+
+@bug(
+    "branch name=b1 servers=2 databases=2; cut_line site=b1; stop_server server=b1a seconds=1000; wait seconds=35"
+)
+def stopped_servers_stay_voters():
+    alter(
+        electorate,
+        "_voters",
+        lambda new, _contest, _servers, participant, *_rest: tuple(
+            dict.fromkeys((*participant.record.settings.voters, *new))
+        ),
+    )
+
+
+# --- windows and keep -----------------------------------------------------------------------------------------------
+
+
+@bug(
+    "chain secrets=1; branch name=b1; branch name=b2 zone=Asia/Tokyo; cut_line site=b1; wait seconds=8;"
+    "release options='--window 22:00-05:00'; wait_until site=b2 hour=23 seconds=45; rotate site=b2; wait seconds=3"
+)
+def offline_branch_loses_its_window():
+    def forget_offline(changes, ctx, _listed):
+        view = ctx.master.convergence
+        online = {entry.name for server, entry in view.asked.items() if view.facts[server].links}
+        return tuple(
+            pending.Owed(owed.change, owed.servers & online) for owed in changes if owed.servers & online
+        )
+
+    alter(pending, "outstanding", forget_offline)
+
+
+@bug(
+    "branch name=b1 servers=2 shops=2; branch name=b2; cut_line site=b1; wait seconds=8;"
+    "release options='--by site --keep 1 --stage-time 3s'; wait seconds=20"
+)
+def returning_branch_ignores_keep():
+    alter(restarts, "conditions", lambda owed, *_given: owed if owed is not None and owed.period else None)
+
+
+@bug(
+    "branch name=b1 servers=2 shops=2; release options='--stages 1,rest --stage-time 3s'; wait seconds=25; rollback"
+)
+def undo_restarts_all_replicas():
+    replace(conditions, "for_undo", returning(conditions.Policy()))
+    replace(restarts, "overdue", returning(None))
+
+
+@bug(
+    "chain artifacts=1; branch name=b1; cut_line site=b1; wait seconds=8; release options='--window 22:00-05:00';"
+    "wait_until site=b1 hour=23 seconds=8; repair_line site=b1 bytes_per_s=1000; wait seconds=15;"
+    "wait_until site=b1 hour=12 seconds=80"
+)
+def slow_download_outlasts_the_window():
+    schedule = deferral.schedule
+    replace(deferral, "schedule", lambda *given, **named: schedule(*given, **named | {"stock": None}))
+
+
+# --- the tree -------------------------------------------------------------------------------------------------------
+
+
+@bug("chain artifacts=1; branch name=b1 jobs=1; run_jobs; release; wait seconds=16; release; wait seconds=30")
+def running_job_loses_its_artifact():
+    alter(
+        job_role.JobRole,
+        "report",
+        lambda report, _self: role.Report(report.health) if report.code == role.EARLIER_RUN else report,
+    )
+
+
+@bug(
+    "chain artifacts=1; branch name=b1; cut_line site=b1; wait seconds=8; release; release options='--confirm 30s';"
+    "repair_line site=b1; slow_line site=b1; cut_line_at_next_start site=b1; wait seconds=70"
+)
+def revert_lacks_its_artifact():
+    def omit_previous(digests, target, runs):
+        previous = target.unconfirmed and target.unconfirmed.previous.digest
+        return [digest for digest in digests if digest != previous or digest == runs]
+
+    replace(running.Running, "_missing_for_revert", returning(""))
+    alter(needs, "revisions", omit_previous)
+
+
+@bug("branch name=b1 servers=3 relays=2; cut_relay_line site=b1 relay=a; expect_site_online site=b1")
+def servers_stay_with_a_relay_without_a_line():
+    replace(freshness.Freshness, "lead_of", returning(0))
+
+
+# --- restores -------------------------------------------------------------------------------------------------------
+
+
+@bug("branch name=b1 private=1; release; wait seconds=8; cut_line site=b1; restore")
+def restore_takes_a_late_branch_back():
+    replace(objects, "is_unrecovered", returning(False))
+
+
+@bug("branch name=b1 servers=2; replace_machine server=b1b; wait seconds=8; cut_line site=b1; restore")
+def restore_forgets_a_replaced_server():
+    async def ignore(_ctx, _held):
+        return False
+
+    replace(memberships, "_merge", ignore)

@@ -7,6 +7,7 @@ import os
 import pathlib
 import random
 import resource
+import signal
 import sys
 import tempfile
 import time
@@ -73,6 +74,7 @@ def _fork(main):
         return child
     status = 1
     try:
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
         resource.setrlimit(resource.RLIMIT_CPU, (CPU_S, CPU_S))
         main()
         sys.stdout.flush()

@@ -102,6 +102,8 @@ class Records:
         self.broken_versions = set()
         self.acknowledged = {}
         """For each site, the run of the database that has last acknowledged a write, and all of its writes."""
+        self.replicated_at = {}
+        """For each site, when a standby last had all writes of the active instance."""
         self.walls = []
         """The kernel's time and the time of day before each move of the calendar."""
         self.overrides = []

@@ -26,6 +26,7 @@ class Kind(msgspec.Struct, frozen=True):
     is_fault: bool
     weight: int
     needs: object
+    often: object
     arguments: dict
 
 
@@ -38,19 +39,21 @@ class Draw(msgspec.Struct):
     options: list
 
 
-def action(weight=2, needs=lambda _draw: True, **arguments):
+def action(weight=2, needs=lambda _draw: True, often=lambda _draw: 0.0, **arguments):
     """Register a function as something that the operator does. It gets the world and one value for each argument.
 
     An argument is a tuple of values with the simplest first, or a function of the `Draw`, such as `site`. `needs` says
     whether the step makes sense for a generated chain. Shrinking removes other steps and branches, so the function
     must do nothing if what it needs is missing. A step whose `site` or `server` does not exist is skipped for it.
+
+    `often` gives the chance that a seed uses the step besides its random choice. It is for steps that many others need.
     """
-    return _register(False, weight, needs, arguments)
+    return _register(False, weight, needs, often, arguments)
 
 
-def fault(weight=2, needs=lambda _draw: True, **arguments):
+def fault(weight=2, needs=lambda _draw: True, often=lambda _draw: 0.0, **arguments):
     """Like `action`, for something that goes wrong. The function calls `world.disturb` and does not wait."""
-    return _register(True, weight, needs, arguments)
+    return _register(True, weight, needs, often, arguments)
 
 
 def at_founding(function):
@@ -59,10 +62,10 @@ def at_founding(function):
     return function
 
 
-def _register(is_fault, weight, needs, arguments):
+def _register(is_fault, weight, needs, often, arguments):
     def register(function):
         assert function.__name__ not in STEPS
-        STEPS[function.__name__] = Kind(function, is_fault, weight, needs, arguments)
+        STEPS[function.__name__] = Kind(function, is_fault, weight, needs, often, arguments)
         return function
 
     return register
@@ -102,6 +105,10 @@ def database_site(draw):
 
 def options(draw):
     return draw.rng.choice(draw.options)
+
+
+def has_windows(draw):
+    return bool(draw.chain.window) or any("--window" in one for one in draw.options)
 
 
 def has_databases(draw):

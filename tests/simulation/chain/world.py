@@ -17,6 +17,7 @@ from tests.simulation.linux.network import NETWORK
 COMMAND_S = 400.0
 START_S = 60.0
 LOOK_S = 5.0
+SYNC_S = 6.0
 REFUSED = frozenset({3, 4, 9, 64})
 """The exit codes with which a command says that it has changed nothing."""
 
@@ -175,7 +176,7 @@ class World:
             raise records.BrokenPromiseError(
                 "P7", f"the chain does not start: {self.tiercast('status').output}"
             )
-        self.wait(2.0)
+        self.wait(SYNC_S if any(branch.databases > 1 for branch in self.branches.values()) else 1.0)
         for function in registry.FOUNDING:
             function(self)
         self._look()

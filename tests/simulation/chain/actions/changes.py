@@ -13,7 +13,7 @@ def _set_version(world):
     return lambda document: document["variables"].update(version=str(number))
 
 
-@registry.action(weight=10, options=registry.options)
+@registry.action(weight=3, often=lambda _draw: 0.7, options=registry.options)
 def release(world, options):
     world.apply(_set_version(world), options)
 

@@ -3,7 +3,7 @@
 from tests.simulation.chain import registry
 
 
-@registry.action(weight=4, needs=lambda draw: any(branch.jobs for branch in draw.branches))
+@registry.action(often=lambda _draw: 0.4, needs=lambda draw: any(branch.jobs for branch in draw.branches))
 def run_jobs(world):
     world.tiercast("run", "--like", "report", "--timeout", "1s")
 

@@ -24,7 +24,13 @@ def _directions(way):
     return {"blocks_out": way != "in", "blocks_in": way != "out"}
 
 
-@registry.fault(weight=8, site=registry.site, seconds=SECONDS, way=("both", "both", "both", "in", "out"))
+@registry.fault(
+    weight=4,
+    often=lambda _draw: 0.4,
+    site=registry.site,
+    seconds=SECONDS,
+    way=("both", "both", "both", "in", "out"),
+)
 def cut_line(world, site, seconds, way):
     _damage(world, "line", site, seconds, **_directions(way))
 
@@ -45,9 +51,12 @@ def restart_router(world, site):
     world.disturb("line", site, 10)
 
 
-@registry.fault(site=registry.site)
-def repair_line(world, site):
+@registry.fault(weight=3, site=registry.site, bytes_per_s=(0, 0, 1000))
+def repair_line(world, site, bytes_per_s):
+    """The line works again, but it may be slow."""
     world.repair(site)
+    if bytes_per_s:
+        slow_line(world, site, SECONDS[0], bytes_per_s)
 
 
 @registry.fault(site=registry.site, days=(1, 2))

@@ -18,7 +18,13 @@ def wait(world, seconds):
         servers(world)
 
 
-@registry.action(weight=3, site=registry.site, hour=(23, 23, 12), seconds=(20, 80))
+@registry.action(
+    weight=1,
+    often=lambda draw: 0.7 * registry.has_windows(draw),
+    site=registry.site,
+    hour=(23, 23, 12),
+    seconds=(20, 80),
+)
 def wait_until(world, site, hour, seconds):
     """Let the time pass until it is this hour at a site."""
     local = dt.datetime.fromtimestamp(KERNEL.wall, zoneinfo.ZoneInfo(world.branches[site].zone))
@@ -37,6 +43,10 @@ def servers(world):
     for row in rows:
         if row["sync"] == "converged":
             status.check_server(world.records, row, _programs(world, row["revision"]), now)
+    if world.records.replicated_at:
+        result = world.tiercast("status", "-o", "json")
+        if not (result.status or result.errors):
+            status.check_groups(world.records, result.json()["groups"], KERNEL.now)
     return rows
 
 

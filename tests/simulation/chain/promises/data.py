@@ -37,11 +37,7 @@ def _is_documented(records, run, writer, lost):
     ):
         return True  # a database without a standby has only one copy
     failures = records.disturbed(lost[0] - SYNCED_S, site=run.site, only=FAILURES)
-    if (
-        not failures
-        or (writer.role == run.role and writer.disk == run.disk)
-        or _was_planned(records, writer, failures)
-    ):
+    if not failures or writer.role == run.role or _was_planned(records, writer, failures):
         return False
     is_isolated = any(one.kind in {"cut", "pause", "agent"} for one in failures)
     return lost[-1] - lost[0] <= SYNCED_S + (_longest_lease_s(requests) if is_isolated else 0)

@@ -27,9 +27,12 @@ def check_stop(records, run):
         return
     since = run.stopped_at - CAUSE_S
     if run.program == "db" and _is_in_group(records, run):
-        causes = records.disturbed(since, site=run.site, ignoring={"line"})
+        faults = records.disturbed(since, site=run.site, ignoring={"line", "maintenance", "replication"})
+        causes = [
+            one for one in faults if one.kind not in {"stop", "handover"} or one.server in {"", run.server}
+        ]
     else:
-        causes = records.disturbed(since, server=run.server, only={"restart", "handover", "crash", "leave"})
+        causes = records.disturbed(since, server=run.server, only={"handover", "stop", "crash"})
     if not causes:
         raise BrokenPromiseError("P3", f"{run} was stopped, although no change and no failure concerns it")
 

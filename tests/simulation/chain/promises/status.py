@@ -1,5 +1,6 @@
 """P4: the status is never better than the truth."""
 
+from tests.simulation.chain.promises.data import SYNCED_S
 from tests.simulation.chain.records import BrokenPromiseError
 
 STALE_S = 15.0  # each hop notices silence within about five seconds
@@ -27,4 +28,20 @@ def check_server(records, row, programs, now):
             truth = f"{recent[-1]} serves" if recent else f"{role} does not serve"
             raise BrokenPromiseError(
                 "P4", f"{server} counts as converged on {row['revision']} with {wanted}, but {truth}"
+            )
+
+
+def check_groups(records, groups, now):
+    """`groups` are the standby groups as `tiercast status` shows them."""
+    if records.disturbed(now - STALE_S, only={"pause"}):
+        return
+    for group in groups:
+        site, state = group["site"], group["state"]
+        active = [run for run in records.runs if run.site == site and run.is_active]
+        if state in {"protected", "unprotected"} and all(run.ended_at < now - STALE_S for run in active):
+            raise BrokenPromiseError("P4", f"{group['group']} counts as {state}, but no instance is active")
+        lag_s = now - records.replicated_at.get(site, 0.0)
+        if state == "protected" and lag_s > SYNCED_S + STALE_S:
+            raise BrokenPromiseError(
+                "P4", f"{group['group']} counts as protected, but has not replicated for {lag_s:.0f} s"
             )
