@@ -40,6 +40,12 @@ class Stored(msgspec.Struct, frozen=True):
     active.
     """
     server_id: str = ""
+    run: int = 0
+    """The last run of the server agent that has kept these votes up to date."""
+    outdated: frozenset[str] = frozenset()
+    """The failover sets whose votes have missed a run of the agent, because the server was downgraded to a release
+    that does not vote. That release obeyed the coordinator, so the votes no longer overrule a coordinator of 0.2.0.
+    """
 
 
 class Revision(msgspec.Struct, frozen=True):
@@ -81,6 +87,8 @@ class Votes:
         self.participants = {
             vote.record.name: voting.Participant(me, run, vote, now) for vote in self._stored.votes
         }
+        was_downgraded = 0 < self._stored.run < run - 1
+        self._outdated = set(self.participants if was_downgraded else self._stored.outdated)
         self._roles: set[names.RoleName] = set()
         self._unwritable: set[str] = set()
         self._markings: dict[tuple[str, names.RoleName], copies.Marking] = {}
@@ -107,6 +115,7 @@ class Votes:
                 self._take_part(record, now)
             if (participant := self.participants.get(record.name)) is not None:
                 self._suspended.discard(record.name)
+                self._outdated.discard(record.name)
                 if self.intents.get(record.name, succession.NO_INTENT).settings is not None:
                     del self.intents[record.name]
                 participant.receive(records.COORDINATOR, report, now)
@@ -187,7 +196,7 @@ class Votes:
         for name, participant in self.participants.items():
             record = participant.record
             own = next((one for one in participant.local_instances() if one.role == decision.role), None)
-            if own is not None and record.is_site_run:
+            if own is not None and record.is_site_run and name not in self._outdated:
                 if decision.mode == activity.ACTIVE and own == record.holder:
                     self.intents[name] = succession.Intent(
                         replace(record.settings, voters=(records.COORDINATOR,))
@@ -292,7 +301,10 @@ class Votes:
 
     def _content(self) -> Stored:
         votes = tuple(participant.vote for participant in self.participants.values())
-        return Stored(self._server, votes, frozenset(self._suspended), self._stored.server_id)
+        suspended, outdated = frozenset(self._suspended), frozenset(self._outdated)
+        return Stored(
+            self._server, votes, suspended, self._stored.server_id, self._run if votes else 0, outdated
+        )
 
     async def _store(self) -> bool:
         content = self._content()

@@ -236,6 +236,8 @@ class Script:
                 "standby": ["sleep", "9999"],
                 "synced": ["true"],
             }
+        self.document("single", roles=roles | {"b": roles["b"] | {"enabled": False}})
+        self.system.do("apply", "single.json", "-y")
         self.document("group", roles=roles)
         self.system.do("apply", "group.json", "-y")
         self.started("active", "a")

@@ -25,11 +25,11 @@ SETTINGS = records.Settings(
 RECORD = records.Record("group:g", serial=3, settings=SETTINGS, holder=R1, fence=1, alone=True, started=True)
 
 
-def server(root: pathlib.Path, server_id: str = "id2") -> votes.Votes:
+def server(root: pathlib.Path, server_id: str = "id2", run: int = 1) -> votes.Votes:
     """The agent of n2."""
     layout = settings.Layout(root)
     layout.nodes.mkdir(exist_ok=True)
-    return votes.Votes(layout, server_id, 1, lambda: [active_roles.Home("node", ("r2",), stopped=True)])
+    return votes.Votes(layout, server_id, run, lambda: [active_roles.Home("node", ("r2",), stopped=True)])
 
 
 def report(record: records.Record = RECORD, **vote) -> records.Report:
@@ -84,6 +84,21 @@ async def test_an_older_coordinator_is_obeyed_unless_the_site_votes(
     )
     await server(tmp_path).advance()
     assert mode(tmp_path) == expected
+
+
+@pytest.mark.parametrize(("runs", "is_obeyed"), [((2, 3), False), ((3,), True), ((3, 4), True)])
+async def test_votes_that_have_missed_a_run_do_not_overrule_a_coordinator_of_0_2(tmp_path, runs, is_obeyed):
+    own = server(tmp_path)
+    own.from_coordinator("n2", [report()])
+    await own.advance()
+    for run in runs:
+        own = server(tmp_path, run=run)
+        await own.advance()
+    await own.from_older_coordinator(
+        activity.Decisions("id2", 1, orders.Number(), 0.0, (activity.Decision("r2", "active"),))
+    )
+    await own.advance()
+    assert (mode(tmp_path) == "active") is is_obeyed
 
 
 async def test_a_promotion_needs_a_confirmation_and_an_unreachable_holder(tmp_path: pathlib.Path) -> None:
