@@ -6,7 +6,7 @@ import anyio.to_thread
 
 from coordinator import features, names
 from coordinator.apitypes import compatibility
-from coordinator.config import bandwidth, expansion, rollout_settings
+from coordinator.config import bandwidth, expansion, maintenance_windows, model, rollout_settings
 from coordinator.config.rules import versions
 from coordinator.domains import accounts
 from coordinator.mic.config import kept_source, plan
@@ -33,6 +33,11 @@ async def check(
     if limited := [person.name for person in people if person.sites is not None]:
         message = f"these accounts are limited to sites, and would get access to every site: {wording.listing(limited)}"
         obstacles.append(Obstacle("site_limit", message, "remove the accounts with `tiercast admin remove`"))
+    if _has_weekly_window(ctx.state.document) and protocol < features.WEEKLY_WINDOW.since:
+        message = f"the active document has {features.WEEKLY_WINDOW.name}"
+        obstacles.append(
+            Obstacle("document", message, "use one daily window instead, and apply the document")
+        )
     groups = ctx.component(failover.Board).states() if protocol < features.SITE_FAILOVER.since else []
     if unsettled := [
         one.group for one in groups if one.state in {group_states.NO_ACTIVE, group_states.UNKNOWN}
@@ -45,6 +50,12 @@ async def check(
             "a standby group has no active instance while its servers cannot reach the coordinator"
         )
     return compatibility.Downgrade(request.release, tuple(obstacles), tuple(warnings))
+
+
+def _has_weekly_window(document: model.Document) -> bool:
+    window = maintenance_windows.of_document(document)
+    is_daily = not window or maintenance_windows.Window.parse(window).is_daily
+    return maintenance_windows.has_site_windows(document) or not is_daily
 
 
 def _unfinished(ctx: context.RequestContext) -> Iterator[Obstacle]:

@@ -55,3 +55,10 @@ async def test_a_group_without_a_known_active_instance_is_an_obstacle_before_sit
     chain = await branches.Chain().open()
     chain.ctx.component(failover.Board).groups["db"] = group_states.Group("db", group_states.UNKNOWN)
     assert (await obstacles(chain, "0.2.0"), await obstacles(chain, "0.3.0")) == (["standby"], [])
+
+
+@pytest.mark.parametrize(("window", "expected"), [("22:00-05:00", False), ("Sat 22:00-05:00", True)])
+async def test_a_window_with_days_is_an_obstacle(window, expected):
+    chain = await branches.Chain().open()
+    assert (await chain.apply(branches.document(rollout={"window": window}), at_once=True))[0] == ""
+    assert ("document" in await obstacles(chain, "0.3.0")) is expected
