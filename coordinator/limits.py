@@ -197,9 +197,7 @@ KV_ETCD_REQUEST_BYTES = 64 * 1024 * 1024  # of the requests on one connection: a
 KV_ETCD_RESPONSE_BYTES = 2 * KV_ETCD_ANSWER_BYTES  # of the unsent responses on one connection
 KV_ETCD_PORT_BYTES = 256 * 1024 * 1024  # of all requests to a port, and again of all its unsent responses
 KV_ETCD_STALL_S = 30.0  # without progress; a line of 32 kbit/s makes progress about twice in that time
-KV_ETCD_WATCH_STALL_S = (
-    300.0  # a program may be busy with earlier events; the store keeps twice as much history
-)
+KV_ETCD_WATCH_STALL_S = 300.0  # for a program that is busy with earlier events; half of the store's history
 KV_ETCD_CONTENDED_S = 10.0  # replaces both limits while other clients wait for the port's budget
 KV_ETCD_CONNECTIONS = 12_000  # 10,000 watchers and the writers; one descriptor each, or two at a standby
 KV_ETCD_IDLE_S = 600.0  # a connection without a request or a stream is closed; etcd clients reconnect
