@@ -22,7 +22,7 @@ from coordinator import role as role_contract
 from coordinator.config import expansion, site_heartbeat, topology
 from coordinator.propagation import mirror, operations
 from coordinator.propagation.child import intake, prepared_body, subscriber
-from coordinator.propagation.parent import authorization, publisher, requests
+from coordinator.propagation.parent import authorization, publisher, requests, restart_permits
 from coordinator.propagation.protocol import events as hop
 from coordinator.propagation.protocol import messages, objects, orders, server_status
 from coordinator.propagation.transfer import encoding
@@ -456,12 +456,20 @@ class Shell:
         The request gets an even negative id, so that the state machine handles the response itself instead of passing it
         to the caller.
         """
+        waiting = self.running.deferral.schedule
+        if waiting is None or not (due := self.running.deferral.next_request(now)):
+            return []
+        return (
+            [events.AskPeers(*due, waiting.peers)] if waiting.peers else self._send_permit_request(*due, now)
+        )
+
+    def _send_permit_request(self, number: int, request: restart_permits.Request, now: float) -> list[Output]:
         own, expanded, parent = self.admission, self.expanded, self.subscriber.parent
-        if own is None or expanded is None or not (due := self.running.deferral.next_request(now)):
+        if own is None or expanded is None:
             return []
         relays = {(relay.address, relay.port) for relay in topology.ics(expanded, own.name)}
         link = self.subscriber.link if parent and (parent.address, parent.port) in relays else None
-        owner, data = requests.Owner(None, -2 * due[0]), operations.PERMIT.encode_request(due[1])
+        owner, data = requests.Owner(None, -2 * number), operations.PERMIT.encode_request(request)
         return self._route_outputs(self.asks.ask(owner, link, operations.PERMIT.name, "", data, now), now)
 
     def _permit_answered(self, answer: requests.Answered, now: float) -> list[Output]:
@@ -485,12 +493,8 @@ class Shell:
             case events.Downloads():
                 self._downloads = event
                 return []
-            case events.Stocked(kind, items):
-                self.running.stock[kind] = items
-                is_waiting = self.running.deferral.schedule is not None or self.running.lacks_to_revert
-                return self._changed(now) if is_waiting else []
-            case events.WallClock(wall):
-                return self._check_window(wall, now)
+            case events.Stocked() | events.PeersAsked() | events.WallClock():
+                return self._restart_input(event, now)
             case events.StopNodes():
                 self.crew.stop()
                 return []
@@ -505,6 +509,19 @@ class Shell:
                 return []
             case _:
                 return list(self.crew.heard(event, now))
+
+    def _restart_input(
+        self, event: events.Stocked | events.PeersAsked | events.WallClock, now: float
+    ) -> list[Output]:
+        match event:
+            case events.Stocked(kind, items):
+                self.running.stock[kind] = items
+                is_waiting = self.running.deferral.schedule is not None or self.running.lacks_to_revert
+                return self._changed(now) if is_waiting else []
+            case events.PeersAsked(number, request):
+                return self._send_permit_request(number, request, now)
+            case events.WallClock(wall):
+                return self._check_window(wall, now)
 
     def _retry(self, now: float) -> list[Output]:
         """Retry everything that was rejected or has failed. The request is also forwarded to every connected worker

@@ -37,6 +37,15 @@ QUICK_TURN_S = 3.0  # without a window, the turns only decide which server asks 
 GRACE_S = 600.0  # a server that was held for another replica still follows that replica just after the window closes
 
 
+class Peer(msgspec.Struct, frozen=True):
+    """Another server of the site that runs replicas of the restarting roles."""
+
+    address: str
+    roles: tuple[names.RoleName, ...]
+    goes_first: bool
+    """Whether that server restarts first if both servers are due."""
+
+
 class Schedule(msgspec.Struct, frozen=True):
     """The conditions under which this server may start a revision: its maintenance window, its position in the
     restart order, and any permit that it needs from the site relay.
@@ -61,6 +70,8 @@ class Schedule(msgspec.Struct, frozen=True):
     is_overdue: bool = False
     """Whether the running revision was not confirmed in time, in which case the server waits for at most `TURN_S`."""
     checks: postponement.Checks = ()
+    peers: tuple[Peer, ...] = ()
+    """The servers to ask before each request for a permit; see `peer_replicas`."""
 
 
 class Switch(msgspec.Struct, frozen=True):
@@ -96,13 +107,14 @@ def schedule(
     keep = 0 if own.server_id in window.exempt else owed.keep
     is_queued = bool(keep) and own.server_id in window.queued and not is_cut_off
     needs_stock = stock is not None and bool(owed.period or keep) and not owed.overdue
+    permit = _permit(owed, switch, changing) if keep else None
     return Schedule(
         pointer.revision,
         owed.period,
         rollout_settings.zone_name(document, own.site),
         _turn(window, owed, switch, {name for _, name in changing}) if keep else 0,
         is_queued or _is_held(window.hold, owed, switch, is_cut_off=is_cut_off),
-        _permit(owed, switch, changing) if keep else None,
+        permit,
         own.name,
         is_queued,
         next(needs.items(wanted, own.name).lacking(stock), "") if needs_stock and stock is not None else "",
@@ -110,6 +122,7 @@ def schedule(
         tuple(role for role, _ in changing) if restarts.passes(owed) else (),
         owed.overdue,
         () if owed.forced else postponement.checks(current, (role for role, _ in changing)),
+        _peers(window, owed, switch, permit) if permit and is_cut_off else (),
     )
 
 
@@ -122,6 +135,25 @@ def _turn(window: objects.Window, owed: objects.Conditions, switch: Switch, sets
     turns = replica_sets.turns(wanted, owed.keep, owed.keep_per, window.promoted)
     turn = turns.get(server, 0)
     return turn if owed.period else len({turns[other] for other in others if turns[other] < turn})
+
+
+def _peers(
+    window: objects.Window, owed: objects.Conditions, switch: Switch, permit: restart_permits.Request
+) -> tuple[Peer, ...]:
+    """Return the servers with other replicas, if the site has several relays to which they may be connected."""
+    server, current = switch.own.name, switch.current
+    if len(topology.ics(current, server)) < 2:
+        return ()
+    roles: dict[names.ServerName, list[names.RoleName]] = {}
+    for name in sorted({name for _, name in permit.restarts}):
+        for other, role in replica_sets.others_at_site(switch.wanted, server, name):
+            roles.setdefault(other, []).append(role)
+    turns = replica_sets.turns(switch.wanted, owed.keep, owed.keep_per, window.promoted)
+    return tuple(
+        Peer(place.control_address, tuple(replicas), (turns[other], other) < (turns.get(server, 0), server))
+        for other, replicas in roles.items()
+        if (place := topology.place(current.document, other)) is not None
+    )
 
 
 def _is_held(hold: objects.Hold, owed: objects.Conditions, switch: Switch, *, is_cut_off: bool) -> bool:

@@ -6,7 +6,9 @@ from typing import Literal
 import msgspec
 
 from coordinator import effects, names
+from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import activity, effective
+from nodeagent.servershell import deferral
 
 
 class NodeAdopted(msgspec.Struct, frozen=True):
@@ -96,6 +98,13 @@ class Stocked(msgspec.Struct, frozen=True):
     items: frozenset[str]
 
 
+class PeersAsked(msgspec.Struct, frozen=True):
+    """The outcome of `AskPeers`: the request for a permit, completed with the responses of the other servers."""
+
+    number: int
+    request: restart_permits.Request
+
+
 class WallClock(msgspec.Struct, frozen=True):
     """The outcome of `ReadClock`: the number of seconds since 1970."""
 
@@ -115,6 +124,7 @@ NodeInput = (
     | RestartNodes
     | Downloads
     | Stocked
+    | PeersAsked
     | WallClock
 )
 
@@ -171,6 +181,14 @@ class ReadClock(msgspec.Struct, frozen=True):
     """An output that tells the caller to read the wall clock and respond with a `WallClock` input."""
 
 
+class AskPeers(msgspec.Struct, frozen=True):
+    """An output that tells the caller to ask other servers about their replicas, and to respond with `PeersAsked`."""
+
+    number: int
+    request: restart_permits.Request
+    peers: tuple[deferral.Peer, ...]
+
+
 class Keep(msgspec.Struct, frozen=True):
     """An output that tells the caller to record on disk which revision the server runs. The caller must finish this
     write before it carries out any later output.
@@ -212,5 +230,6 @@ NodeOutput = (
     | Decided
     | AllStopped
     | ReadClock
+    | AskPeers
     | Keep
 )

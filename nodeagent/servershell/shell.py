@@ -52,6 +52,7 @@ from nodeagent.servershell import (
     local_view,
     node_folder,
     own_metrics,
+    peer_replicas,
     port_check,
     prepare_check,
     programs,
@@ -179,7 +180,10 @@ class ServerShell:
         assert place.ground.own is not None
         join_endpoint = enrollment.Door(self._presented_identity, join, place.ground.clock)
         self._voters = voter_links.Listener(place.ground.own, self._failover.respond_to_server)
-        self._streams = streams.Router({streams.JOIN: join_endpoint, streams.VOTES: self._voters})
+        replicas = peer_replicas.Listener(place.ground.own, lambda: self.machine.subscriber.ack)
+        self._streams = streams.Router(
+            {streams.JOIN: join_endpoint, streams.VOTES: self._voters, streams.REPLICAS: replicas}
+        )
         self._tasks: anyio.abc.TaskGroup
         self._stopped = anyio.Event()
         self._listeners = listeners.Listeners(self._listen_at, self._addresses)
@@ -425,17 +429,26 @@ class ServerShell:
                 self._perform_deferral_output(output)
 
     def _perform_deferral_output(self, output: object) -> None:
-        """Carry out one of the state machine's two outputs for maintenance windows. `ReadClock` reads the wall
-        clock, and `Keep` stores which revision the server is running.
+        """Carry out one of the state machine's outputs for pending restarts. `ReadClock` reads the wall clock,
+        `AskPeers` asks other servers about their replicas, and `Keep` stores which revision the server is running.
         """
         if isinstance(output, events.ReadClock):
             self.driver.feed(events.WallClock(self._place.ground.clock.wall()))
+            return
+        if isinstance(output, events.AskPeers):
+            self._tasks.start_soon(self._ask_peers, output)
             return
         assert isinstance(output, events.Keep), f"unknown output {output!r}"
         try:
             self._book.keep(output.kept)
         except OSError as problem:
             _LOG.error("could not store which revision is running", reason=redaction.reason(problem))
+
+    async def _ask_peers(self, asking: events.AskPeers) -> None:
+        reported = await peer_replicas.ask(self._place.ground, asking.peers)
+        self.driver.feed(
+            events.PeersAsked(asking.number, msgspec.structs.replace(asking.request, reported=reported))
+        )
 
     def _store(self, output: events.RaiseBoot | events.TrialBegan) -> None:
         """Write one value to disk: either the server's increased boot counter, or the start time of an unconfirmed

@@ -7,7 +7,7 @@ request at a time and remembers the permits, so two servers cannot each restart 
 stays up.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 import msgspec
 
@@ -40,6 +40,10 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     """Whether the replicas that restart earlier have had time to do so. Until then, the server also waits for replicas
     on servers that may be connected to another relay of the site.
     """
+    reported: Mapping[names.RoleName, bool] = {}
+    """Whether the replicas on other servers are up, according to those servers. The relay uses this for the servers
+    that are not connected to it.
+    """
 
 
 Rows = Callable[[names.ServerName], messages.Row | None]
@@ -70,7 +74,10 @@ class Permits:
         for name in sorted({name for role, name in request.restarts if role not in (own_down or ())}):
             up, down = 0, []
             for other, role in replica_sets.others_at_site(expanded, server, name):
-                is_up = self._is_up(other, role, rows(other), now)
+                row = rows(other)
+                is_up = self._is_up(other, role, row, now)
+                if role in request.reported and not (row is not None and row.linked):
+                    is_up = request.reported[role]
                 if is_up is False or (is_up is None and is_unsure):
                     down.append(f"{role} on {other}")
                 up += bool(is_up)

@@ -38,6 +38,8 @@ class Network:
         self.forwards = {}
         """Port forwarding: for a public address, the machine and its own address."""
         self.faults = []
+        self.rejected = set()
+        """Firewall rules: the names of an origin and a target, and the port to which the origin cannot connect."""
         self.ends = []
         self.salt = 0
 

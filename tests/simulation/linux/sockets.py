@@ -124,6 +124,8 @@ class End:
     def _answered(self, target, name):
         listening = NETWORK.listeners.get(target, {})
         listener = listening.get(name) or listening.get(("0.0.0.0", name[1]))
+        if (self.machine.name, target.name, name[1]) in NETWORK.rejected:
+            listener = None
         if self.users and listener is not None:
             self.join(listener, name)
         self._connected(0 if listener is not None else errno.ECONNREFUSED)

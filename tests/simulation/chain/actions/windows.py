@@ -3,11 +3,14 @@
 import functools
 import pathlib
 
+from coordinator import limits
 from tests.simulation.chain import document, registry
 from tests.simulation.chain.actions import changes
 from tests.simulation.chain.promises import windows
+from tests.simulation.chain.records import BrokenPromiseError
 from tests.simulation.linux import launcher
 from tests.simulation.linux.kernel import KERNEL
+from tests.simulation.linux.network import NETWORK
 
 registry.OPTIONS += ["--urgent", "--urgent", "--skip-frozen", "--skip-frozen --window 22:00-05:00"]
 WINDOWS = ("Mon-Sun 01:00-03:00", "Mon-Thu 22:00-05:00, Fri-Sun 10:00-20:00", "Sun 02:00-06:00", "")
@@ -22,6 +25,27 @@ def set_site_window(world, site, window):
 def rollback_with(world, options):
     words = ("rollback", "--yes", "--wait", "none", "--allow-removals", len(world.servers), *options.split())
     changes.check_possible(world.request("rollback", words))
+
+
+@registry.fault(
+    weight=1, needs=lambda draw: any(branch.relays > 1 for branch in draw.branches), site=registry.site
+)
+def divide_between_relays(world, site):
+    """A firewall rule keeps the second server of a site from the first relay, so that it uses its own."""
+    if f"ic-{site}b" in world.document["roles"]:
+        rule = (f"{site}b", f"{site}a", limits.PORT_IC)
+        NETWORK.rejected.add(rule)
+        NETWORK.forget_connections(lambda machine: machine.name == rule[0])
+        world.disturb("line", site, 1000, lambda: NETWORK.rejected.discard(rule))
+
+
+@registry.action(needs=lambda _draw: False, site=registry.site)
+def expect_an_untouched_replica(world, site):
+    """For stories: a broken release must not have reached every shop of a site."""
+    shops = [run for run in world.records.runs if (run.site, run.program) == (site, "shop")]
+    tried = {run.role for run in shops if run.settings["version"] in world.records.broken_versions}
+    if len(tried) in {0, len({run.role for run in shops})}:
+        raise BrokenPromiseError("P2", f"the broken release was started by {sorted(tried)}")
 
 
 @registry.action(weight=1, server=registry.server)
