@@ -13,6 +13,7 @@ from coordinator import errors, limits
 from coordinator.apitypes import base, secrets, stages
 from coordinator.config import secret_references
 from coordinator.domains import accounts, sso
+from coordinator.mic.backup import losses
 from coordinator.mic.config import secret_pins
 from coordinator.mic.request import context, idempotency
 from coordinator.mic.rollout import request, submit
@@ -34,7 +35,8 @@ async def put(ctx: context.RequestContext, caller: context.Caller, arguments: se
         async with ctx.write_lock:
             ctx.may_change()
             active = revisions.active_pins(ctx).get(name)
-            rotation = await _new_version(ctx, caller, arguments, active)
+            restored = active and await _restore_lost(ctx, caller, arguments, active)
+            rotation = restored or await _new_version(ctx, caller, arguments, active)
             number = rotation.version.number
             if active is None:
                 return await _store_unused(ctx, caller, arguments, rotation)
@@ -94,23 +96,54 @@ async def _new_version(
         if payload is not None and hmac.compare_digest(secret_values.value_of(payload), arguments.value):
             return secret_pins.Rotation(secret, version)
     number = 1 + max([0 if active is None else active.version, *(one.number for one in secret.versions)])
-    payload = secret_values.new_payload(arguments.value)
-    fits_environment = (
-        b"\0" not in arguments.value and len(arguments.value) <= limits.SECRET_ENVIRONMENT_BYTES
-    )
-    pin, key_id = secret_values.pin_of(number, payload), records.newest_key_id(ctx)
-    version = secret_index.Version(
-        number, pin, key_id, len(payload), fits_environment, caller.name, ctx.clock.wall()
-    )
+    key = ctx.deps.authority.secret_keys()[0]
+    payload = secret_values.derived_payload(key, secret.name, number, arguments.value)
+    version = _version(ctx, caller, number, payload)
     in_use = {reference.pin for reference in await _live_references(ctx, secret.name)}
     oldest = secret.versions[: max(0, len(secret.versions) + 1 - limits.SECRET_VERSIONS)]
     dropped = [one for one in oldest if one != current and one.pin not in in_use]
     versions = (*(one for one in secret.versions if one not in dropped), version)
     stored[secret.name] = secret = secret_index.Secret(secret.name, number, versions)
     _check_quota(stored)
-    operations = (*records.put_payload(ctx, pin, payload), *records.delete_versions(dropped))
+    operations = (*records.put_payload(ctx, version.pin, payload), *records.delete_versions(dropped))
     return secret_pins.Rotation(
         secret, version, operations if active is None else (*operations, records.put(secret))
+    )
+
+
+async def _restore_lost(
+    ctx: context.RequestContext,
+    caller: context.Caller,
+    arguments: secrets.Put,
+    active: secret_references.Reference,
+) -> secret_pins.Rotation | None:
+    """If the store has lost the active version and the request has exactly its value, store that version again and
+    return it. The document then stays the same, so no role restarts.
+    """
+    name, number = active.name, active.version
+    secret = await records.get(ctx, name) or secret_index.Secret(name, 0, ())
+    for key in () if secret.version(number) else ctx.deps.authority.secret_keys():
+        payload = secret_values.derived_payload(key, name, number, arguments.value)
+        if (version := _version(ctx, caller, number, payload)).pin != active.pin:
+            continue
+        versions = sorted((*secret.versions, version), key=lambda one: one.number)
+        secret = secret_index.Secret(name, number, tuple(versions))
+        if not arguments.dry_run:
+            writes = (*records.put_payload(ctx, version.pin, payload), records.put(secret))
+            detail = f"secret {name}: version {number} restored"
+            await ctx.commit(context.Change(writes, ctx.state, caller=caller, detail=detail))
+            ctx.component(losses.Losses).target = None
+        return secret_pins.Rotation(secret, version)
+    return None
+
+
+def _version(
+    ctx: context.RequestContext, caller: context.Caller, number: int, payload: bytes
+) -> secret_index.Version:
+    value, pin = secret_values.value_of(payload), secret_values.pin_of(number, payload)
+    fits_environment = b"\0" not in value and len(value) <= limits.SECRET_ENVIRONMENT_BYTES
+    return secret_index.Version(
+        number, pin, records.newest_key_id(ctx), len(payload), fits_environment, caller.name, ctx.clock.wall()
     )
 
 

@@ -1,12 +1,13 @@
 """Encrypts the values of secrets at rest, and computes their *pins*. A pin is the version number and digest by
 which a document refers to a value. This module does no I/O.
 
-A value is sent and stored as a *payload*, which consists of 32 random bytes, the value, and padding (ISO/IEC
+A value is sent and stored as a *payload*, which consists of a salt of 32 bytes, the value, and padding (ISO/IEC
 7816-4) that hides the length of a password. The pin's digest covers the whole payload. Everyone who can read the
-document sees the pin. Without the random bytes, however, nobody can use the pin to test guesses of the value.
+document sees the pin. Without the salt, however, nobody can use the pin to test guesses of the value.
 """
 
 import hashlib
+import hmac
 import os
 
 from cryptography import exceptions
@@ -24,10 +25,20 @@ _NONCE_BYTES = 12
 _DIGEST_CHARACTERS = 32  # 128 bits; forging a value requires a second preimage, not a collision
 
 
-def new_payload(value: bytes) -> bytes:
-    """Return the payload for a new version of a secret: random bytes, the value and padding."""
-    data = os.urandom(SALT_BYTES) + value + b"\x80"
+def new_payload(value: bytes, salt: bytes = b"") -> bytes:
+    """Return the payload for a new version of a secret: a salt, which is random by default, the value and padding."""
+    data = (salt or os.urandom(SALT_BYTES)) + value + b"\x80"
     return data + bytes(-len(data) % BLOCK_BYTES)
+
+
+def derived_payload(key: bytes, name: str, version: int, value: bytes) -> bytes:
+    """Return a payload that only a holder of `key` can compute again. The salt also depends on the value, so a server
+    that knows one payload learns nothing about another.
+    """
+    salt_key = hkdf.HKDF(hashes.SHA256(), KEY_BYTES, None, b"tiercast/1 salts of secrets").derive(key)
+    return new_payload(
+        value, hmac.digest(salt_key, b"%s\0%d\0%s" % (name.encode(), version, value), "sha256")
+    )
 
 
 def value_of(payload: bytes) -> bytes:

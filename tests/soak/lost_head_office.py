@@ -151,6 +151,11 @@ class _Chain:
         self.world.inside[""] = self._at(self._head_office)
         town.until(lambda: self.world.run("status").code == 0, "the API responds", WITHIN_S)
 
+    def is_head_office_ready(self) -> bool:
+        result = self.world.run("servers", "-o", "json")
+        rows = [] if result.code else json.loads(result.out)
+        return any((row["server"], row["sync"]) == ("hq1", "converged") for row in rows)
+
     def join(self, server: str, address: str) -> None:
         site = server.partition("-")[0]
         self.local(server, *self.run("token", "create", "--server", server).split()[2:], site=site)
@@ -190,7 +195,9 @@ class _Chain:
 
     def await_status(self, **wanted: object) -> None:
         def is_reached() -> bool:
-            status = json.loads(self.run("status", "-o", "json"))
+            if (result := self.world.run("status", "-o", "json")).code:
+                return False
+            status = json.loads(result.out)
             status["state"] = status["rollout"]["state"]
             return all(status[key] == value for key, value in wanted.items())
 
@@ -209,6 +216,7 @@ def _found(chain: _Chain) -> None:
     chain.run("secret", "put", "backup/passphrase", "--from-file", chain.passphrase)
     chain.put_secret("password", "first")
     chain.release(1)
+    town.until(chain.is_head_office_ready, "the web role has restarted", WITHIN_S)
     for server, address in (("b1-a", "192.168.1.11"), ("b1-b", "192.168.1.12"), ("b2-a", "192.168.1.11")):
         chain.join(server, address)
     chain.await_start("1 first", "b1-shop", "b1-till", "b2-shop")
@@ -242,6 +250,7 @@ def _live(chain: _Chain) -> dict[str, float]:
     )
     chain.run("context", "servers", f"https://{SITES['new'][1]}:8443")
     chain.start_head_office()
+    town.until(chain.is_head_office_ready, "the head office is ready", WITHIN_S)
     chain.await_status(lost_secrets=["password"], missing_artifacts=[])
     restored = time.monotonic()
     chain.put_secret("password", "second", "--yes", "--wait", "none")

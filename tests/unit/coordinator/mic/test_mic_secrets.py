@@ -316,6 +316,18 @@ async def test_a_store_that_has_lost_a_secret_still_accepts_changes_and_a_new_va
         assert await system.fetch("n1") == b"again"
 
 
+async def test_setting_a_lost_secret_to_its_old_value_changes_no_revision():
+    async with secret_world.running(b"one") as system:
+        await system.put(b"two")
+        ctx, before = system.at.ctx, system.at.ctx.state.version
+        async with ctx.write_lock:
+            lost = (commands.delete_prefix(secret_index.PREFIX), commands.delete_prefix(records.VALUES))
+            await ctx.commit(context.Change(lost, ctx.state))
+        assert (await system.put(b"two"))[1]["version"] == 2
+        assert ctx.state.version == before
+        assert await system.fetch("n1") == b"two"
+
+
 async def test_a_role_that_overrides_the_name_in_its_template_gets_its_own_pin():
     async with secret_world.running(b"one") as system:
         await system.put(b"shared", "db/shared")
