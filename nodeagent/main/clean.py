@@ -15,7 +15,7 @@ import msgspec
 from coordinator import errors
 from coordinator.host import settings
 from coordinator.support import wording
-from nodeagent.supervision import shared_data
+from nodeagent.supervision import exits, shared_data
 
 _UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
 
@@ -109,6 +109,8 @@ def clean(layout: settings.Layout, role: str, present: frozenset[str], *, sure: 
     shared_data.hand_over(layout.state, role, present)
     size = describe(size_bytes(folder))
     shutil.rmtree(folder)
+    # A new standby group takes this record as a sign that the role has data.
+    exits.place(str(layout.logs / f"{role}.log")).unlink(missing_ok=True)
     return f"removed {folder} ({size}){exception}"
 
 
