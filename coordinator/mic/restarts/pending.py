@@ -28,19 +28,34 @@ class Owed(msgspec.Struct, frozen=True):
     servers: frozenset[names.ServerName]
 
 
+class Restart(msgspec.Struct, frozen=True):
+    """The restart that a server owes."""
+
+    revision: int
+    """The revision that the server will start."""
+    conditions: objects.Conditions
+    """The combined conditions, with the text of the server's own maintenance window."""
+    changes: tuple[int, ...]
+    """The revisions of the changes that the server owes."""
+
+
 class _Decoded:
     """Caches the decoded list of the most recent target, because every status request reads it."""
 
-    key: object = None
-    changes: tuple[Owed, ...] = ()
-    by_server: Mapping[names.ServerName, Sequence[objects.Pending]] = {}
+    def __init__(self) -> None:
+        self.key: object = None
+        self.changes: tuple[Owed, ...] = ()
+        self.by_server: Mapping[names.ServerName, Sequence[objects.Pending]] = {}
+        self.restarts: dict[names.ServerId, tuple[int, Restart | None]] = {}
+        """The restart of each server, with the running revision for which it was computed."""
+        self.site_windows: dict[names.SiteName, str] = {}
 
 
 def _decoded(ctx: context.RequestContext, state: mic_state.State) -> _Decoded:
     cache, signed = ctx.component(_Decoded), state.content.target
     if cache.key is not signed:
         cache.key, cache.changes = signed, () if signed is None else _decode(signed.content, state.document)
-        cache.by_server = _by_server(cache.changes)
+        cache.by_server, cache.restarts, cache.site_windows = _by_server(cache.changes), {}, {}
     return cache
 
 
@@ -104,17 +119,6 @@ def runs(ctx: context.RequestContext, server: names.ServerId) -> int:
     return oldest.revision if oldest.generation == ctx.state.version.generation else 0
 
 
-class Restart(msgspec.Struct, frozen=True):
-    """The restart that a server owes."""
-
-    revision: int
-    """The revision that the server will start."""
-    conditions: objects.Conditions
-    """The combined conditions, with the text of the server's own maintenance window."""
-    changes: tuple[int, ...]
-    """The revisions of the changes that the server owes."""
-
-
 def restart_of(
     ctx: context.RequestContext, server: names.ServerId, state: mic_state.State | None = None
 ) -> Restart | None:
@@ -122,24 +126,36 @@ def restart_of(
     default is the committed state.
     """
     state = state or ctx.state
+    return _restart_of(ctx, server, state, _decoded(ctx, state))
+
+
+def _restart_of(
+    ctx: context.RequestContext, server: names.ServerId, state: mic_state.State, cache: _Decoded
+) -> Restart | None:
     entry, target = ctx.master.convergence.asked.get(server), state.content.target
-    listed = None if entry is None else _decoded(ctx, state).by_server.get(entry.name)
-    if not listed or entry is None or target is None:
+    if entry is None or target is None or entry.name not in cache.by_server:
         return None
-    since, wanted = runs(ctx, server), effective.running(target.content, server, entry.site).revision
-    changes = [change for change in listed if restarts.applying(change, since, wanted)]
-    if (conditions := restarts.combined(change.conditions for change in changes)) is None:
-        return None
-    period = restarts.period(conditions, entry.site, state.document)
-    revisions = tuple(sorted({change.revision for change in changes}))
-    return Restart(wanted, msgspec.structs.replace(conditions, period=period), revisions)
+    since = runs(ctx, server)
+    if (known := cache.restarts.get(server)) is not None and known[0] == since:
+        return known[1]
+    wanted, restart = effective.running(target.content, server, entry.site).revision, None
+    changes = [change for change in cache.by_server[entry.name] if restarts.applying(change, since, wanted)]
+    if (conditions := restarts.combined(change.conditions for change in changes)) is not None:
+        if conditions.period == restarts.DOCUMENT:
+            if entry.site not in cache.site_windows:
+                cache.site_windows[entry.site] = restarts.period(conditions, entry.site, state.document)
+            conditions = msgspec.structs.replace(conditions, period=cache.site_windows[entry.site])
+        restart = Restart(wanted, conditions, tuple(sorted({change.revision for change in changes})))
+    cache.restarts[server] = since, restart
+    return restart
 
 
 def owing(ctx: context.RequestContext, state: mic_state.State | None = None) -> dict[names.ServerId, Restart]:
     """Return every server that owes a restart with conditions, whether or not the server is connected."""
-    listed = _decoded(ctx, state or ctx.state).by_server
-    servers = ctx.master.convergence.asked.items() if listed else ()
-    found = ((server, restart_of(ctx, server, state)) for server, entry in servers if entry.name in listed)
+    state = state or ctx.state
+    cache = _decoded(ctx, state)
+    servers = ctx.master.convergence.asked if cache.by_server else ()
+    found = ((server, _restart_of(ctx, server, state, cache)) for server in servers)
     return {server: restart for server, restart in found if restart is not None}
 
 

@@ -130,11 +130,13 @@ def _entries(
     frozen = freezes.frozen_sites(ctx) if policy.skip_frozen else ()
     overriding = frozenset[names.ServerName]().union(*(owed.servers for owed in earlier))
     result, overdue = {}, kind == restarts.REVERT and policy.forced
+    sites = {ctx.master.convergence.asked[server].site for server in servers}
+    periods = {site: _period(ctx, change, site, is_active=is_active) for site in sites}
     for server in servers:
         entry = ctx.master.convergence.asked[server]
         together = change.together or entry.name in simultaneous or (policy.forced and not policy.in_turn)
         keep = policy.keep if server in in_turn and not together else 0
-        period = _period(ctx, change, entry.site, is_active=is_active)
+        period = periods[entry.site]
         if (
             period
             or keep

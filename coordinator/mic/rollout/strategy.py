@@ -228,8 +228,10 @@ def _next_restarts(
         return
     changed = conditions.changed_servers(difference)
     by_site: dict[names.SiteName, set[str]] = {}
+    sites = {entry.site for entry in view.asked.values() if entry.name in changed}
+    periods = {site: conditions.window_of(ctx, policy, document, site) for site in sites}
     for server, entry in view.asked.items():
-        own = conditions.window_of(ctx, policy, document, entry.site) if entry.name in changed else ""
+        own = periods[entry.site] if entry.name in changed else ""
         earlier = None if own else pending.restart_of(ctx, server)
         if entry.name in changed or earlier is not None:
             by_site.setdefault(entry.site, set()).add(

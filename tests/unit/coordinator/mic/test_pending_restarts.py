@@ -1,5 +1,6 @@
 """The window and `keep` of a change stay in force until each of its servers has started the change."""
 
+import random
 import re
 
 import msgspec
@@ -155,7 +156,7 @@ async def test_the_list_does_not_grow_while_a_branch_stays_offline(chain):
 def test_the_list_stays_small_with_a_thousand_sites():
     sites = [[f"b{site:04}-{number}" for number in range(10)] for site in range(1000)]
     ordered, nightly = [server for site in sites for server in site], objects.Conditions(NIGHT, 1)
-    release = pending.Owed(objects.Pending(1, nightly), frozenset(one for one in ordered if hash(one) % 3))
+    release = pending.Owed(objects.Pending(1, nightly), frozenset(random.Random(0).sample(ordered, 5000)))
     rotations = [
         pending.Owed(objects.Pending(2 + n, nightly), frozenset(site[:2])) for n, site in enumerate(sites)
     ]
