@@ -178,9 +178,7 @@ def _must_keep(records, role, setting, old, new):
     if first is None or not _wants_turns(first):
         return False
     later = [one for one in records.accepted() if one.number > first.number]
-    return not any(
-        "skip" in one.words or (one.words[-1:] == ["--now"] and one.kind != "release") for one in later
-    )
+    return not any("skip" in one.words or ("--now" in one.words and one.kind != "release") for one in later)
 
 
 def _check_keep(records, stopped):
