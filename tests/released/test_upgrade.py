@@ -42,7 +42,7 @@ def test_stored_data_opens_complete_and_can_be_changed(name: str) -> None:
     assert code == 0, out
 
 
-@pytest.mark.parametrize("session", ["0.1.0", "0.3.0"])
+@pytest.mark.parametrize("session", ["0.1.0", "0.2.0 --states --chapters 3", "0.3.0"])
 def test_the_recorded_session_of_a_release_gives_the_same_results(session: str) -> None:
     code, out = run("session", TIERCAST, *session.split())
     assert code == 0, out

@@ -50,6 +50,12 @@ def report(
     """
     roles = {decision.role for decision in sent}
     has_lease = any(decision.mode == activity.ACTIVE for decision in sent)
+    # The voters change only while the holder has its lease, which a downgraded server cannot get from them. A holder
+    # that has stopped needs none.
+    has_lease |= record.is_site_run and any(
+        standby.Instance(server, status.role) == record.holder and status.mode == activity.STOPPED
+        for status in answer.roles
+    )
     return records.Report(
         records.Vote(record),
         (boot, answer.at_s),
