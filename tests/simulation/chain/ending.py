@@ -1,7 +1,7 @@
 """The last phase of every scenario, which checks P7: after the faults, everything converges or says what it waits for."""
 
 from tests.simulation.chain.actions import changes, looking, standbys
-from tests.simulation.chain.promises import service
+from tests.simulation.chain.promises import deadlines, service
 from tests.simulation.chain.records import BrokenPromiseError
 from tests.simulation.linux.kernel import KERNEL
 
@@ -13,6 +13,10 @@ WAITING = frozenset({"held", "reverted", "maintenance"})
 
 
 def finish(world):
+    if world.records.disturbed(
+        KERNEL.now, only={"line", "cut"}
+    ):  # an offline server must keep the deadline too
+        world.wait_for(FAILOVER_S, lambda: not any(deadlines.unconfirmed(world.records, KERNEL.now)))
     world.end_faults()
     if not world.wait_for(FAILOVER_S, lambda: not service.without_active(world.records, KERNEL.now)):
         standbys.force_where_data_was_destroyed(world)

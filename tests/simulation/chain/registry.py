@@ -15,6 +15,7 @@ OPTIONS = [
     "--window 22:00-05:00",
     "--window 22:00-05:00 --auto-revert --stage-time 3s",
     "--confirm 30s",
+    "--confirm 15s",
     "--now",
     "--replace --now",
 ]
@@ -37,6 +38,8 @@ class Draw(msgspec.Struct):
     chain: object
     branches: list
     options: list
+    enabled: list = []
+    """The kinds of step that the seed has chosen at random."""
 
 
 def action(weight=2, needs=lambda _draw: True, often=lambda _draw: 0.0, **arguments):
@@ -105,6 +108,13 @@ def database_site(draw):
 
 def options(draw):
     return draw.rng.choice(draw.options)
+
+
+def beside(*names, chance=1.0):
+    """For `often`: a step that is of use together with one of these steps or options."""
+    return lambda draw: (
+        chance * any(name in " ".join((*draw.enabled, *draw.options)).split() for name in names)
+    )
 
 
 def has_windows(draw):

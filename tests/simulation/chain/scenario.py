@@ -55,10 +55,11 @@ def generate(seed, always=()):
         name: kind for name, kind in sorted(registry.STEPS.items()) if kind.weight and kind.needs(draw)
     }
     enabled = [name for name in always if name in possible]
-    enabled += [name for name, kind in possible.items() if rng.random() < kind.often(draw)]
     for is_fault, count in ((False, rng.randint(2, 4)), (True, rng.randint(1, 3))):
         names = [name for name, kind in possible.items() if kind.is_fault == is_fault]
         enabled += rng.choices(names, [possible[name].weight for name in names], k=count)
+    draw.enabled = list(enabled)
+    enabled += [name for name, kind in possible.items() if rng.random() < kind.often(draw)]
     steps = []
     for name in rng.choices(enabled, k=rng.randint(6, 14)):
         choices = possible[name].arguments

@@ -70,6 +70,7 @@ class Server:
         self.power_off()
         if self.machine in NETWORK.machines:
             NETWORK.machines.remove(self.machine)
+        self._world.repair(self.site, self.name, {"power", "pause", "stop"})  # they end with the machine
 
     def delete(self, folder):
         shutil.rmtree(self.directory / folder, ignore_errors=True)

@@ -18,7 +18,7 @@ COMMAND_S = 400.0
 START_S = 60.0
 LOOK_S = 5.0
 SYNC_S = 6.0
-REFUSED = frozenset({3, 4, 9, 64})
+REFUSED = frozenset({1, 3, 4, 8, 9, 64})
 """The exit codes with which a command says that it has changed nothing."""
 
 
@@ -213,10 +213,10 @@ class World:
         KERNEL.after(duration_s, end)
         return end
 
-    def repair(self, site):
-        """End the faults of a site's line."""
+    def repair(self, site, server="", kinds=("line",)):
+        """End faults before their time, by default those of a site's line."""
         for disturbance, end in list(self._repairs.items()):
-            if (disturbance.kind, disturbance.site) == ("line", site):
+            if (disturbance.site, disturbance.server) == (site, server) and disturbance.kind in kinds:
                 end()
 
     def at_end(self, chore):

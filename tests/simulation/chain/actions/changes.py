@@ -43,7 +43,7 @@ def prepare(world, options, seconds, then):
         world.request("apply" if words else "prepare", ("apply", then, "--yes", *words))
 
 
-@registry.action(weight=3)
+@registry.action(weight=2, often=lambda _draw: 0.15)
 def rollback(world):
     words = ("rollback", "--yes", "--replace", "--wait", "none", "--allow-removals", len(world.servers))
     check_possible(world.request("rollback", words))

@@ -51,7 +51,7 @@ def restart_router(world, site):
     world.disturb("line", site, 10)
 
 
-@registry.fault(weight=3, site=registry.site, bytes_per_s=(0, 0, 1000))
+@registry.fault(weight=1, often=lambda _draw: 0.15, site=registry.site, bytes_per_s=(0, 0, 1000))
 def repair_line(world, site, bytes_per_s):
     """The line works again, but it may be slow."""
     world.repair(site)

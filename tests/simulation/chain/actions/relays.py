@@ -40,7 +40,9 @@ def cut_relay_line(world, site, relay, seconds):
     world.notes.setdefault("relay lines", []).append(world.records.disturbances[-1])
 
 
-@registry.action(weight=6, needs=_has_two_relays, site=_site_with_two_relays)
+@registry.action(
+    weight=1, often=registry.beside("cut_relay_line"), needs=_has_two_relays, site=_site_with_two_relays
+)
 def expect_site_online(world, site):
     """If the only fault so far is the line of one relay, every server of the site must be connected."""
     faults, relays = (

@@ -4,7 +4,8 @@ from tests.simulation.chain import registry
 
 
 @registry.action(
-    weight=6,
+    weight=3,
+    often=lambda _draw: 0.3,
     needs=lambda draw: draw.chain.secrets,
     site=registry.site,
     program=("shop", "shop", "db"),

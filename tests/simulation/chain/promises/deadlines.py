@@ -9,35 +9,32 @@ LATE_S = 25.0  # to stop the program, and for a server that has just come back t
 
 
 def check(records, now):
+    for request, run in unconfirmed(records, now):
+        own = [
+            one for one in records.runs if one.disk == run.disk and request.number in one.settings.values()
+        ]
+        age_s, timeout = now - own[0].started_at, request.option("confirm")
+        is_disturbed = records.disturbed(now - LATE_S, server=run.server, ignoring={"cut", "maintenance"})
+        if age_s > int(timeout.removesuffix("s")) + LATE_S and not is_disturbed:
+            raise BrokenPromiseError(
+                "P6", f"{run} still runs {age_s:.0f} s after an unconfirmed change with --confirm {timeout}"
+            )
+
+
+def unconfirmed(records, now):
+    """Yield each program that runs an unconfirmed change, after the request for that change."""
     requests = records.accepted()
     for request in requests:
-        timeout = request.option("confirm")
-        if not timeout or request.confirmed_at < math.inf:
+        if not request.option("confirm") or request.confirmed_at < math.inf:
             continue
+        later = [one for one in requests if one.number > request.number]
         for run in records.running():
-            introduced = [name for name, value in run.settings.items() if value == request.number]
-            if not introduced or run.program == "report" or run.stopped_at <= now:
-                continue
-            later = [one for one in requests if one.number > request.number]
-            if any(
-                one.kind == "rollback"
-                or (
-                    changes.value_in(one, run.role, introduced[0]) == request.number
-                    and one.kind in {"apply", "rotate"}
-                )
-                for one in later
-            ):
-                continue  # the operator has asked for it again
-            began = min(
-                one.started_at
-                for one in records.runs
-                if one.disk == run.disk and request.number in one.settings.values()
-            )
-            is_late = now > began + int(timeout.removesuffix("s")) + LATE_S
-            if is_late and not records.disturbed(
-                now - LATE_S, server=run.server, ignoring={"cut", "maintenance"}
-            ):
-                raise BrokenPromiseError(
-                    "P6",
-                    f"{run} still runs {now - began:.0f} s after an unconfirmed change with --confirm {timeout}",
-                )
+            settings = [name for name, value in run.settings.items() if value == request.number]
+            is_running = settings and run.program != "report" and run.stopped_at > now
+            if is_running and not any(_asks_again(one, run, settings[0]) for one in later):
+                yield request, run
+
+
+def _asks_again(request, run, setting):
+    has_value = changes.value_in(request, run.role, setting) == run.settings[setting]
+    return request.kind == "rollback" or (has_value and request.kind in {"apply", "rotate"})
