@@ -172,12 +172,14 @@ def _wants_turns(request):
 
 def _must_keep(records, role, setting, old, new):
     """Return whether the change has asked for turns, and no later request has asked for a restart at once."""
-    first = (changes.asking(records, role, setting, old, new) or [None])[0]
+    causes = changes.asking(records, role, setting, old, new)[:1]
     if changes.undoing(records, role, setting, old, new):
-        first = changes.since(records, role, setting, old)[0]  # an undo goes in turns if the change did
-    if first is None or not _wants_turns(first):
+        causes.append(
+            changes.since(records, role, setting, old)[0]
+        )  # an undo goes in turns if the change did
+    if not causes or not all(map(_wants_turns, causes)):
         return False
-    later = [one for one in records.accepted() if one.number > first.number]
+    later = [one for one in records.accepted() if one.number > min(cause.number for cause in causes)]
     return not any("skip" in one.words or ("--now" in one.words and one.kind != "release") for one in later)
 
 
