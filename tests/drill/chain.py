@@ -59,13 +59,14 @@ class Branch:
     def written(self):
         timing = {"lease": f"{self.stop_timeout_s + 10}s", "stop": {"timeout": f"{self.stop_timeout_s}s"}}
         roles = {"shop1": {"like": "shop"}, "shop2": {"like": "shop"}, "report": {"like": "report"}}
-        roles["db1"] = {"like": "redis", "group": "db", "order": 2, "params": timing}
+        roles["db1"] = {"like": "single-redis", "params": {"stop": timing["stop"]}}
         structure = {
             "a": ["shop1", "db1", "report"],
             "b": ["shop2"],
             **{name: [] for name in "cde"[: self.size - 2]},
         }
         if self.standby_order:
+            roles["db1"] = {"like": "redis", "group": "db", "order": 2, "params": timing}
             roles["db2"] = {**roles["db1"], "order": self.standby_order}
             structure["b"].append("db2")
         for order, letter in enumerate("ab"[: self.relays], 1):
@@ -142,6 +143,8 @@ class Chain:
 
     def _document(self):
         example = re.search(r"```yaml\n(.*?)```", MANUAL.read_text(encoding="utf-8"), re.DOTALL)[1]
+        redis = yaml.safe_load(example)["templates"]["redis"]
+        single = {name: redis["params"][name] for name in ("user", "command", "files", "ready")}
         core = {f"{kind}1": {"type": kind, "order": 1} for kind in ("mic", "dc", "ws", "ic")}
         shop_params = {
             "command": [os.path.realpath(sys.executable), "-IS", "{artifact:app}/shop.py"],
@@ -159,7 +162,7 @@ class Chain:
             "schema": "tiercast/2",
             "general": {"master_domain": "acme"},
             "domains": {"acme": {"fqdn": "acme.example"}, "branch": {"fqdn": "branch.acme.example"}},
-            "templates": {**yaml.safe_load(example)["templates"], "shop": {"type": "process", "params": shop_params}, "report": report},
+            "templates": {"redis": redis, "single-redis": {**redis, "params": single}, "shop": {"type": "process", "params": shop_params}, "report": report},
             "sites": {network.HEAD_OFFICE: {"type": "master_communication", "domains": ["acme"]}, **sites},
             "servers": {COORDINATOR: {"interfaces": {"lan": network.address(network.HEAD_OFFICE, 1)}}},
             "roles": core,

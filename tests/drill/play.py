@@ -1,5 +1,6 @@
 """Plays one drill: builds a chain from a seed, performs steps, ends the faults, and checks the promises throughout."""
 
+import collections
 import random
 import time
 
@@ -8,6 +9,8 @@ from tests.drill import changes, faults, promises, steps, upkeep
 
 assert upkeep  # importing the module registers its steps
 CONVERGE_S = 180
+REPEAT_PENALTY = 4
+"""Each time a kind of step is played, it becomes this many times less likely, because a drill has few steps."""
 RECOVERIES = {"line": "reconnect", "power-cut": "power-on", "stop-server": "power-on", "restore": "back-up"}
 """Steps that are enabled together."""
 
@@ -31,11 +34,13 @@ def enabled_kinds(seed):
 def generate_steps(chain, seed, count):
     """Yield steps that make sense in the chain's state at the time."""
     chance = random.Random(f"steps {seed}")
-    enabled = enabled_kinds(seed)
+    enabled, played = enabled_kinds(seed), collections.Counter()
     for _ in range(count):
         choices = {name: steps.KINDS[name].choices(chain) for name in sorted(enabled)}
         possible = [name for name in choices if choices[name]]
-        (name,) = chance.choices(possible, [steps.KINDS[name].weight for name in possible])
+        weights = [steps.KINDS[name].weight / REPEAT_PENALTY ** played[name] for name in possible]
+        (name,) = chance.choices(possible, weights)
+        played[name] += 1
         yield name, *chance.choice(choices[name])
 
 

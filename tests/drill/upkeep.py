@@ -55,6 +55,7 @@ def _replaceable(chain):
         writer = chain.writers[name]
         if chain.is_calm(name) and writer.active:
             yield from ((server,) for server in branch.servers if writer.synced or server != writer.active)
+            yield from [(writer.active,)] * 2 if writer.synced else ()  # the riskiest choice
 
 
 @step(lambda chain: list(_replaceable(chain)), weight=2)
