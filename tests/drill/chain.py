@@ -16,6 +16,7 @@ import uuid
 import yaml
 
 from tests.drill import network, record, shop, witnesses
+from tests.support import conditions
 
 MANUAL = pathlib.Path(__file__).resolve().parents[2] / "docs" / "how-to" / "standbys.md"
 COORDINATOR = "hq1"
@@ -256,9 +257,14 @@ class Chain:
                 os.kill(process, number)
         return bool(running)
 
+    def freeze(self, server):
+        for process in sorted(network.processes(server)):
+            with contextlib.suppress(ProcessLookupError):
+                conditions.stopped([process])
+
     def power_off(self, server):
         self.off.add(server)
-        self.send_signal(server, signal.SIGSTOP)  # so that no process sees another one die
+        self.freeze(server)  # so that no process sees another one die
         until(lambda: not self.send_signal(server, signal.SIGKILL), 30)
         self._agents.pop(server).wait()
 

@@ -88,7 +88,7 @@ def pause(chain, server, seconds):
     interrupt(chain, server)
     period = record.Period("pause")
     chain.record.sites[site_of(server)].losses.append(period)
-    chain.send_signal(server, signal.SIGSTOP)
+    chain.freeze(server)
     time.sleep(int(seconds))
     chain.send_signal(server, signal.SIGCONT)
     time.sleep(IN_FLIGHT_S)

@@ -1,5 +1,6 @@
 """A client and a writer at each branch. They record what the branch's users experience, and know nothing of Tiercast."""
 
+import abc
 import socket
 import threading
 import time
@@ -25,7 +26,7 @@ def ask_redis(address, command, timeout_s=1.0):
         return None
 
 
-class _Witness(threading.Thread):
+class _Witness(threading.Thread, abc.ABC):
     """Repeats `visit` from the branch's LAN, for the servers in `addresses`."""
 
     def __init__(self, site, addresses):
@@ -38,8 +39,9 @@ class _Witness(threading.Thread):
         while not self.stopped.wait(PAUSE_S):
             self.visit(time.monotonic())
 
+    @abc.abstractmethod
     def visit(self, now):
-        raise NotImplementedError
+        """Make one round of requests."""
 
 
 class Client(_Witness):
