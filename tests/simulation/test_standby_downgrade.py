@@ -21,3 +21,6 @@ def test_a_downgraded_holder_becomes_active_again_if_its_standby_could_not_take_
     world.power("n1", on=True)
     world.run(55)
     assert (list(world.states().values()), world.record.is_site_run) == (["active", "standby"], False)
+    world.replication_cuts.clear()
+    world.run(15)
+    assert list(world.states().values()) == ["active", "synced"]

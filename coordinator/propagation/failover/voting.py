@@ -568,6 +568,9 @@ class Participant:
         received = None if record.holder is None else self._heard.get(record.holder.server)
         if received is None or record.holder is None:
             return False
+        contacts = {contact.server for contact in record.settings.contacts}
+        if self.me in contacts and record.holder.server not in contacts and not record.is_site_run:
+            return False  # the holder's server was downgraded, and reports only to the coordinator
         if record.successor is None:
             return now - received.at >= FRESH_S
         report = received.report
