@@ -128,9 +128,12 @@ class _Chain:
         with_hosts = 'mount --bind "$0" /etc/hosts && exec "$@"'
         return (*_inside(site), "sh", "-c", with_hosts, str(self.world.root / "hosts"))
 
-    def run(self, *words: str, site: str = "") -> str:
+    def _attempt(self, *words: str, site: str = "") -> cluster.Ran:
         self.world.inside[""] = self._at(site or self._head_office)
-        result = self.world.run(*words)
+        return self.world.run(*words)
+
+    def run(self, *words: str, site: str = "") -> str:
+        result = self._attempt(*words, site=site)
         assert result.code == 0, f"{result}\n{self.world.log_ends(12)}"
         return result.out
 
@@ -148,11 +151,10 @@ class _Chain:
 
     def start_head_office(self) -> None:
         self.start("hq1", self._head_office, SITES[self._head_office][1])
-        self.world.inside[""] = self._at(self._head_office)
-        town.until(lambda: self.world.run("status").code == 0, "the API responds", WITHIN_S)
+        town.until(lambda: self._attempt("status").code == 0, "the API responds", WITHIN_S)
 
     def is_head_office_ready(self) -> bool:
-        result = self.world.run("servers", "-o", "json")
+        result = self._attempt("servers", "-o", "json")
         rows = [] if result.code else json.loads(result.out)
         return any((row["server"], row["sync"]) == ("hq1", "converged") for row in rows)
 
@@ -195,7 +197,7 @@ class _Chain:
 
     def await_status(self, **wanted: object) -> None:
         def is_reached() -> bool:
-            if (result := self.world.run("status", "-o", "json")).code:
+            if (result := self._attempt("status", "-o", "json")).code:
                 return False
             status = json.loads(result.out)
             status["state"] = status["rollout"]["state"]
@@ -243,11 +245,7 @@ def _live(chain: _Chain) -> dict[str, float]:
     _ip("wan", "link set to-old down")
     chain.move_head_office("new")
     begun = time.monotonic()
-    print(
-        chain.local(
-            "hq1", "restore", "hq.tcb", "--passphrase-file", chain.passphrase, "--listen", "40s", "--yes"
-        )
-    )
+    chain.local("hq1", "restore", "hq.tcb", "--passphrase-file", chain.passphrase, "--listen", "40s", "--yes")
     chain.run("context", "servers", f"https://{SITES['new'][1]}:8443")
     chain.start_head_office()
     town.until(chain.is_head_office_ready, "the head office is ready", WITHIN_S)

@@ -16,7 +16,7 @@ from bench.demo import cluster
 from tests.integration import town as towns
 
 PAGES = pathlib.Path(__file__).resolve().parents[2] / "docs" / "how-to"
-_BLOCK = re.compile(r"^```\n(.*?)^```", re.MULTILINE | re.DOTALL)
+_BLOCK = re.compile(r"^```\w*\n(.*?)^```", re.MULTILINE | re.DOTALL)
 _LINE = re.compile(r"^(?:(\w+)\$ | *)(tiercast [^#]+?)\s*(?:#.*)?$")
 
 
