@@ -16,7 +16,7 @@ from coordinator.apitypes import stages as apitypes_stages
 from coordinator.apitypes import steps as change_steps
 from coordinator.apitypes import verbs
 from coordinator.config import findings as faults
-from coordinator.support import group_states
+from coordinator.support import group_states, job_messages
 
 Verb = verbs.Verb
 
@@ -491,6 +491,8 @@ class RoleView(msgspec.Struct, frozen=True):
     """The restart history of the role's program. The field is set only if the role runs a program or has run one."""
     refused: bool = False
     """Whether the server has rejected the role's parameters. If so, `health` is `failed`."""
+    failed_run: job_messages.Run | msgspec.UnsetType = msgspec.UNSET
+    """If the role is a job whose last finished run did not succeed, that run."""
 
 
 class NodeView(msgspec.Struct, frozen=True):

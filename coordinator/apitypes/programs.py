@@ -9,8 +9,8 @@ from typing import Any
 import msgspec
 
 from coordinator import names
-from coordinator.apitypes import base
-from coordinator.support import group_states, program_messages
+from coordinator.apitypes import base, jobs
+from coordinator.support import group_states, job_messages, program_messages
 
 ALL_LINES = 10**9
 LAST_LINES = 1000
@@ -74,6 +74,12 @@ class RoleDescribed(msgspec.Struct, frozen=True):
     """
     group: group_states.Group | None = None
     """The state of the role's standby group."""
+    offline: bool | msgspec.UnsetType = msgspec.UNSET
+    """True if the role's server is not connected. Otherwise, the field is omitted."""
+    job: jobs.JobRow | msgspec.UnsetType = msgspec.UNSET
+    """If the role is a job, its schedule, its last run and its queued runs."""
+    runs: tuple[job_messages.Run, ...] | msgspec.UnsetType = msgspec.UNSET
+    """If the role is a job, its recent runs, newest first. Only the last ones are known while its server is offline."""
 
 
 class ReadLog(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

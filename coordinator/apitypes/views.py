@@ -9,7 +9,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.apitypes import base
-from coordinator.support import group_states, measurements
+from coordinator.support import group_states, job_messages, measurements
 
 Counts = Mapping[str, int]
 
@@ -38,6 +38,26 @@ class Servers(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     """
 
 
+class SiteWindow(msgspec.Struct, frozen=True):
+    """The maintenance window that the active document sets for a site."""
+
+    periods: str
+    timezone: str
+    is_open: bool
+    opens: float = 0.0
+    """If the window is closed, when it opens next, as Unix time."""
+
+
+class SiteDetails(msgspec.Struct, frozen=True):
+    """What a site runs, and when it may restart its programs."""
+
+    releases: tuple[str, ...] = ()
+    """The artifacts that the site's roles run or last ran, with the most common one first."""
+    window: SiteWindow | None = None
+    owes: str = ""
+    """The restart that the site's servers still owe."""
+
+
 class ServersView(msgspec.Struct, frozen=True):
     version: names.Version
     servers: tuple[base.ServerView, ...]
@@ -46,6 +66,8 @@ class ServersView(msgspec.Struct, frozen=True):
     """The labels of the sites of these servers, by site. Sites without labels are omitted."""
     unmatched: tuple[str, ...] = ()
     """The site and server names in the request that match nothing, as in `site=nroth`."""
+    site_details: Mapping[str, SiteDetails] = {}
+    """The releases and windows of the sites of these servers. Sites that have neither are omitted."""
 
 
 class Nodes(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -122,6 +144,8 @@ class RoleRow(msgspec.Struct, frozen=True):
     """Whether the role's server is connected. If it is not, `state` is based on the server's last report."""
     group: group_states.Group | None = None
     """The state of the role's standby group."""
+    failed_run: job_messages.Run | msgspec.UnsetType = msgspec.UNSET
+    """If the role is a job whose last finished run did not succeed, that run."""
 
 
 class RolesView(msgspec.Struct, frozen=True):

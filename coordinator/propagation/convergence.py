@@ -192,6 +192,7 @@ class Convergence:
         if facts is None:
             facts = self.facts[server] = Facts({})
         if ack is not None and facts.is_outdated_by(ack):
+            facts.note_stop(ack)
             facts.ack, facts.oldest, facts.heard = ack, _oldest_version(ack, facts.oldest), True
         if row.linked:
             facts.silent = False

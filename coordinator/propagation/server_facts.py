@@ -84,6 +84,24 @@ class Facts:
     """Whether this leader received `ack` from the server or its relay. If False, the ack was loaded from the store,
     where a previous leader had saved it.
     """
+    before_stop: messages.AckState | None = None
+    """The last ack that described the server's roles, if later acks for the same revision no longer do."""
+
+    @property
+    def report(self) -> messages.AckState | None:
+        """The ack that says what the server runs or last ran. A server that shuts down acks that its roles are no
+        longer applied, so the ack from before the shutdown is used while the server is offline.
+        """
+        ack, before = self.ack, self.before_stop
+        if self.links or ack is None or before is None or before.version != ack.version:
+            return ack
+        return before if _is_idle(ack) else ack
+
+    def note_stop(self, ack: messages.AckState) -> None:
+        """Remember the current ack before `ack` replaces it, if `ack` may come from a shutdown."""
+        known = self.ack
+        if known is not None and known.version == ack.version and _is_idle(ack) and not _is_idle(known):
+            self.before_stop = known
 
     def is_outdated_by(self, ack: messages.AckState) -> bool:
         """Return whether a newly received ack should replace the ack that the coordinator has for this server.
@@ -98,3 +116,7 @@ class Facts:
         if known is None or ack.epoch != known.epoch:
             return known is None or ack.epoch > known.epoch
         return not self.heard or ack.speaks > known.speaks or len(ack.workers) > len(known.workers)
+
+
+def _is_idle(ack: messages.AckState) -> bool:
+    return ack.level is messages.Level.ACCEPTED and ack.outcome is messages.Outcome.OK

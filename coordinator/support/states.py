@@ -2,11 +2,15 @@
 docs/reference/states.md describes the states.
 """
 
+from collections.abc import Mapping
+
 WORST_FIRST = (
     "stranded", "lost", "failed", "refused", "reverted", "degraded", "stale", "offline", "unknown", "pending", "held",
     "leaving", "applying", "progressing", "maintenance", "converged", "ready", "parked",
 )  # fmt: skip
-"""All states. The web UI shows `offline` for a server that is not connected."""
+"""All states."""
+OFFLINE = ("lost", "unknown", "pending")
+"""The states of a server that users read as `offline`. The reason beside the state tells them apart."""
 _ONLY_OF_ROLES = frozenset({"refused", "degraded", "progressing", "ready"})
 OF_SERVERS = tuple(state for state in WORST_FIRST if state not in _ONLY_OF_ROLES)
 
@@ -14,3 +18,16 @@ OF_SERVERS = tuple(state for state in WORST_FIRST if state not in _ONLY_OF_ROLES
 def severity(state: str) -> int:
     """Return the position of a state in `WORST_FIRST`. A state that only a newer version knows counts as the worst."""
     return WORST_FIRST.index(state) if state in WORST_FIRST else 0
+
+
+def label(state: str) -> str:
+    """Return the state of a server, or the state that a role or site takes from its servers, as users read it."""
+    return "offline" if state in OFFLINE else state
+
+
+def counted(counts: Mapping[str, int]) -> str:
+    """Format the number of servers or roles in each state, as in `12 ready, 1 offline`."""
+    by_label: dict[str, int] = {}
+    for state, number in counts.items():
+        by_label[label(state)] = by_label.get(label(state), 0) + number
+    return ", ".join(f"{number} {word}" for word, number in by_label.items())

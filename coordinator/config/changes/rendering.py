@@ -16,6 +16,7 @@ from coordinator.support import redaction, wording
 LINE_CHARACTERS = 120  # of a quoted line; JSON may be one line of megabytes
 ROLES = 40  # shown without --full
 CHANGES = 4  # of one role
+OFFLINE_LINES = 3  # that may say the same about different servers
 UNBOUNDED = sys.maxsize
 
 
@@ -95,11 +96,7 @@ def plan_page(plan: transition.Plan, *, full: bool = False, room: int = UNBOUNDE
         if full
         else sorted(plan.absent, key=lambda absent_server: absent_server.outcome, reverse=True)
     )
-    offline_lines = page.first(
-        absent,
-        lambda absent_server: f"absent {absent_server.name}: {absent_server.told}",
-        "absent servers",
-    )
+    offline_lines = page.first(_same_fate(absent, single=full), _offline, "offline servers", len)
     removals = plan.removals
     removed = (
         [f"removes {removals}; to confirm, add --allow-removals {removals.count}"]
@@ -108,6 +105,26 @@ def plan_page(plan: transition.Plan, *, full: bool = False, room: int = UNBOUNDE
     )
     lines = [*_difference(plan.difference, page), *offline_lines, *removed, *warned, *refused, summary(plan)]
     return Rendered("\n".join(lines), page.left_out)
+
+
+def _same_fate(
+    absent: Sequence[transition.AbsentServer], *, single: bool
+) -> list[list[transition.AbsentServer]]:
+    """Group the offline servers about which the plan says the same, if there are more than a few of them."""
+    by_text: dict[str, list[transition.AbsentServer]] = {}
+    for server in absent:
+        by_text.setdefault(server.name if single else server.told, []).append(server)
+    grouped: list[list[transition.AbsentServer]] = []
+    for servers in by_text.values():
+        grouped += [servers] if len(servers) > OFFLINE_LINES else [[server] for server in servers]
+    return grouped
+
+
+def _offline(servers: Sequence[transition.AbsentServer]) -> str:
+    if len(servers) == 1:
+        return f"offline {servers[0].name}: {servers[0].told}"
+    listed = wording.listing(server.name for server in servers)
+    return f"{wording.count(len(servers), 'offline server')} ({listed}): {servers[0].told}"
 
 
 def difference_page(difference: diff.Difference, *, full: bool = False, room: int = UNBOUNDED) -> Rendered:

@@ -6,7 +6,7 @@ role's artifact version is reported as unknown.
 """
 
 import collections
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 
 import anyio.to_thread
 import msgspec
@@ -71,12 +71,16 @@ def _layout(body: bytes) -> Layout:
     }
 
 
-async def uses(ctx: context.RequestContext) -> list[Use]:
-    """Return all roles that run an artifact or should run one."""
+async def uses(ctx: context.RequestContext, sites: Container[str] | None = None) -> list[Use]:
+    """Return all roles that run an artifact or should run one, or only those at `sites`."""
     if not catalogue.of(ctx).records and not artifact_references.may_be_in(ctx.state.body):
         return []
     view, active, result = ctx.master.convergence, await layout(ctx, ctx.state.version.revision), list[Use]()
-    for entry, facts in [(entry, view.facts[server]) for server, entry in view.asked.items()]:
+    for entry, facts in [
+        (entry, view.facts[server])
+        for server, entry in view.asked.items()
+        if sites is None or entry.site in sites
+    ]:
         acked = (await layout(ctx, _running_revision(facts))).get(entry.name, {})
         is_ahead = (
             facts.ack is not None and facts.ack.version > ctx.state.version and facts.sync != "reverted"
@@ -97,7 +101,7 @@ def _on_server(
     wanted: artifact_references.ByRole,
     acked: artifact_references.ByRole,
 ) -> Iterator[Use]:
-    ack = facts.ack
+    ack = facts.report
     listed = {} if ack is None else {role.role: role for role in ack.roles}
     others_run = ack is not None and (
         ack.level >= messages.Level.APPLIED

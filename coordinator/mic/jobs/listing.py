@@ -3,9 +3,10 @@
 from collections.abc import Iterator
 
 from coordinator.apitypes import jobs
-from coordinator.config import selection
+from coordinator.config import expansion, selection
 from coordinator.mic.jobs import servers
 from coordinator.mic.request import context, visibility
+from coordinator.mic.state import job_table
 from coordinator.support import job_messages, measurements
 
 PAGE = 1_000
@@ -32,13 +33,31 @@ async def listed(
     )
     page, table = matching[: min(max(request.limit, 1), PAGE)], await servers.table(ctx)
     await servers.refresh(ctx, page, REFRESH_S)
+    queued = _queued(table)
+    rows = tuple(_row(ctx, job, tuple(queued.get(job.role, ()))) for job in page)
+    unmatched = selection.unmatched(ctx.state.document, selector, visible_sites)
+    return jobs.JobsView(rows, _cursor(page[-1]) if len(page) < len(matching) else "", unmatched)
+
+
+async def described(
+    ctx: context.RequestContext, placed: expansion.PlacedRole
+) -> tuple[jobs.JobRow, tuple[job_messages.Run, ...]] | None:
+    """Return the state of one job and its recent runs, newest first, or None if the role is not a job that can run."""
+    for job in servers.placed(ctx, (placed,)):
+        table = await servers.table(ctx)
+        reports = await servers.refresh(ctx, (job,), REFRESH_S)
+        status = reports.get(job.server, {}).get(job.role) or table.status(job.server, job.role)
+        row = _row(ctx, job, tuple(_queued(table).get(job.role, ())))
+        return row, () if status is None else status.runs[::-1]
+    return None
+
+
+def _queued(table: job_table.Table) -> dict[str, list[jobs.QueuedRun]]:
     queued: dict[str, list[jobs.QueuedRun]] = {}
     for run in sorted(table.queue.values(), key=lambda waiting: waiting.until):
         for role in run.servers:
             queued.setdefault(role, []).append(jobs.QueuedRun(run.run, run.author, run.until))
-    rows = tuple(_row(ctx, job, tuple(queued.get(job.role, ()))) for job in page)
-    unmatched = selection.unmatched(ctx.state.document, selector, visible_sites)
-    return jobs.JobsView(rows, _cursor(page[-1]) if len(page) < len(matching) else "", unmatched)
+    return queued
 
 
 def _cursor(job: servers.Job) -> str:

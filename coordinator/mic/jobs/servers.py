@@ -61,10 +61,13 @@ async def table(ctx: context.RequestContext) -> job_table.Table:
     return jobs
 
 
-async def refresh(ctx: context.RequestContext, jobs: Iterable[Job], within_s: float) -> None:
-    """Ask the servers of these jobs for the state of all their jobs. If a server does not respond, the last known
-    state is kept.
+async def refresh(
+    ctx: context.RequestContext, jobs: Iterable[Job], within_s: float
+) -> dict[names.ServerName, job_table.Jobs]:
+    """Ask the servers of these jobs for the state of all their jobs, and return their complete reports. If a server
+    does not respond, the last known state is kept.
     """
+    reports: dict[names.ServerName, job_table.Jobs] = {}
     targets = {
         job.server: (job.server_id, None)
         for job in jobs
@@ -75,6 +78,8 @@ async def refresh(ctx: context.RequestContext, jobs: Iterable[Job], within_s: fl
             declared = {role.name for role in ctx.state.expanded.by_server.get(server, ())}
             statuses = {role: status for role, status in report.jobs.items() if role in declared}
             known(ctx).take(server, job_messages.Report(report.now, statuses), ctx.clock.monotonic())
+            reports[server] = statuses
+    return reports
 
 
 async def start(

@@ -7,9 +7,10 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import base, programs
 from coordinator.config import expansion, standby
+from coordinator.mic.jobs import listing
 from coordinator.mic.programs import places
 from coordinator.mic.request import context, server_requests, visibility
-from coordinator.mic.state import failover
+from coordinator.mic.state import failover, job_table
 from coordinator.mic.views import histories
 from coordinator.propagation import operations
 from coordinator.propagation.failover import records
@@ -22,6 +23,7 @@ async def describe(
     """Request a role's state from its server. Raises `NotFoundError` if the role does not exist."""
     placed = places.role(ctx, caller, asked.role)
     node, state, history, reason = "", None, program_messages.History(), ""
+    is_offline = False
     try:
         place = places.find(ctx, caller, asked.role)
     except errors.NotFoundError as error:
@@ -30,7 +32,16 @@ async def describe(
         node, state, reason = await _state(ctx, place)
         by_role = await histories.asked(ctx, place.server_id, place.role)
         history = by_role.get(place.role, history)
+        facts = ctx.master.convergence.facts.get(place.server_id)
+        is_offline = state is None and facts is not None and not facts.links
     described = _build_description(ctx, placed, (node, state, reason), history)
+    if is_offline:
+        described = msgspec.structs.replace(described, offline=True)
+    if (job := await listing.described(ctx, placed)) is not None:
+        if state is not None:
+            failed_run = ctx.component(job_table.Table).failed_run(described.server, placed.name)
+            state = msgspec.structs.replace(state, failed_run=failed_run)
+        described = msgspec.structs.replace(described, state=state, job=job[0], runs=job[1])
     if asked.with_params and visibility.sites(ctx, caller.person) is None:
         return msgspec.structs.replace(described, params=_without_secrets(placed.running_params))
     return described

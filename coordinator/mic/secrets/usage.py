@@ -87,12 +87,11 @@ def _uses(
     reported: Pins,
     stored: Mapping[str, secret_index.Secret],
 ) -> Iterator[secrets.Use]:
+    ack = None if facts is None else facts.report
     for key in {*wanted, *reported}:
         name, role_name = key
-        state, detail = (
-            _progress(facts.ack, role_name) if facts and facts.ack and key in reported else ("pending", "")
-        )
-        version = _listed_version(facts, role_name, stored.get(name)) if state else reported[key].version
+        state, detail = _progress(ack, role_name) if ack and key in reported else ("pending", "")
+        version = _listed_version(ack, role_name, stored.get(name)) if state else reported[key].version
         current = wanted[key].version if key in wanted else 0
         if not state:
             state = (
@@ -108,12 +107,12 @@ def _uses(
 
 
 def _listed_version(
-    facts: convergence.Facts | None, role_name: names.RoleName, secret: secret_index.Secret | None
+    ack: messages.AckState | None, role_name: names.RoleName, secret: secret_index.Secret | None
 ) -> int:
     """Return the version of the secret that the acknowledgement lists for the role, or 0 if it lists none."""
-    if facts is None or facts.ack is None or secret is None:
+    if ack is None or secret is None:
         return 0
-    pins = (pin for role in facts.ack.roles if role.role == role_name for pin in role.secrets)
+    pins = (pin for role in ack.roles if role.role == role_name for pin in role.secrets)
     return next((version.number for pin in pins if (version := secret.pinned(pin))), 0)
 
 

@@ -69,6 +69,11 @@ class Table:
         """Return the last known state of a job."""
         return self.reports.get(server, {}).get(role) if server else None
 
+    def failed_run(self, server: str, role: str) -> job_messages.Run | msgspec.UnsetType:
+        """Return the last finished run of a job if that run did not succeed."""
+        status = self.status(names.ServerName(server), role)
+        return (status is not None and status.has_failed and status.last_finished) or msgspec.UNSET
+
     def failed(self, expanded: expansion.Expanded, sites: Collection[str]) -> list[str]:
         """Return the names of the enabled jobs at these sites whose last run did not succeed."""
         jobs = (

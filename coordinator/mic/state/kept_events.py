@@ -19,7 +19,7 @@ from coordinator import limits, names
 from coordinator.mic.state import event_log, keys, records
 from coordinator.propagation import convergence
 from coordinator.store import commands
-from coordinator.support import wording
+from coordinator.support import states, wording
 
 _WELL = str(convergence.Sync.CONVERGED)
 _SETTLED = frozenset(
@@ -164,7 +164,7 @@ class Log:
             counts.setdefault(one.site, Counter())[one.sync] += 1
             self._note(one.name, one.sync)
         for site, by_state in sorted(counts.items()):
-            summary = ", ".join(f"{number} {sync}" for sync, number in sorted(by_state.items()))
+            summary = states.counted(dict(sorted(by_state.items())))
             yield records.Event(now.wall, "site", now.version, site, reason=summary)
 
 

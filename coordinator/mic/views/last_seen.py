@@ -93,6 +93,8 @@ def picture(ctx: context.RequestContext, places: Places | None = None) -> dict[s
             ):
                 rows[server] = seen_of(ack, wall, nothing_owed, facts.oldest, True)
                 continue
+            if ack is not None and (report := facts.report) and report is not ack and not report.roles:
+                ack = msgspec.structs.replace(ack, level=report.level)  # the next leader needs it too
             ack, last = (
                 _shorten_ack(ack, protocol),
                 wall if facts.links else wall - max(0.0, now - facts.since),

@@ -15,12 +15,12 @@ import msgspec
 from coordinator import limits, names
 from coordinator import role as role_contract
 from coordinator.apitypes import base, views
-from coordinator.config import selection
+from coordinator.config import references, selection
 from coordinator.mic.artifacts import usage
 from coordinator.mic.request import context, visibility
 from coordinator.mic.servers import unplaced
-from coordinator.mic.state import failover
-from coordinator.mic.views import placement_index, status
+from coordinator.mic.state import failover, job_table
+from coordinator.mic.views import placement_index, site_details, status
 from coordinator.propagation import convergence, role_states
 from coordinator.propagation.protocol import messages
 from coordinator.support import name_lists
@@ -99,9 +99,9 @@ async def servers(
         for view in server_views
         if (site := sites.get(names.SiteName(view.site))) and site.labels
     }
-    return views.ServersView(
-        ctx.state.version, server_views, next_cursor, labels, _unmatched(ctx, caller, request)
-    )
+    version, unmatched = ctx.state.version, _unmatched(ctx, caller, request)
+    details = await site_details.of(ctx, {view.site for view in server_views})
+    return views.ServersView(version, server_views, next_cursor, labels, unmatched, details)
 
 
 def _selector(request: views.Servers | views.Nodes | views.Roles) -> selection.Selector:
@@ -189,7 +189,7 @@ async def roles(ctx: context.RequestContext, caller: context.Caller, request: vi
     )
     versions = usage.versions(uses[key] for key in matching if key in uses)
     page = tuple(_with_artifacts(row, uses.get((row.server, row.role))) for row in page)
-    page = tuple(_with_group(ctx, row) for row in page)
+    page = tuple(_with_failed_run(ctx, _with_group(ctx, row)) for row in page)
     return views.RolesView(
         ctx.state.version, total, counted, page, next_cursor, versions, _unmatched(ctx, caller, request)
     )
@@ -199,6 +199,13 @@ def _with_group(ctx: context.RequestContext, row: views.RoleRow) -> views.RoleRo
     placed = ctx.state.expanded.roles.get(names.RoleName(row.role))
     group = None if placed is None else ctx.component(failover.Board).groups.get(placed.contest)
     return row if group is None else msgspec.structs.replace(row, group=group)
+
+
+def _with_failed_run(ctx: context.RequestContext, row: views.RoleRow) -> views.RoleRow:
+    if row.type not in references.JOBS:
+        return row
+    failed_run = ctx.component(job_table.Table).failed_run(row.server, row.role)
+    return msgspec.structs.replace(row, failed_run=failed_run)
 
 
 def _with_artifacts(row: views.RoleRow, use: usage.Use | None) -> views.RoleRow:

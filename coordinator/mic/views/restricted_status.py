@@ -4,8 +4,9 @@ import msgspec
 
 from coordinator import errors, names
 from coordinator.apitypes import base
-from coordinator.config import topology
+from coordinator.config import references, topology
 from coordinator.mic.request import context, visibility
+from coordinator.mic.state import job_table
 from coordinator.mic.views import last_known_roles
 from coordinator.mic.views import status as views_status
 from coordinator.support import name_lists
@@ -50,6 +51,17 @@ async def describe(
     if visible_sites is not None and topology.places(ctx.state.document).get(name) not in visible_sites:
         raise errors.NotFoundError(f"server {name[:64]} does not exist")
     described = await views_status.describe(ctx, caller, request)
-    if not described.reason:
-        return described
-    return msgspec.structs.replace(described, last_roles=await last_known_roles.of(ctx, name))
+    table, replace = ctx.component(job_table.Table), msgspec.structs.replace
+
+    def with_failed_runs(roles: tuple[base.RoleView, ...]) -> tuple[base.RoleView, ...]:
+        return tuple(
+            replace(role, failed_run=table.failed_run(name, role.role))
+            if role.type in references.JOBS
+            else role
+            for role in roles
+        )
+
+    if described.reason:
+        return replace(described, last_roles=with_failed_runs(await last_known_roles.of(ctx, name)))
+    nodes = tuple(replace(node, roles=with_failed_runs(node.roles)) for node in described.nodes)
+    return replace(described, nodes=nodes)

@@ -392,7 +392,7 @@ def server_view(ctx: context.RequestContext, server: names.ServerId) -> base.Ser
     """Describe the state of one server that must acknowledge the active revision."""
     observed = ctx.master.convergence
     facts, target = observed.facts[server], observed.asked[server]
-    ack, linked = facts.ack, bool(facts.links)
+    ack, linked = facts.report, bool(facts.links)
     roles = ctx.state.expanded.by_server.get(target.name, ())
     return base.ServerView(
         server=target.name,

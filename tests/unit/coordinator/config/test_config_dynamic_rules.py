@@ -413,7 +413,7 @@ def test_a_plan_is_rendered_with_refusals_absent_servers_reasons_and_a_summary()
         "warning D10: g1 would move from n2 to n1; it may run twice, once on each server, until n2 reconnects"
         in text
     )
-    assert "absent n2: will catch up" in text
+    assert "offline n2: will catch up" in text
     assert "move    g1 on n2 -> n1 (north)" in text
     assert "restart ws1 on c1 (central): params.admin none -> true" in text
     assert (

@@ -196,7 +196,7 @@ async def test_no_step_waits_for_a_server_that_may_have_to_join_again(town: Town
     code, answer = await town.world.apply(town.served, GOAL, steps=-1, strand=("n7",))
     assert (code, answer["detail"]) == ("usage", "there is no server 'n7'")
     _, answer = await town.world.apply(town.served, GOAL, steps=-1, strand=("n1",))
-    assert answer["plan_text"].count("absent n1: will catch up") == 2, "c1 answers where it did"
+    assert answer["plan_text"].count("offline n1: will catch up") == 2, "c1 answers where it did"
     town.ack()
     await town.look()
     assert town.active == GOAL
@@ -213,8 +213,8 @@ async def test_a_plan_says_who_will_not_find_back(town: Town) -> None:
     town.tree.leave(town.servers["n1"])
     _, answer = await town.world.apply(town.served, other_ways_in(), steps=-1, strand=("n1",))
     first, _, second = answer["plan_text"].partition("step 2:")
-    assert "absent n1: will catch up" in first
-    assert "absent n1: would be stranded" in second
+    assert "offline n1: will catch up" in first
+    assert "offline n1: would be stranded" in second
 
 
 def other_ways_in() -> model.Document:
