@@ -29,6 +29,7 @@ PAGES = (
     "tiers",
     f"server/{'n' * 63}",
     "role/web2",
+    "logs?site=north",
     "history",
     "revision/41",
     "change",
@@ -127,7 +128,7 @@ async def test_the_first_screen_says_who_is_not_there_yet_and_why(chromium):
     async with chromium.opened(browser.Mic()) as person:
         await person.login()
         await expect(person.page.get_by_role("heading", level=1)).to_have_text(
-            "4 of 6 servers run revision 42"
+            "4 of 6 servers are ready with revision 42"
         )
         row = person.page.get_by_role("row").filter(has=person.page.get_by_role("link", name="n2"))
         await expect(row).to_contain_text("role web2 is not ready yet")

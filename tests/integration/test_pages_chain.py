@@ -38,6 +38,11 @@ async def follow_the_failure(person):
     await person.go("roles")
     await expect(page.get_by_role("row").filter(has_text="shop").first).to_contain_text("r3 (15)")
     await expect(page.get_by_role("row").filter(has_text="shop-b005-a")).to_contain_text("offline")
+    for role in ("shop-b002-a", "shop-b003-a"):
+        await page.get_by_label(f"Select {role}").check()
+    await page.get_by_role("button", name="Follow logs").click()
+    await expect(page.get_by_role("log")).to_contain_text("shop-b003-a")
+    await expect(page.get_by_role("log")).to_contain_text("shop-b002-a")
     await person.go("history")
     await expect(page.get_by_role("row").filter(has_text="Revision 3")).to_contain_text(
         "restart shop (15 roles)"
@@ -116,7 +121,12 @@ async def work_at_one_site(person):
     await person.login("bo")
     await expect(page.locator("#link")).to_contain_text("live")
     await expect(page.locator(".sites a")).to_have_text(["b002"])
-    await person.go("role/shop-b002-a")
+    await expect(page.get_by_role("heading", level=1)).to_have_text("Programs at b002")
+    await expect(page.get_by_role("button", name="Restart shop-b002-a")).to_be_visible()
+    await page.keyboard.press("/")
+    await page.keyboard.type("shop a")
+    await expect(page.get_by_role("option")).to_contain_text(["shop-b002-a"])
+    await page.keyboard.press("Enter")
     await expect(page.get_by_role("log")).to_contain_text("starting shop")
 
 

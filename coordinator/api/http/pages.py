@@ -73,6 +73,7 @@ def _tables() -> bytes:
     tables = {
         "ORDER": states.WORST_FIRST,
         "SERVER_STATES": states.OF_SERVERS,
+        "OFFLINE": states.OFFLINE,
         "OUTAGE": sorted(errors.OUTAGE),
     }
     return "".join(f"export const {name} = {json.dumps(rows)};\n" for name, rows in tables.items()).encode()

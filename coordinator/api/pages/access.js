@@ -1,9 +1,9 @@
 // The Users page: users and service accounts with their roles, passwords and API tokens.
 
 import { ADMIN, get, send } from "./api.js";
-import { buttons, card, copyable, empty, field, form, heading, select, textInput, tried } from "./components.js";
+import { buttons, card, copyable, empty, field, form, heading, keepCurrent, select, textInput, tried } from "./components.js";
 import { account, confirmed, entered } from "./confirm.js";
-import { h, redrawn, show } from "./dom.js";
+import { changeDetector, h, redrawn, show } from "./dom.js";
 import { table } from "./table.js";
 import { count, time } from "./words.js";
 
@@ -85,12 +85,14 @@ export async function access(main, { who }) {
       if (await confirmed(`Every session and program that uses this token of ${token.name} loses access immediately.`, "Revoke", token.id)) await send("DELETE", `${ADMIN}/access/tokens/${encodeURIComponent(token.id)}`);
     }, "danger")];
 
+  const [accountsChanged, tokensChanged] = [changeDetector(), changeDetector()];
   async function draw() {
     const [{ people }, issued] = await Promise.all([get(`${ADMIN}/people`), isAdministrator ? get(`${ADMIN}/access/tokens`) : { tokens: [] }]);
-    redrawn(accounts, table("Accounts", ["Name", "Domain", "Role", "Sites", "Credentials", "Note", "Created", ""], people.map(accountRow), empty("There are no accounts yet", "Add an account for each user, so that the audit log shows who made a change.")));
-    redrawn(tokens, table("API tokens", ["ID", "Account", "Role", "Scopes", "Note", "Expires", ""], issued.tokens.map(tokenRow), empty("There are no API tokens")));
+    if (accountsChanged(people)) redrawn(accounts, table("Accounts", ["Name", "Domain", "Role", "Sites", "Credentials", "Note", "Created", ""], people.map(accountRow), empty("There are no accounts yet", "Add an account for each user, so that the audit log shows who made a change.")));
+    if (tokensChanged(issued.tokens)) redrawn(tokens, table("API tokens", ["ID", "Account", "Role", "Scopes", "Note", "Expires", ""], issued.tokens.map(tokenRow), empty("There are no API tokens")));
   }
   await draw();
   show(main, heading("Users"), alert, card("Accounts", accounts, isAdministrator && collapsed("Add a user or service account", accountForm(draw))),
     isAdministrator && card("API tokens", tokens, collapsed("Create a token", tokenForm(draw))), !who.name.startsWith("sso:") && card("Your account", collapsed("Change your password", passwordForm(who))));
+  return keepCurrent(main, draw);
 }

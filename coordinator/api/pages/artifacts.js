@@ -1,9 +1,9 @@
 // The Artifacts page, which lists artifacts by folder, and the page of one artifact, which shows where it has arrived.
 
 import { ADMIN, get, send } from "./api.js";
-import { banner, card, empty, facts, link, tried } from "./components.js";
+import { banner, card, empty, facts, keepCurrent, link, tried } from "./components.js";
 import { confirmed } from "./confirm.js";
-import { h, poll, refresh, show } from "./dom.js";
+import { h, refresh, show } from "./dom.js";
 import { folderHeading, folderRows } from "./folders.js";
 import { sortableTable, table } from "./table.js";
 import { badge, count, size, sum, time } from "./words.js";
@@ -15,11 +15,14 @@ const badges = (counts) => Object.entries(counts).map(([state, number]) => [badg
 
 export async function artifacts(main, { query }) {
   const folder = query.get("folder") ?? "";
-  const { artifacts: all } = await get(ARTIFACTS);
-  show(main, folderHeading("Artifacts", "artifacts", folder), card("", table("Artifacts", ["Name", "Used by", "Size", "Files", "Uploaded", "Author"],
-    folderRows("artifacts", folder, all.toReversed(), (entry, name) =>
+  const list = h("div", {});
+  const load = async () => refresh(list, table("Artifacts", ["Name", "Used by", "Size", "Files", "Uploaded", "Author"],
+    folderRows("artifacts", folder, (await get(ARTIFACTS)).artifacts.toReversed(), (entry, name) =>
       [link("artifact", entry.name, name), [count(entry.roles, "role"), !entry.available && [" ", badge("failed", "no intact copy")]], size(entry.size_bytes), String(entry.files), time(entry.created), entry.author]),
-    empty("There are no artifacts here", "An artifact is a set of program files that Tiercast delivers to servers. To upload one, see ", h("code", {}, "tiercast artifact --help"), "."))));
+    empty("There are no artifacts here", "An artifact is a set of program files that Tiercast delivers to servers. To upload one, see ", h("code", {}, "tiercast artifact --help"), ".")));
+  await load();
+  show(main, folderHeading("Artifacts", "artifacts", folder), card("", list));
+  return keepCurrent(main, load);
 }
 
 export async function artifact(main, { about: [name = ""], who }) {
@@ -44,5 +47,5 @@ export async function artifact(main, { about: [name = ""], who }) {
   };
   await load();
   show(main, top, alert, card("Delivery by site", sites.element));
-  return poll(() => load().catch(() => null), () => 5000);
+  return keepCurrent(main, load);
 }

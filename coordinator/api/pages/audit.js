@@ -1,8 +1,8 @@
 // The Audit log page: changes and rejected requests, with filters and an export.
 
 import { ADMIN, get } from "./api.js";
-import { buttons, card, empty, filters, heading, select, textInput, tried } from "./components.js";
-import { download, h, keepInAddress, show } from "./dom.js";
+import { buttons, card, empty, filters, heading, keepCurrent, select, textInput, tried } from "./components.js";
+import { download, h, keepInAddress, redrawn, show } from "./dom.js";
 import { table } from "./table.js";
 import { badge, time } from "./words.js";
 
@@ -31,14 +31,25 @@ export async function audit(main, { query }) {
     const { period, ...others } = values();
     return get(`${ADMIN}/audit`, { ...others, since: period && Math.floor(Date.now() / 1000 - period), before, limit });
   };
-  let latest = 0;
+  let [latest, displayed] = [0, { entries: [] }];
 
   async function load(before = 0, earlier = []) {
     const request = (latest += 1);
     const response = await page(before, 100);
     if (request !== latest) return;
-    const entries = [...earlier, ...response.entries];
-    show(list, table("Audit log", ["Time", "Outcome", "Account", "Source", "Operation", "Detail"], entries.map((entry) =>
+    draw({ ...response, entries: [...earlier, ...response.entries] });
+  }
+  async function addNewEntries() {
+    const request = latest;
+    const response = await page(0, 100);
+    const newest = displayed.entries[0]?.number ?? -1;
+    const fresh = response.entries.filter(({ number }) => number > newest);
+    if (request !== latest || !fresh.length) return;
+    draw(fresh.length === response.entries.length ? response : { ...displayed, entries: [...fresh, ...displayed.entries] });
+  }
+  function draw(response) {
+    const { entries } = (displayed = response);
+    redrawn(list, table("Audit log", ["Time", "Outcome", "Account", "Source", "Operation", "Detail"], entries.map((entry) =>
       [time(entry.at), entry.outcome === "ok" ? badge("ok") : h("span", { class: "state bad" }, entry.outcome), entry.who, entry.source, h("code", {}, entry.verb), entry.detail]), empty("No entry matches these filters")),
     buttons(response.more && h("button", { onclick: tried(alert, () => load(response.next, entries)) }, "Load older entries")));
   }
@@ -54,4 +65,5 @@ export async function audit(main, { query }) {
   await load();
   show(main, heading("Audit log", { actions: h("button", { onclick: tried(alert, exportAll) }, "Export as CSV") }),
     filters([["Account", inputs.who], ["Operation", inputs.verb], ["Outcome", inputs.outcome], ["Period", inputs.period]]), alert, card("", list));
+  return keepCurrent(main, addNewEntries);
 }

@@ -1,6 +1,8 @@
 // The building blocks that all pages share: headings, cards, banners, lists of facts and forms.
 
-import { busy, h, show } from "./dom.js";
+import { busy, h, poll, refresh, show } from "./dom.js";
+
+const RELOAD_MS = 5000;
 
 export const link = (page, name, text = name) => h("a", { href: `#/${page}/${encodeURIComponent(name)}` }, text);
 export const linkButton = (text, href, kind = "") => h("a", { class: `button ${kind}`, href }, text);
@@ -39,6 +41,13 @@ export function withCode(text) {
 export function trouble(problem) {
   if (!problem.detail) console.warn(problem);
   return banner("bad", withCode(problem.detail ?? String(problem.message ?? problem)), [withCode(problem.hint)]);
+}
+
+// Calls `load` periodically, and reports a failure at the top of `main`. Returns the function that stops it.
+export function keepCurrent(main, load) {
+  const failure = h("div", {});
+  main.prepend(failure);
+  return poll(() => load().then(() => refresh(failure), (problem) => refresh(failure, trouble(problem))), () => RELOAD_MS);
 }
 
 // Lists [label, value] pairs, and omits those without a value.

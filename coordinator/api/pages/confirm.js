@@ -23,27 +23,27 @@ export async function agreed(planned, { button = "Apply", what = "", word = "" }
   const stops = plan?.difference?.roles?.filter((one) => one.action === "stop").length ?? 0; // an older coordinator does not count removals
   const number = gone ? gone.count : stops;
   const loss = gone ? number && `This removes ${removed(gone)}.` : stops && `This stops ${count(stops, "role")}.`;
-  const asked = number ? String(number) : word;
-  if (asked && !(await confirmed([what, loss].filter(Boolean).join(" "), button, asked))) return null;
+  const typed = number ? String(number) : word;
+  if (typed && !(await confirmed([what, loss].filter(Boolean).join(" "), button, typed))) return null;
   return gone ? { ...fields, allow_removals: number } : fields;
 }
 
 // Resolves to the typed text, or to "" if the user cancels. `fits` decides whether the text may be submitted.
 function dialog(what, label, input, fits, button, kind) {
   return new Promise((answer) => {
-    const yes = h("button", { value: "yes", class: kind, disabled: true }, button);
-    input.addEventListener("input", () => { yes.disabled = !fits(input.value); });
+    const yes = h("button", { value: "yes", class: kind, disabled: Boolean(input) }, button);
+    input?.addEventListener("input", () => { yes.disabled = !fits(input.value); });
     const element = h("dialog", { "aria-label": button },
-      h("form", { method: "dialog" }, h("h2", {}, button), h("p", {}, what), field(label, input),
+      h("form", { method: "dialog" }, h("h2", {}, button), h("p", {}, what), input && field(label, input),
         h("div", { class: "buttons" }, yes, h("button", { type: "button", onclick: () => element.close("no") }, "Cancel"))));
     const left = new AbortController();
     const leave = () => element.close("no");
     document.addEventListener("logged-out", leave, { signal: left.signal });
     addEventListener("hashchange", leave, { signal: left.signal });
-    element.addEventListener("close", () => { left.abort(); element.remove(); answer(element.returnValue === "yes" ? input.value : ""); });
+    element.addEventListener("close", () => { left.abort(); element.remove(); answer(element.returnValue === "yes" ? input?.value ?? "yes" : ""); });
     document.body.append(element);
     element.showModal();
-    input.focus();
+    (input ?? yes).focus();
   });
 }
 
@@ -51,6 +51,9 @@ export async function confirmed(what, button, word) {
   const typed = textInput();
   return Boolean(await dialog(what, `Type ${word} to confirm`, typed, (text) => text.trim() === word.trim(), button, "danger"));
 }
+
+// Asks without making the user type, for an action that loses nothing.
+export const asked = async (what, button) => Boolean(await dialog(what, "", null, null, button, "main"));
 
 // The hidden name tells the browser's password manager whose password it is.
 export const account = (name) => h("input", { type: "text", autocomplete: "username", value: name, hidden: true });

@@ -74,7 +74,7 @@ export function planDetails({ verdict, plan, text, steps = [], outdated = [] }) 
     !steps.length && refusals.slice(0, 10).map(({ rule, message, steps: remedy }) => banner("bad", [`${rule}: `, withCode(message)], remedy.map(withCode))),
     warnings.length > 0 && banner("warn", count(warnings.length, "warning"), warnings.slice(0, 10).map(({ rule, message }) => [`${rule}: `, withCode(message)])),
     removals?.count > 0 && banner("warn", `This change removes ${removed(removals)}`),
-    absent.length > 0 && banner(stranded.length ? "bad" : "quiet", `${count(absent.length, "server")} not connected: ${listing(absent.map(({ name }) => name))}`,
+    absent.length > 0 && banner(stranded.length ? "bad" : "quiet", `${count(absent.length, "server")} offline: ${listing(absent.map(({ name }) => name))}`,
       stranded.slice(0, 10).map(({ name, why }) => `${name} would be unable to reconnect: ${why}`)),
     steps.length > 0 && [h("h3", {}, "Steps of the migration"), h("ol", {}, steps.map((step) => h("li", {}, step.text, step.final && h("strong", { class: "warn" }, ` This step cannot be undone: ${step.final}`)))),
       outdated.map((line) => h("p", { class: "quiet" }, withCode(line)))],

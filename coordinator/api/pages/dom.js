@@ -40,6 +40,13 @@ export function redrawn(container, ...children) {
   (same ?? container.querySelector("[tabindex]"))?.focus({ preventScroll: true });
 }
 
+// Returns a function that says whether its argument differs from that of the previous call. A list with inputs is
+// redrawn only then, so that a periodic reload does not discard what the user has typed or opened.
+export function changeDetector() {
+  let last = "";
+  return (data) => last !== (last = JSON.stringify(data));
+}
+
 // Disables buttons during a request. The returned function enables the given buttons and restores the focus.
 export function busy(...buttons) {
   const focused = buttons.find((button) => button === document.activeElement);

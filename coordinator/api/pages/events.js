@@ -3,7 +3,7 @@
 import { empty } from "./components.js";
 import { h } from "./dom.js";
 import { live } from "./live.js";
-import { look, time } from "./words.js";
+import { countedStates, look, serverState, time } from "./words.js";
 
 const SHOWN = 12;
 
@@ -11,11 +11,11 @@ function sentence({ kind, version: [, revision], author, message, reason, now, .
   const [why, by] = [reason ? `: ${reason}` : "", `${author ? ` by ${author}` : ""}${message ? `: ${message}` : ""}`];
   if (kind === "revision") return `Revision ${revision} was applied${by}`;
   if (kind === "rollout") return `Rollout of revision ${revision}: ${now}${event.asked ? `, ${event.ready ?? 0} of ${event.asked} servers ready` : ""}`;
-  if (kind === "server") return `${event.server}${event.site ? ` (${event.site})` : ""}: ${now ? look(now).label : "removed"}${why}`;
+  if (kind === "server") return `${event.server}${event.site ? ` (${event.site})` : ""}: ${now ? look(serverState(now)).label : "removed"}${why}`;
   if (kind === "stages" && now === "begun") return `The rollout of revision ${revision} (${reason}) was started${by}`;
   if (kind === "stages") return `Rollout of revision ${revision}: ${now}${why}`;
   if (reason) return [event.site, event.server].filter(Boolean).length && kind !== "hold" ? `${event.server || event.site}${why}` : reason;
-  return `${event.site}: ${Object.entries(event.counts ?? {}).map(([state, number]) => `${number} ${state}`).join(", ")}`;
+  return `${event.site}: ${countedStates(event.counts ?? {})}`;
 }
 
 // Lists the newest matching events. `past` holds stored events, oldest first; newer ones come from the event stream.

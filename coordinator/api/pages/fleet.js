@@ -1,12 +1,15 @@
 // Keeps the list of servers current. Events update a server's state immediately, and its site is reloaded a little later.
 
 import { CFG, pages } from "./api.js";
+import { poll } from "./dom.js";
 import { live } from "./live.js";
+import { serverState } from "./words.js";
 
+const RELOAD_MS = 10_000;
 const SITES = 20; // if more sites than this have changed, all servers are reloaded in one go
 
 // The API reports a disconnected server with the state of its last acknowledgement, or as pending.
-export const stateOf = ({ sync, linked }) => (!linked && (sync === "pending" || sync === "converged") ? "offline" : sync);
+export const stateOf = ({ sync, linked }) => (!linked && sync === "converged" ? "offline" : serverState(sync));
 export const bySite = (servers) => Map.groupBy(servers.filter((server) => server.site), (server) => server.site);
 
 // Loads the servers that match `selector` ({ site, label }). `changed(server)` reports a new state of one server, and
@@ -14,7 +17,7 @@ export const bySite = (servers) => Map.groupBy(servers.filter((server) => server
 export function watchFleet(selector, changed) {
   const servers = new Map();
   const outdated = new Set(); // sites to reload; "" stands for all
-  const fleet = { loaded: false, problem: null, siteLabels: new Map(), servers: () => [...servers.values()] };
+  const fleet = { loaded: false, problem: null, siteLabels: new Map(), siteDetails: new Map(), servers: () => [...servers.values()] };
   let [timer, stopped] = [0, false];
 
   const take = (server) => {
@@ -27,11 +30,11 @@ export function watchFleet(selector, changed) {
     } else if (["sync", "linked", "revision", "reason"].some((name) => known[name] !== server[name])) changed(Object.assign(known, server, { since }));
     return key;
   };
-  const takeLabels = (page, labels = {}) => {
-    const bySiteName = new Map(Object.entries(labels));
+  const takeBySite = (known, page, values = {}) => {
+    const bySiteName = new Map(Object.entries(values));
     for (const { site } of page) {
-      if (JSON.stringify(fleet.siteLabels.get(site)) === JSON.stringify(bySiteName.get(site))) continue;
-      fleet.siteLabels.set(site, bySiteName.get(site));
+      if (JSON.stringify(known.get(site)) === JSON.stringify(bySiteName.get(site))) continue;
+      known.set(site, bySiteName.get(site));
       changed(null);
     }
   };
@@ -42,7 +45,8 @@ export function watchFleet(selector, changed) {
       await pages(`${CFG}/servers`, { ...selector, site }, "servers", (page, response) => {
         if (stopped) return;
         for (const server of page) seen.add(take(server));
-        takeLabels(page, response.site_labels);
+        takeBySite(fleet.siteLabels, page, response.site_labels);
+        takeBySite(fleet.siteDetails, page, response.site_details);
       });
       const gone = [...servers].filter(([key, server]) => !seen.has(key) && (!site || server.site === site));
       for (const [key] of gone) servers.delete(key);
@@ -78,6 +82,7 @@ export function watchFleet(selector, changed) {
     outdated.add("");
     schedule();
   };
-  fleet.stop = () => { stopped = true; unlisten(); clearTimeout(timer); };
+  const stopPolling = poll(fleet.reloadSoon, () => RELOAD_MS + 5 * servers.size); // no event announces a new reason, an unassigned server or an open window
+  fleet.stop = () => { stopped = true; stopPolling(); unlisten(); clearTimeout(timer); };
   return fleet;
 }

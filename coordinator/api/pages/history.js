@@ -1,10 +1,10 @@
 // The History page, which lists and compares revisions, and the page of one revision.
 
 import { CFG, get, send } from "./api.js";
-import { buttons, card, empty, facts, form, heading, link, loading, onDemand, tried, trouble } from "./components.js";
+import { buttons, card, empty, facts, form, heading, keepCurrent, link, loading, onDemand, tried, trouble } from "./components.js";
 import { agreed } from "./confirm.js";
 import { difference, planDetails } from "./difference.js";
-import { h, show, toRollout } from "./dom.js";
+import { changeDetector, h, redrawn, refresh, show, toRollout } from "./dom.js";
 import { loadEditor } from "./editor.js";
 import { table } from "./table.js";
 import { badge, time } from "./words.js";
@@ -23,8 +23,8 @@ async function comparison(old, fresh) {
 export async function history(main, { who }) {
   const mayCompare = who.role !== "viewer";
   const [list, result] = [h("div", {}), h("div", { "aria-live": "polite" })];
-  const revisions = [];
-  let [next, picked] = [0, []];
+  const hasChanged = changeDetector();
+  let [revisions, next, picked] = [[], 0, []];
 
   const pick = async (number, isChecked) => {
     const own = (picked = isChecked ? [...picked, number].slice(-2) : picked.filter((other) => other !== number));
@@ -39,17 +39,21 @@ export async function history(main, { who }) {
     const box = h("input", { type: "checkbox", value: number, checked: picked.includes(number), "aria-label": `Compare revision ${number}`, onchange: () => pick(number, box.checked) });
     return [[mayCompare && box, " ", link("revision", number, `Revision ${number}`)], stateOf(entry), time(entry.issued), entry.author, entry.message, entry.changed];
   };
-  async function load() {
-    const query = { before: next, limit: 50 };
+  async function load(before = 0) {
+    const query = { before, limit: 50 };
     // With server=*, each revision has a summary. The plain request also works with an older coordinator, and may be cached during an outage.
     const page = await get(`${CFG}/revisions`, { ...query, server: "*" }).catch(() => get(`${CFG}/revisions`, query));
-    revisions.push(...page.revisions);
-    next = page.next;
-    show(list, table("Revisions", ["Revision", "State", "Applied", "Author", "Message", "Changes"], revisions.map(row), empty("There are no revisions yet")),
-      buttons(next > 0 && h("button", { onclick: tried(result, load) }, "Load older revisions")));
+    const [newest, oldest] = [before ? before - 1 : Infinity, page.revisions.at(-1)?.version[1] ?? 0];
+    const older = page.next ? revisions.filter(({ version }) => version[1] < oldest) : [];
+    revisions = [...revisions.filter(({ version }) => version[1] > newest), ...page.revisions, ...older];
+    if (!older.length) next = page.next;
+    if (!hasChanged([revisions, next])) return;
+    redrawn(list, table("Revisions", ["Revision", "State", "Applied", "Author", "Message", "Changes"], revisions.map(row), empty("There are no revisions yet")),
+      buttons(next > 0 && h("button", { onclick: tried(result, () => load(next)) }, "Load older revisions")));
   }
   await load();
   show(main, heading("History", { about: mayCompare && "Select two revisions to compare them." }), result, card("", list));
+  return keepCurrent(main, load);
 }
 
 async function timing(number) {
@@ -84,9 +88,16 @@ export async function revision(main, { about: [name = ""], who }) {
     show(changes, loading());
     comparison(entry.parent, number).then((content) => show(changes, content));
   }
-  show(main, heading(`Revision ${number}`, { trail: [["History", "#/history"]], state: stateOf(entry), about: entry.message }),
+  const [top, wayBack] = [h("div", {}), h("div", {}, who.role === "administrator" && rollback(number))];
+  const draw = (current) => {
+    refresh(top, heading(`Revision ${number}`, { trail: [["History", "#/history"]], state: stateOf(current), about: current.message }));
+    wayBack.hidden = current.state === "active";
+  };
+  draw(entry);
+  show(main, top,
     card("Details", facts([["Applied", time(entry.issued)], ["Author", entry.author], ["Replaced", entry.parent > 0 && link("revision", entry.parent, `Revision ${entry.parent}`)], ["Digest", h("code", { title: entry.digest }, entry.digest.slice(0, 12))]]),
       onDemand("Timing of the rollout", () => timing(number))),
-    changes, entry.state !== "active" && who.role === "administrator" && rollback(number), card("Document", editors.map(({ element }) => element)));
-  return () => editors.forEach(({ close }) => close());
+    changes, wayBack, card("Document", editors.map(({ element }) => element)));
+  const stopReloading = keepCurrent(main, async () => draw((await get(`${CFG}/revisions/${number}`)).revision));
+  return () => { stopReloading(); editors.forEach(({ close }) => close()); };
 }

@@ -12,7 +12,7 @@ const UNFINISHED = new Set(["waiting", "running", "unknown"]);
 
 const batches = (items) => Array.from({ length: Math.ceil(items.length / BATCH) }, (_, index) => items.slice(index * BATCH, (index + 1) * BATCH));
 
-function runCard({ role, server, state, detail, exit_code: exitCode, duration_s: seconds, output, truncated }) {
+export function runCard({ role, server, state, detail, exit_code: exitCode, duration_s: seconds, output, truncated }) {
   const lines = [`Server ${server}`, exitCode !== null && `exit code ${exitCode}`, seconds > 0 && `took ${age(seconds)}`, truncated && "only the end of the output is shown", detail];
   return card([`Run of ${role}`, badge(state)], h("p", { class: "quiet" }, lines.filter(Boolean).join(" · ")),
     output && h("pre", { class: "wrapped", tabindex: 0 }, output.trimEnd().split("\n").map((line) => [coloured(line), "\n"])));

@@ -4,6 +4,7 @@ import { CFG, pages } from "./api.js";
 import { buttons, card, empty, filters, heading, link, select, textInput, tried, trouble } from "./components.js";
 import { confirmed } from "./confirm.js";
 import { h, keepInAddress, poll, refresh, show } from "./dom.js";
+import { cancelQueued } from "./job_history.js";
 import { jobRuns } from "./job_runs.js";
 import { sortableTable } from "./table.js";
 import { badge, count, listing, time, urgency } from "./words.js";
@@ -55,7 +56,8 @@ export async function jobs(main, { query, who }) {
     ["Last run", (job) => time(job.last_run?.started), (job) => job.last_run?.started ?? 0],
     ["Last success", (job) => time(job.last_success), (job) => job.last_success],
     ["Next run", nextRun, (job) => job.next_run],
-    mayRun && ["", ({ role }) => h("button", { "aria-label": `Run ${role}`, onclick: () => start(all.filter((job) => job.role === role)) }, "Run")],
+    mayRun && ["", ({ role, queued_until: queuedUntil }) => buttons(h("button", { "aria-label": `Run ${role}`, onclick: () => start(all.filter((job) => job.role === role)) }, "Run"),
+      queuedUntil > 0 && h("button", { "aria-label": `Cancel the queued runs of ${role}`, onclick: tried(alert, () => cancelQueued(role), load) }, "Cancel"))],
   ].filter(Boolean), { sortedBy: "Result", ifEmpty: empty("No jobs found", "A job is a role of type job, which runs a program on a schedule or on request.") });
 
   const draw = () => {

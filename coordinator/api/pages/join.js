@@ -1,28 +1,33 @@
 // The Join page: join tokens, and servers that have joined but are not assigned to a site.
 
 import { ADMIN, CFG, get, pages, send } from "./api.js";
-import { card, copyable, empty, field, form, heading, textInput, tried } from "./components.js";
+import { card, copyable, empty, field, form, heading, keepCurrent, textInput, tried } from "./components.js";
 import { confirmed } from "./confirm.js";
-import { h, redrawn, show } from "./dom.js";
+import { changeDetector, h, redrawn, show } from "./dom.js";
 import { table } from "./table.js";
 import { shellCommand, time } from "./words.js";
+
+const UNNAMED = "unnamed:"; // the start of the name of a server that joined without one
 
 export async function join(main, { who }) {
   const isAdministrator = who.role === "administrator";
   const name = textInput();
   const [command, lists, alert] = [h("div", {}), h("div", {}), h("div", { role: "alert" })];
+  const [hasChanged, forms] = [changeDetector(), new Map()]; // a form outlives a redrawing, with what was typed
 
   const acceptForm = (server) => {
     const input = textInput({ "aria-label": `Name for ${server.id}`, placeholder: "Name", required: true });
     return form("Accept", [input], async () => {
-      await send("POST", `${ADMIN}/servers/${encodeURIComponent(server.id)}/accept`, { name: input.value });
+      await send("POST", `${ADMIN}/servers/${encodeURIComponent(server.id)}/accept`, { name: input.value.trim() });
       await draw();
     });
   };
   const revokeButton = (label, act) => isAdministrator && h("button", { class: "danger", "aria-label": `Revoke ${label}`, onclick: tried(alert, act, draw) }, "Revoke");
   const serverRow = (server) => {
-    const label = server.server || server.id;
-    return [server.server || (isAdministrator ? acceptForm(server) : "No name yet"), h("code", {}, server.id), server.reason, revokeButton(label, async () => {
+    const name = server.server.startsWith(UNNAMED) ? "" : server.server;
+    const label = name || server.id;
+    if (!forms.has(server.id)) forms.set(server.id, acceptForm(server));
+    return [name || (isAdministrator ? forms.get(server.id) : "No name yet"), h("code", {}, server.id), server.reason, revokeButton(label, async () => {
       if (!(await confirmed(`This permanently revokes the identity of ${label}. Its name becomes available again.`, "Revoke the server", label))) return;
       await send("POST", `${ADMIN}/servers/${encodeURIComponent(server.id || server.server)}/expel`, { reason: "" });
     })];
@@ -34,6 +39,7 @@ export async function join(main, { who }) {
     const unassigned = [];
     await pages(`${CFG}/servers`, {}, "servers", (page) => unassigned.push(...page.filter((server) => server.sync === "parked")));
     const tokens = who.role !== "viewer" && (await get(`${ADMIN}/tokens`)).lines;
+    if (!hasChanged([unassigned.map(({ server, id, reason }) => [server, id, reason]), tokens])) return;
     redrawn(lists,
       card("Unassigned servers", table("Unassigned servers", ["Server", "ID", "Reason", ""], unassigned.map(serverRow),
         empty("There are no unassigned servers", "After a server joins, it is listed here until the document assigns it to a site."))),
@@ -48,4 +54,5 @@ export async function join(main, { who }) {
   await draw();
   show(main, heading("Join", { about: "A join token lets one new machine become a server." }), alert,
     isAdministrator && card("Add a server", form("Create join token", [field("Name of the server", name, "If you leave this empty, you can name the server here after it has joined.")], create), command), lists);
+  return keepCurrent(main, draw);
 }

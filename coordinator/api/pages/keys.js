@@ -1,9 +1,9 @@
 // The Keys page: the key-value store as folders. Values are fetched only on request, because they may be confidential.
 
 import { ADMIN, get, send } from "./api.js";
-import { buttons, card, empty, field, form, textInput, tried } from "./components.js";
+import { buttons, card, empty, field, form, keepCurrent, textInput, tried } from "./components.js";
 import { confirmed } from "./confirm.js";
-import { h, redrawn, show } from "./dom.js";
+import { changeDetector, h, redrawn, show } from "./dom.js";
 import { folderHeading } from "./folders.js";
 import { table } from "./table.js";
 
@@ -34,7 +34,8 @@ export async function keys(main, { query, who }) {
   const search = textInput({ value: prefix });
   const [key, value] = [textInput({ required: true, value: prefix }), h("textarea", { rows: 4, spellcheck: "false" })];
   const [list, alert] = [h("div", {}), h("div", { role: "alert" })];
-  let editedRevision = 0;
+  const hasChanged = changeDetector();
+  let [editedRevision, pageCount, latest, rows] = [0, 1, 0, new Map()];
 
   const read = async (item) => {
     const { items: [current] } = await get(`${KV}/keys`, { key: item.key, encoding: item.encoding });
@@ -61,13 +62,22 @@ export async function keys(main, { query, who }) {
     return [h("code", {}, item.encoding ? `${item.key} (base64)` : item.key.slice(prefix.lastIndexOf("/") + 1) || item.key), cell, String(item.mod_revision),
       mayWrite && !item.encoding && buttons(button("Edit", edit), button("Delete", remove, "danger"))];
   };
-  async function draw(after = "", earlier = []) {
-    const { items, more } = await get(`${KV}/keys`, { key: prefix, prefix: true, keys_only: true, limit: PAGE, after });
-    const rows = [...earlier, ...[...Map.groupBy(items, (item) => folderOf(item, prefix) || item)].map(([entry]) =>
-      (typeof entry === "string" ? [h("a", { href: address(entry) }, entry.slice(prefix.lastIndexOf("/") + 1)), h("span", { class: "quiet" }, "Folder"), "", ""] : keyRow(entry)))];
-    const lastFolder = more && folderOf(items.at(-1), prefix); // the next page skips the rest of this folder
-    redrawn(list, table("Keys", ["Name", "Value", "Store revision", ""], rows, empty(`There are no keys under ${prefix}`, "Programs use keys to share state, locks and settings.")),
-      buttons(more && h("button", { onclick: tried(alert, () => draw(lastFolder ? lastFolder + LAST_CHARACTER : items.at(-1).key, rows)) }, "Load more")));
+  async function draw() {
+    const [request, entries] = [(latest += 1), []];
+    let [after, more] = ["", true];
+    for (let number = 0; more && number < pageCount; number += 1) {
+      const page = await get(`${KV}/keys`, { key: prefix, prefix: true, keys_only: true, limit: PAGE, after });
+      entries.push(...Map.groupBy(page.items, (item) => folderOf(item, prefix) || item).keys());
+      more = page.more;
+      const lastFolder = more && folderOf(page.items.at(-1), prefix); // the next page skips the rest of this folder
+      after = lastFolder ? lastFolder + LAST_CHARACTER : page.items.at(-1)?.key;
+    }
+    if (request !== latest || !hasChanged([entries, more])) return;
+    const identity = (entry) => JSON.stringify(entry);
+    rows = new Map(entries.map((entry) => [identity(entry), rows.get(identity(entry)) // an unchanged key keeps its displayed value
+      ?? (typeof entry === "string" ? [h("a", { href: address(entry) }, entry.slice(prefix.lastIndexOf("/") + 1)), h("span", { class: "quiet" }, "Folder"), "", ""] : keyRow(entry))]));
+    redrawn(list, table("Keys", ["Name", "Value", "Store revision", ""], [...rows.values()], empty(`There are no keys under ${prefix}`, "Programs use keys to share state, locks and settings.")),
+      buttons(more && h("button", { onclick: tried(alert, () => { pageCount += 1; return draw(); }) }, "Load more")));
   }
   const editor = form("Save", [field("Key", key), field("Value", value)], async () => {
     const { revision } = await changeKey(key.value, editedRevision, { op: "put", value: value.value });
@@ -79,4 +89,5 @@ export async function keys(main, { query, who }) {
   await draw();
   const open = (event) => { event.preventDefault(); location.hash = address(search.value); };
   show(main, folderHeading("Keys", "keys", prefix.replace(/^\/kv\//, "")), h("form", { class: "filter", onsubmit: open }, h("label", {}, "Prefix ", search), h("button", {}, "Open")), alert, card("", list), mayWrite && card("Set a key", editor));
+  return keepCurrent(main, draw);
 }

@@ -14,10 +14,12 @@ import { history, revision } from "./history.js";
 import { jobs } from "./jobs.js";
 import { join } from "./join.js";
 import { keys } from "./keys.js";
+import { mergedLogs } from "./merged_logs.js";
 import { overview } from "./overview.js";
 import { role } from "./role.js";
 import { roles } from "./roles.js";
 import { rollout } from "./rollout.js";
+import { searchBox } from "./search.js";
 import { secret, secrets } from "./secrets.js";
 import { server } from "./server.js";
 import { servers } from "./servers.js";
@@ -58,13 +60,14 @@ const SECTIONS = {
 const PAGES = Object.values(SECTIONS).flat();
 // The pages of single objects, each with the list that it belongs to.
 const DETAILS = new Map(Object.entries({
-  site: [site, "sites"], server: [server, "servers"], role: [role, "roles"], revision: [revision, "history"], secret: [secret, "secrets"], artifact: [artifact, "artifacts"],
+  site: [site, "sites"], server: [server, "servers"], role: [role, "roles"], logs: [mergedLogs, "roles"], revision: [revision, "history"], secret: [secret, "secrets"], artifact: [artifact, "artifacts"],
 }));
 const side = document.getElementById("side");
 const top = document.getElementById("top");
 const main = document.getElementById("main");
 const AGAIN_MS = 2000;
 let who = null;
+let finder = null;
 let leave = null;
 let turns = 0;
 
@@ -89,6 +92,7 @@ function frame() {
   show(top,
     h("a", { class: "brand", href: "#/overview" }, "Tiercast"),
     h("span", { class: "system", title: `Cluster ${who.cluster}` }, who.master_domain || who.cluster),
+    finder,
     h("span", { id: "link", role: "status" }),
     h("span", { class: "who" }, who.name, h("small", {}, ` ${who.role}`)),
     h("button", { class: "plain", onclick: logout }, "Log out"));
@@ -123,7 +127,7 @@ function out() {
   live.stop();
   turns += 1;
   leave?.();
-  leave = who = null;
+  leave = who = finder = null;
   show(top, h("span", { class: "brand" }, "Tiercast"));
   show(side);
   document.title = "Log in · Tiercast";
@@ -180,6 +184,7 @@ async function start() {
     setTimeout(start, AGAIN_MS);
     return;
   }
+  finder = searchBox(who);
   live.start(who);
   await turn();
 }

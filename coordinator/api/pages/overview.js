@@ -7,9 +7,10 @@ import { eventList } from "./events.js";
 import { failureBanner } from "./failures.js";
 import { holdList } from "./holds.js";
 import { everyone, live } from "./live.js";
+import { staffPrograms } from "./staff.js";
 import { compareNames, table } from "./table.js";
 import { ORDER } from "./tables.js";
-import { badge, count, lasting, listing, look, severity, sum, time, worst } from "./words.js";
+import { badge, count, countedStates, lasting, listing, look, serverState, severity, sum, time, worst } from "./words.js";
 
 const SITES = 10;
 const SERVERS = 20;
@@ -20,7 +21,7 @@ const failedCount = (state) => sum(state.sites.flatMap((site) => statesOf(site).
 
 // Lists the servers that have not converged or are offline, including the canaries of a staged rollout.
 export function unconverged({ rollout, next_revision: next }) {
-  const of = (view) => [...(view?.blocking ?? []), ...(view?.absent ?? []).map((server) => ({ ...server, sync: server.sync === "pending" ? "offline" : server.sync }))];
+  const of = (view) => [...(view?.blocking ?? []), ...(view?.absent ?? [])].map((server) => ({ ...server, sync: serverState(server.sync) }));
   return [...of(next).map((server) => ({ ...server, reason: `revision ${next.version[1]}: ${server.reason || look(server.sync).meaning}` })), ...of(rollout)];
 }
 
@@ -40,21 +41,22 @@ function siteSummary({ sites }) {
   const [ready, total] = [sum(sites.map((site) => site.counts.converged ?? 0)), sum(sites.map(size))];
   if (!total) return {};
   return {
-    state: badge(worst(sites.flatMap(statesOf))),
+    state: badge(serverState(worst(sites.flatMap(statesOf)))),
     about: `Converged at your sites: ${ready.toLocaleString("en")} of ${count(total, "server")}.`,
     actions: ready < total ? linkButton("Show what has not converged", "#/servers?state=trouble") : [],
   };
 }
 
-function headline(state) {
+function headline(state, isStaff) {
   const { rollout, version: [, revision] } = state;
   if (!revision) return [heading("No revision is active yet"), card("", empty("Apply your first document", linkButton("Open the editor", "#/change", "main")))];
-  if (!rollout) return heading(`Revision ${revision} is active`, siteSummary(state));
+  if (!rollout) return heading(isStaff ? (state.sites.length === 1 ? `Programs at ${state.sites[0].site}` : "Programs at your sites") : `Revision ${revision} is active`, siteSummary(state));
   const { asked } = everyone(state);
-  const title = rollout.ready === asked ? `All servers run revision ${revision}` : `${rollout.ready.toLocaleString("en")} of ${count(asked, "server")} run revision ${revision}`;
+  const title = rollout.ready === asked ? `All servers run revision ${revision}` : `${rollout.ready.toLocaleString("en")} of ${count(asked, "server")} ${rollout.ready === 1 ? "is" : "are"} ready with revision ${revision}`;
   const next = state.next_revision;
   const about = next ? (next.ready ? `Revision ${next.version[1]} already runs on ${count(next.ready, "server")}.` : `No server is ready with revision ${next.version[1]} yet.`)
-    : rollout.converged_after_ms > 0 && `The rollout converged in ${Math.round(rollout.converged_after_ms).toLocaleString("en")} ms.`;
+    : rollout.converged_after_ms > 0 && (rollout.ready === asked ? `The rollout converged in ${Math.round(rollout.converged_after_ms).toLocaleString("en")} ms.`
+      : "Every server had this revision running. The problems below began after the rollout.");
   return heading(title, { state: badge(rollout.state), about });
 }
 
@@ -70,41 +72,42 @@ function siteCard({ sites }) {
   const rank = (site) => (size(site) ? severity(worst(statesOf(site))) : ORDER.length);
   const first = sites.map((site) => [rank(site), site]).sort(([a, left], [b, right]) => a - b || compareNames(left.site, right.site)).slice(0, SITES);
   return card("Sites", h("ul", { class: "sites" }, first.map(([, site]) => h("li", {}, link("site", site.site),
-    bar(`${site.site}: ${statesOf(site).map((name) => `${site.counts[name]} ${name}`).join(", ") || "no servers"}`, statesOf(site).reverse().map((name) => [look(name).tone, site.counts[name]])),
+    bar(`${site.site}: ${countedStates(site.counts) || "no servers"}`, statesOf(site).reverse().map((name) => [look(name).tone, site.counts[name]])),
     h("span", { class: "quiet" }, `${site.counts.converged ?? 0} of ${size(site)}`)))),
   sites.length > SITES && h("p", {}, h("a", { href: "#/sites" }, `Show all ${count(sites.length, "site")}`)));
 }
 
 function groupBanner({ groups = [], group_counts: counts = {} }, state, tone, problem) {
   const lines = groups.filter((group) => group.state === state).slice(0, 5).map(({ group, reason }) => `${group}: ${reason}`);
-  return lines.length > 0 && banner(tone, `${count(counts[state], "standby group")} ${problem}`, lines);
+  return lines.length > 0 && banner(tone, `${count(counts[state], "standby group")} ${problem}`, lines, linkButton("List the groups", "#/roles"));
 }
 
-function notices(state) {
+function notices(state, isStaff) {
   return [
     live.coordinator !== "active" && banner("warn", "The coordinator is unreachable", [["Servers keep running their current configuration. This page shows the last known state", live.since && [", from ", time(live.since / 1000)], "."]]),
     state.coordinator !== "active" && banner("bad", `The coordinator ${state.coordinator}`, [["Changes are rejected while the coordinator is in this state. To see what to do, run ", h("code", {}, "tiercast status"), "."]]),
-    failureBanner(unconverged(state), failedCount(state)),
+    !isStaff && failureBanner(unconverged(state), failedCount(state)),
     groupBanner(state, "no_active", "bad", "without an active instance"),
     groupBanner(state, "unprotected", "warn", "without a standby that could take over"),
-    state.failed_jobs_count > 0 && banner("bad", `The last run of ${count(state.failed_jobs_count, "job")} failed`, [listing(state.failed_jobs, state.failed_jobs_count)], linkButton("List the jobs", "#/jobs", "main")),
+    !isStaff && state.failed_jobs_count > 0 && banner("bad", `The last run of ${count(state.failed_jobs_count, "job")} failed`, [listing(state.failed_jobs, state.failed_jobs_count)], linkButton("List the jobs", "#/jobs", "main")),
     state.remarked_count > 0 && banner("warn", `${count(state.remarked_count, "server")} with warnings`, state.remarked.map(({ server, reason }) => [link("server", server), `: ${reason}`])),
     state.parked.length > 0 && banner("busy", `${count(state.parked.length, "unassigned server")}`, ["A server runs no roles until the document assigns it to a site."], linkButton("Review", "#/join")),
   ];
 }
 
 export function overview(main, { who }) {
-  const [content, alert] = [h("div", {}), h("div", { role: "alert" })];
+  const [content, columns, alert] = [h("div", {}), h("div", { class: "columns" }), h("div", { role: "alert" })];
+  const programs = who.central ? null : staffPrograms(who);
   const draw = perFrame(() => {
     const { state } = live;
     if (!state) return refresh(content, heading("Waiting for the coordinator", { about: "The state of the system appears as soon as the coordinator responds." }));
-    refresh(content, headline(state), notices(state), figures(state), current?.inProgress() && current.card(true), holdList(who, alert), unconvergedCard(state),
-      h("div", { class: "columns" }, siteCard(state), who.central && card("Recent events", eventList())));
+    refresh(content, headline(state, !who.central), notices(state, !who.central), figures(state), current?.inProgress() && current.card(true), holdList(who, alert), unconvergedCard(state));
+    refresh(columns, siteCard(state), who.central && card("Recent events", eventList()));
   });
   const current = who.central ? watchRollout(who, alert, draw) : null;
   const unlisten = live.listen(draw);
   const stopPolling = poll(() => who.central && live.renew(), () => 5000 + 3 * live.pause()); // no event announces a maintenance period or a freeze
-  show(main, alert, content);
+  show(main, alert, content, programs?.element, columns);
   draw();
-  return () => { unlisten(); stopPolling(); current?.stop(); draw.cancel(); };
+  return () => { unlisten(); stopPolling(); current?.stop(); programs?.stop(); draw.cancel(); };
 }

@@ -1,10 +1,13 @@
 // The page of one role: its log, followed by its command, parameters, files and exits.
 
 import { CFG, get, send } from "./api.js";
-import { banner, card, empty, facts, heading, link, linkButton, tried, trouble } from "./components.js";
+import { banner, card, empty, facts, heading, keepCurrent, link, tried, trouble } from "./components.js";
 import { confirmed } from "./confirm.js";
-import { h, poll, refresh, show } from "./dom.js";
+import { h, refresh, show } from "./dom.js";
+import { switchOver } from "./groups.js";
+import { jobHistory } from "./job_history.js";
 import { logCard } from "./log.js";
+import { healthOf, isJob } from "./role_rows.js";
 import { roleProblem } from "./server.js";
 import { table } from "./table.js";
 import { age, badge, look, shellCommand, sum, time } from "./words.js";
@@ -13,7 +16,6 @@ const EXIT_CAUSES = {
   crash: "Crashed", change: "Parameters changed", probe: "Health check failed", request: "Restart requested", stop: "Stopped", done: "Finished",
   lost: "Worker process or machine went down",
 };
-const GROUP_STATES = { protected: "Protected", unprotected: "Unprotected", no_active: "No active instance", unknown: "Unknown" };
 const SECRET_PIN = /^secrets\..+\.pin$/; // the coordinator adds this to refer to a version of the secret
 
 // Lists nested parameters as [dotted path, value].
@@ -32,30 +34,36 @@ function configuration({ command, files, ...others }) {
 }
 
 function summary(role, restart) {
-  const health = role.enabled ? role.state?.health ?? "unknown" : "disabled";
+  const health = role.enabled ? (role.state ? healthOf(role.state) : role.offline ? "offline" : "unknown") : "disabled";
   const { tone, meaning } = look(health);
   const problem = role.state ? roleProblem(role.state) : role.reason;
   const trail = [["Roles", "#/roles"], role.server && [role.site, `#/site/${encodeURIComponent(role.site)}`], role.server && [role.server, `#/server/${encodeURIComponent(role.server)}`]].filter(Boolean);
   const restarts = sum(Object.values(role.restarts));
   return [
-    heading(role.role, { trail, state: badge(health), actions: [["job", "builtin:job"].includes(role.type) && linkButton("Results", `#/jobs?text=${encodeURIComponent(role.role)}`), restart], about: [
+    heading(role.role, { trail, state: badge(health), actions: !isJob(role) && restart, about: [
       `Type ${role.type}`, role.state?.revision && ` · ${role.state.revision}`, role.began > 0 && [" · running since ", time(role.began)],
       restarts > 0 && ` · restarts: ${Object.entries(role.restarts).map(([cause, number]) => `${number} ${cause}`).join(", ")}`,
     ] }),
-    problem && tone !== "good" && banner(tone === "quiet" ? "warn" : tone, { failed: "This role has failed", unknown: "The state of this role is unknown" }[health] ?? meaning, [problem, tone === "bad" && "Check the log below. If the last change caused the failure, roll it back on the History page."]),
+    problem && tone !== "good" && banner(tone === "quiet" ? "warn" : tone, { failed: role.state?.health === "healthy" ? "The last run of this job has failed" : "This role has failed", offline: "The server of this role is offline", unknown: "The state of this role is unknown" }[health] ?? meaning, [problem, tone === "bad" && "Check the log below. If the last change caused the failure, roll it back on the History page."]),
   ];
 }
 
 function groupFacts(group) {
   if (!group) return [];
   const voters = [...group.voters, group.coordinator_votes && "coordinator"].filter(Boolean);
-  return [["State", GROUP_STATES[group.state] ?? group.state], ["Reason", group.reason], ["Voters", voters.join(", ")]];
+  return [["State", badge(group.state)], ["Reason", group.reason], ["Voters", voters.join(", ")]];
 }
 
-function history({ exits, instances = [], waits, failure, group }) {
+function groupCard({ instances = [], waits, failure, group }, switchTo) {
+  const hasOneName = instances.every(({ role }) => role === instances[0].role);
+  const action = ({ role, server, does }) => switchTo && group && does !== "active"
+    && h("button", { "aria-label": `Switch over to ${role} on ${server}`, onclick: () => switchTo(group.group, hasOneName ? server : role) }, "Switch over");
+  return instances.length > 0 && card("Standby group", facts([...groupFacts(group), ["Waiting for", waits !== group?.reason && waits], ["Last switchover failed", failure]]),
+    table("Instances", ["Role", "State", "Server", ""], instances.map((one) => [link("role", one.role), one.does === "active" ? badge(one.does) : one.does, link("server", one.server), action(one)])));
+}
+
+function history({ exits }) {
   return [
-    instances.length > 0 && card("Standby group", facts([...groupFacts(group), ["Waiting for", waits !== group?.reason && waits], ["Last switchover failed", failure]]),
-      table("Instances", ["Role", "State", "Server"], instances.map(({ role, server, does }) => [link("role", role), does === "active" ? badge(does) : does, link("server", server)]))),
     exits.length > 0 && card("Recent exits", table("Recent exits", ["Time", "Cause", "Exit status", "Ran for", "Last output"], exits.map((exit) =>
       [time(exit.at), EXIT_CAUSES[exit.why] ?? exit.why, exit.signal || String(exit.status ?? "unknown"), age(exit.ran_s), exit.said.length > 0 && h("pre", { class: "wrapped" }, exit.said.join("\n"))]))),
   ];
@@ -70,8 +78,12 @@ export async function role(main, { about: [name = ""], who }) {
   const restart = tried(alert, async () => {
     if (await confirmed(`The role ${name} will be stopped and started again.`, "Restart", name)) await send("POST", `${path}/restart`);
   }, load);
+  const [runs, group] = [jobHistory(name, mayOperate, load), h("div", {})];
+  const switchTo = mayOperate && tried(alert, (groupName, to) => switchOver(groupName, to, alert), load);
   async function load() {
     const described = await get(path);
+    runs.draw(described);
+    refresh(group, groupCard(described, switchTo));
     refresh(top, summary(described, mayOperate && h("button", { id: "restart", onclick: restart }, "Restart")));
     refresh(bottom, history(described));
     if (!who.central || version === String(described.version)) return;
@@ -83,7 +95,7 @@ export async function role(main, { about: [name = ""], who }) {
   }
   await load();
   const log = mayOperate && logCard(name, `${path}/logs`);
-  show(main, top, alert, log ? log.element : card("Log", empty("Only operators and administrators can read logs")), parameters, bottom);
-  const stopPolling = poll(() => load().catch(() => null), () => 5000);
+  show(main, top, alert, runs.element, group, log ? log.element : card("Log", empty("Only operators and administrators can read logs")), parameters, bottom);
+  const stopPolling = keepCurrent(main, load);
   return () => { stopPolling(); if (log) log.stop(); };
 }

@@ -1,9 +1,9 @@
 // The Secrets page, which lists secrets by folder, and the page of one secret, which shows where it has arrived.
 
 import { ADMIN, get, send } from "./api.js";
-import { banner, buttons, card, empty, facts, field, form, link, textInput, tried } from "./components.js";
+import { banner, buttons, card, empty, facts, field, form, keepCurrent, link, textInput, tried } from "./components.js";
 import { confirmed } from "./confirm.js";
-import { h, poll, refresh, show } from "./dom.js";
+import { h, refresh, show } from "./dom.js";
 import { folderHeading, folderRows } from "./folders.js";
 import { sortableTable, table } from "./table.js";
 import { badge, count, time, urgency } from "./words.js";
@@ -38,12 +38,13 @@ function valueForm(name, reload) {
 export async function secrets(main, { query, who }) {
   const folder = query.get("folder") ?? "";
   const list = h("div", {});
-  const load = async () => show(list, table("Secrets", ["Name", "Version", "Used by", "Changed", "Author"],
+  const load = async () => refresh(list, table("Secrets", ["Name", "Version", "Used by", "Changed", "Author"],
     folderRows("secrets", folder, (await get(SECRETS, { prefix: folder })).secrets, (entry, name) =>
       [link("secret", entry.name, name), entry.lost ? badge("failed", "value lost") : String(entry.version), count(entry.roles, "role"), time(entry.created), entry.author]),
     empty("There are no secrets here", "A secret is a password or a key. Tiercast sends a secret only to the servers that use it.")));
   await load();
   show(main, folderHeading("Secrets", "secrets", folder), card("", list), who.role === "administrator" && card("Set a secret", valueForm({ value: folder }, load)));
+  return keepCurrent(main, load);
 }
 
 export async function secret(main, { about: [name = ""], who }) {
@@ -76,5 +77,5 @@ export async function secret(main, { about: [name = ""], who }) {
   await load();
   hide();
   show(main, top, alert, who.role === "administrator" && h("div", { class: "columns" }, card("Value", value), card("Change the value", valueForm({ value: name, isFixed: true }, () => { hide(); return load(); }))), card("Delivery", uses.element));
-  return poll(() => load().catch(() => null), () => 5000);
+  return keepCurrent(main, load);
 }

@@ -7,15 +7,16 @@ import { eventList } from "./events.js";
 import { stateOf } from "./fleet.js";
 import { maintenanceForm } from "./holds.js";
 import { live } from "./live.js";
+import { failedRun, healthOf } from "./role_rows.js";
 import { table } from "./table.js";
 import { age, badge, count, look } from "./words.js";
 
-export const roleProblem = ({ code, detail }) => [code, detail].filter(Boolean).join(": ");
+export const roleProblem = (role) => [[role.code, role.detail].filter(Boolean).join(": "), failedRun(role)].filter(Boolean).join("; ");
 
 // The process tree: the server agent, its worker processes and their roles.
 export function started({ server, boot, nodes, reason }) {
   const details = (...parts) => h("span", { class: "quiet" }, ` ${parts.filter(Boolean).join(", ")}`);
-  const role = (entry) => h("li", {}, link("role", entry.role), " ", badge(entry.health), details(entry.revision));
+  const role = (entry) => h("li", {}, link("role", entry.role), " ", badge(healthOf(entry)), details(entry.revision));
   const node = (entry) => h("li", {}, `Worker process ${entry.node}`,
     details(entry.state, entry.pid && `PID ${entry.pid}`, entry.restarts && count(entry.restarts, "restart")), h("ul", {}, entry.roles.map(role)));
   return h("ul", { class: "started" }, h("li", {}, `Server agent of ${server.server}`, details(server.revision, boot && `started ${count(boot, "time")}`),
@@ -26,7 +27,7 @@ function situation({ server, reason }, roles) {
   const { tone, meaning } = look(stateOf(server));
   if (!server.reason && !reason && tone === "good") return null;
   if (stateOf(server) === "offline") {
-    return banner("warn", "This server is offline", ["If the machine is still running, its programs keep their current configuration. The server catches up when it reconnects.", server.since_s > 0 && `It has been in this state for ${age(server.since_s)}.`]);
+    return banner("warn", "This server is offline", [server.reason, "If the machine is still running, its programs keep their current configuration. The server catches up when it reconnects.", server.since_s > 0 && `It has been in this state for ${age(server.since_s)}.`]);
   }
   const failed = !reason && roles.find((role) => ["bad", "warn"].includes(look(role.health).tone));
   return banner(tone === "good" || tone === "quiet" ? "warn" : tone, server.sync === "failed" ? "This server has failed" : meaning, [server.reason, reason !== server.reason && reason],
@@ -44,7 +45,7 @@ function description(described, past, who) {
       ["Address", described.address], ["Connected to", described.parent], ["Agent version", server.program],
     ])),
     card(nodes.length || !roles.length ? "Roles" : "Roles, as last reported", table("Roles", ["Role", "Health", "Type", "Revision", "Reason"],
-      roles.map((role) => [link("role", role.role), badge(role.health), role.type, role.revision, roleProblem(role)]), empty("This server has not reported any roles"))),
+      roles.map((role) => [link("role", role.role), badge(healthOf(role)), role.type, role.revision, roleProblem(role)]), empty("This server has not reported any roles"))),
     h("div", { class: "columns" }, nodes.length > 0 && card("Processes", started(described)), who.central && card("Recent events", eventList(past, (event) => event.server === server.server))),
   ];
 }

@@ -5,30 +5,32 @@ import { card, empty, filters, heading, link, select, textInput, trouble } from 
 import { h, keepInAddress, perFrame, refresh, show } from "./dom.js";
 import { stateOf, watchFleet } from "./fleet.js";
 import { fleetMap } from "./map.js";
+import { selectionOf } from "./selection.js";
 import { sortableTable } from "./table.js";
-import { SERVER_STATES } from "./tables.js";
+import { OFFLINE, SERVER_STATES } from "./tables.js";
 import { tree } from "./tree.js";
 import { badge, count, lasting, look, severity } from "./words.js";
 
 const SORT_MS = 500; // how long changes of state are collected before the table is sorted again
 
-export const stateFilter = (chosen) => select([["", "Any"], ["trouble", "Not converged"], ...SERVER_STATES.map((state) => [state, look(state).label])], chosen);
-export const hasState = (state, wanted) => (wanted === "trouble" ? state !== "converged" : !wanted || state === wanted);
+export const stateFilter = (chosen) => select([["", "Any"], ["trouble", "Not converged"], ...SERVER_STATES.filter((state) => !OFFLINE.includes(state)).map((state) => [state, look(state).label])], chosen);
+export const hasState = (state, wanted) => (wanted === "trouble" ? state !== "converged" : !wanted || state === wanted || look(state).label === wanted);
 export const revisionNumber = (text) => Number(text.match(/\d+$/)?.[0] ?? 0);
 
-export function serverTable(ifEmpty, { withSite = true } = {}) {
+export function serverTable(ifEmpty, { withSite = true, selection = null } = {}) {
   return sortableTable("Servers", [
-    ["Server", ({ server, id }) => (server ? link("server", server) : id), ({ server }) => server],
+    ["Server", ({ server, id }) => (server ? [selection?.box(server), link("server", server)] : id), ({ server }) => server],
     ["State", (server) => badge(stateOf(server)), (server) => severity(stateOf(server))],
     withSite && ["Site", ({ site }) => site && link("site", site), ({ site }) => site],
     ["Revision", ({ revision }) => revision, ({ revision }) => revisionNumber(revision)],
     ["Roles", ({ roles }) => String(roles.length), ({ roles }) => roles.length],
     ["Duration", (server) => server.since && stateOf(server) !== "converged" && lasting(server.since), ({ since }) => -(since ?? Date.now())],
     ["Reason", ({ reason }) => reason, ({ reason }) => reason],
-  ].filter(Boolean), { sortedBy: "State", ifEmpty });
+  ].filter(Boolean), { sortedBy: "State", ifEmpty, drawn: selection?.sync });
 }
 
-export function servers(main, { query }) {
+export function servers(main, { query, who }) {
+  const selection = selectionOf("server", who, () => matching.filter((server) => server.site).map(({ server }) => server));
   const site = query.get("site") ?? "";
   const text = textInput({ type: "search", value: query.get("text") ?? "", placeholder: "Name, role or reason" });
   const label = textInput({ type: "search", value: query.get("label") ?? "", placeholder: "key=value" });
@@ -39,7 +41,7 @@ export function servers(main, { query }) {
   const open = (address) => { location.hash = `#/${address}`; };
   const map = fleetMap((name) => open(`server/${encodeURIComponent(name)}`));
   const views = {
-    "": serverTable(empty("No server matches these filters")),
+    "": serverTable(empty("No server matches these filters"), { selection }),
     tree: tree(open, async (server) => (await get(`${CFG}/nodes`, { server })).nodes),
   };
   const updated = new Set(); // servers of which only the state has changed
@@ -63,6 +65,7 @@ export function servers(main, { query }) {
     refresh(alert, fleet.problem && trouble(fleet.problem));
     if (list.firstChild !== views[view.value].element) show(list, views[view.value].element);
     map.draw(matching);
+    selection?.sync();
     views[view.value].draw(matching);
   }
   const changed = (server) => {
@@ -80,7 +83,7 @@ export function servers(main, { query }) {
   };
   for (const input of [text, state, view]) input.addEventListener("input", filter);
   label.addEventListener("change", () => { watch(); filter(); });
-  show(main, heading("Servers"), filters([["Search", text], ["Label", label], ["State", state], ["View", view]], summary), alert, card("", map.element), card("", list));
+  show(main, heading("Servers"), filters([["Search", text], ["Label", label], ["State", state], ["View", view]], summary), alert, card("", map.element), selection?.progress, card("", selection?.toolbar, list));
   watch();
-  return () => { fleet.stop(); draw.cancel(); clearTimeout(sorting); map.close(); };
+  return () => { fleet.stop(); selection?.stop(); draw.cancel(); clearTimeout(sorting); map.close(); };
 }

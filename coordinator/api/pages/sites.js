@@ -9,9 +9,10 @@ import { bySite, stateOf, watchFleet } from "./fleet.js";
 import { maintenanceForm } from "./holds.js";
 import { live } from "./live.js";
 import { roleList } from "./roles.js";
+import { selectionOf } from "./selection.js";
 import { hasState, serverTable, stateFilter } from "./servers.js";
 import { compareNames } from "./table.js";
-import { badge, count, labelChips, lasting, listing, look, severity, worst } from "./words.js";
+import { badge, count, labelChips, lasting, listing, look, severity, time, worst } from "./words.js";
 
 const TILE_LABELS = 3; // the page of a site lists all labels
 const DRAW_MS = 500; // how long changes of state are collected before a large grid is redrawn
@@ -24,33 +25,39 @@ function summary(name, servers) {
     state: worst(servers.map(stateOf)),
     converged: `${servers.filter((server) => stateOf(server) === "converged").length}/${servers.length}`,
     revisions: listing([...new Set(servers.map((server) => server.revision).filter(Boolean))].sort(compareNames), undefined, 2),
-    contact: offlineSince === null ? "Connected" : hasReported ? ["Seen ", lasting(offlineSince), " ago"] : "No contact yet",
+    contact: offlineSince === null ? "Connected" : hasReported ? ["Offline for ", lasting(offlineSince)] : "Offline, has never connected",
   };
 }
 
-function tile({ name, state, converged, revisions, contact }, labels) {
+const windowState = ({ is_open: isOpen, opens }) => (isOpen ? "open now" : ["closed until ", time(opens)]);
+
+function tile({ name, state, converged, revisions, contact }, labels, { releases = [], window = null, owes = "" } = {}, selection) {
   const { shape, tone, label } = look(state);
-  return h("li", {}, h("a", { class: `tile ${tone}`, href: `#/site/${encodeURIComponent(name)}` },
+  return h("li", {}, selection?.box(name), h("a", { class: `tile ${tone}`, href: `#/site/${encodeURIComponent(name)}` },
     h("strong", {}, name), h("span", { "aria-hidden": "true" }, `${shape} `), `${label} · ${converged}`, h("small", {}, revisions && `${revisions} · `, contact),
+    releases.length > 0 && h("small", { class: "values" }, listing(releases, releases.length, 2)),
+    window && h("small", {}, "Window ", windowState(window)), owes && h("small", { title: owes }, "Restart pending"),
     labels && h("small", { class: "labels" }, labelChips(labels, TILE_LABELS))));
 }
 
-export function sites(main, { query }) {
+export function sites(main, { query, who }) {
   const text = textInput({ type: "search", value: query.get("text") ?? "", placeholder: "Site name" });
   const label = textInput({ type: "search", value: query.get("label") ?? "", placeholder: "key=value" });
   const state = stateFilter(query.get("state"));
   const total = h("p", { role: "status", class: "quiet" }, "Loading…");
   const [grid, states] = [h("div", {}), h("div", { class: "buttons" })];
-  let [fleet, timer] = [null, 0];
+  const selection = selectionOf("site", who, () => matching.map((entry) => entry.name));
+  let [fleet, timer, matching] = [null, 0, []];
 
   const draw = perFrame(() => {
     const all = [...bySite(fleet.servers())].map(([name, servers]) => summary(name, servers));
-    const matching = all.filter((entry) => hasState(entry.state, state.value) && entry.name.toLowerCase().includes(text.value.trim().toLowerCase()))
+    matching = all.filter((entry) => hasState(entry.state, state.value) && entry.name.toLowerCase().includes(text.value.trim().toLowerCase()))
       .sort((a, b) => severity(a.state) - severity(b.state) || compareNames(a.name, b.name));
     if (fleet.loaded) show(total, matching.length < all.length && `${matching.length.toLocaleString("en")} of `, count(all.length, "site"));
     refresh(states, [...Map.groupBy(matching, (entry) => entry.state)].map(([name, members]) => badge(name, `${members.length.toLocaleString("en")} ${look(name).label}`)));
     refresh(grid, fleet.problem && trouble(fleet.problem),
-      matching.length ? h("ul", { class: "tiles" }, matching.map((entry) => tile(entry, fleet.siteLabels.get(entry.name)))) : fleet.loaded && !fleet.problem && card("", empty("No site matches these filters")));
+      matching.length ? h("ul", { class: "tiles" }, matching.map((entry) => tile(entry, fleet.siteLabels.get(entry.name), fleet.siteDetails.get(entry.name), selection))) : fleet.loaded && !fleet.problem && card("", empty("No site matches these filters")));
+    selection?.sync();
   });
   const watch = () => {
     fleet?.stop();
@@ -63,29 +70,31 @@ export function sites(main, { query }) {
   for (const input of [text, state]) input.addEventListener("input", filter);
   label.addEventListener("change", () => { watch(); filter(); });
   show(main, heading("Sites", { state: states, about: "Sites that need attention come first. Each tile shows how many servers have converged." }),
-    filters([["Search", text], ["Label", label], ["State", state]], total), grid);
+    filters([["Search", text], ["Label", label], ["State", state]], total), selection?.progress, selection?.toolbar, grid);
   watch();
-  return () => { fleet.stop(); draw.cancel(); clearTimeout(timer); };
+  return () => { fleet.stop(); selection?.stop(); draw.cancel(); clearTimeout(timer); };
 }
 
 export function site(main, { about: [name = ""], who }) {
   const [top, history] = [h("div", {}), h("div", {})];
   const list = serverTable(empty("This site has no servers", "Check the name, or add servers to the site in the document."), { withSite: false });
-  const roles = roleList({ site: name });
+  const roles = roleList({ site: name }, who);
   let past = [];
 
   const draw = perFrame(() => {
     const servers = fleet.servers();
     const [about, labels] = [servers.length > 0 && summary(name, servers), fleet.siteLabels.get(name)];
+    const { releases = [], window = null, owes = "" } = fleet.siteDetails.get(name) ?? {};
     refresh(top, heading(name, { trail: [["Sites", "#/sites"]], state: about && badge(about.state), actions: linkButton("Show on the map", `#/servers?site=${encodeURIComponent(name)}`) }),
       fleet.problem && trouble(fleet.problem), failureBanner(servers),
-      about && card("", facts([["Converged servers", about.converged], ["Revision", about.revisions], ["Active revision", live.state && `r${live.state.version[1]}`], ["Contact", about.contact], ["Labels", labels && labelChips(labels)]])));
+      about && card("", facts([["Converged servers", about.converged], ["Revision", about.revisions], ["Active revision", live.state && `r${live.state.version[1]}`], ["Release", releases.join(", ")], ["Contact", about.contact],
+        ["Maintenance window", window && [`${window.periods} (${window.timezone}), `, windowState(window)]], ["Pending restart", owes], ["Labels", labels && labelChips(labels)]])));
     if (fleet.loaded) list.draw(servers);
     refresh(history, who.central && card("Recent events", eventList(past, (event) => event.site === name)));
   });
   const fleet = watchFleet({ site: name }, draw);
   if (who.central) get(`${CFG}/past-events`, { site: name, limit: 20 }).then(({ events }) => { past = events; draw(); }, () => null);
-  show(main, top, card("Servers", list.element), card("Roles", roles.element), history, who.central && who.role !== "viewer" && maintenanceForm("site", name));
+  show(main, top, card("Servers", list.element), roles.above, card("Roles", roles.element), history, who.central && who.role !== "viewer" && maintenanceForm("site", name));
   draw();
   return () => { fleet.stop(); roles.stop(); draw.cancel(); };
 }

@@ -27,7 +27,8 @@ export function table(caption, labels, rows, ifEmpty = empty("There are no entri
 }
 
 // A table that the user can sort and page through. Each column is [label, item => cell, item => sort key].
-export function sortableTable(caption, columns, { sortedBy, ifEmpty }) {
+// `drawn` is called after each drawing.
+export function sortableTable(caption, columns, { sortedBy, ifEmpty, drawn }) {
   const element = h("div", {});
   const labels = columns.map(([label]) => label);
   let [items, direction, page] = [[], 1, 0];
@@ -45,12 +46,13 @@ export function sortableTable(caption, columns, { sortedBy, ifEmpty }) {
   const turn = (label, step, disabled) => h("button", { "aria-label": `${label} page`, disabled, onclick: () => { page += step; draw(); } }, label);
 
   function draw() {
-    if (!items.length) return redrawn(element, ifEmpty);
+    if (!items.length) return element.firstChild === ifEmpty || redrawn(element, ifEmpty);
     const last = Math.ceil(items.length / PAGE) - 1;
     page = Math.min(page, last);
     const visible = sort().slice(page * PAGE, (page + 1) * PAGE);
     refresh(element, frame(caption, labels.map(head), visible.map((item) => row(labels, columns.map(([, cell]) => cell(item))))),
       last > 0 && h("div", { class: "pager" }, h("span", { class: "quiet" }, `Page ${page + 1} of ${last + 1}`), turn("Previous", -1, page === 0), turn("Next", 1, page === last)));
+    drawn?.();
   }
   return { element, draw: (newItems) => { items = newItems; draw(); } };
 }

@@ -6,7 +6,7 @@ import { h, show } from "./dom.js";
 import { everyone, live } from "./live.js";
 import { coloured, mark, sheet, shortened } from "./map.js";
 import { started } from "./server.js";
-import { count, look, time } from "./words.js";
+import { count, look, serverState, time } from "./words.js";
 
 const SIZE = 11;
 const STEP = SIZE + 3;
@@ -209,7 +209,7 @@ export function tiers(main, { who: { central } }) {
   canvas.addEventListener("click", (event) => { const one = at(event); if (one) below.choose(one.server); });
   canvas.addEventListener("mousemove", (event) => {
     const one = at(event);
-    canvas.title = one ? `${one.server}: ${one.sync}, ${one.revision}${one.reason ? `, ${one.reason}` : ""}` : "";
+    canvas.title = one ? `${one.server}: ${look(serverState(one.sync)).label}, ${one.revision}${one.reason ? `, ${one.reason}` : ""}` : "";
     canvas.style.cursor = one ? "pointer" : "";
   });
   let again = 0;
@@ -221,7 +221,7 @@ export function tiers(main, { who: { central } }) {
       if (one.sync === "converged") moves.acked(one.parent || DIRECT, now);
     } else if (event?.kind === "revision") moves.sent(now);
     else if (event?.kind === "rollout" && event.data.now === "converged") for (const server of found.values()) moves.acked(server.parent || DIRECT, now);
-    if (event && event.kind !== "coordinator") again ||= setTimeout(() => { again = 0; load(); }, 1000 + live.pause());
+    if (event ? event.kind !== "coordinator" : !live.hasEvents) again ||= setTimeout(() => { again = 0; load(); }, 1000 + live.pause());
     soon();
   });
   const resized = new ResizeObserver(soon);

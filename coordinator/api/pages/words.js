@@ -1,7 +1,7 @@
 // How states, durations and times are displayed. Each state has a shape as well as a colour.
 
 import { h } from "./dom.js";
-import { ORDER } from "./tables.js";
+import { OFFLINE, ORDER } from "./tables.js";
 
 const STATES = {
   converged: ["●", "good", "Runs the desired revision"],
@@ -33,6 +33,11 @@ const STATES = {
   silent: ["◆", "warn", "Does not respond"],
   paused: ["◇", "warn", "Waiting to be resumed"],
   unknown: ["◇", "quiet", "Has not reported its state yet"],
+  protected: ["●", "good", "A synced standby could take over"],
+  unprotected: ["◆", "warn", "No standby could take over"],
+  no_active: ["▲", "bad", "No instance is active"],
+  cancelled: ["○", "quiet", "Was cancelled before it started"],
+  skipped: ["○", "quiet", "Was left out"],
   pending: ["○", "quiet", "Has not accepted the revision yet"],
   offline: ["○", "quiet", "Not connected; catches up when it reconnects"],
   waiting: ["○", "quiet", "Not started yet"],
@@ -51,7 +56,16 @@ const STATES = {
   aborted: ["✕", "bad", "Was rolled back"],
 };
 STATES.absent = STATES.offline;
-const LABELS = { parked: "unassigned", absent: "offline", coming: "receiving" };
+const LABELS = { parked: "unassigned", absent: "offline", coming: "receiving", lost: "offline", no_active: "no active instance" };
+
+// A server in one of these states is not connected. `lost` is also labelled offline, but keeps the colour of a failure.
+export const serverState = (sync) => (sync !== "lost" && OFFLINE.includes(sync) ? "offline" : sync);
+
+// Describes the number of servers in each state, as in `2 converged, 1 offline`.
+export function countedStates(counts) {
+  const byLabel = Map.groupBy(Object.entries(counts).filter(([, number]) => number > 0), ([state]) => look(serverState(state)).label);
+  return [...byLabel].map(([label, entries]) => `${sum(entries.map(([, number]) => number))} ${label}`).join(", ");
+}
 
 export const severity = (state) => ORDER.indexOf(state);
 export const worst = (states) => states.reduce((a, b) => (severity(b) < severity(a) ? b : a));
