@@ -13,6 +13,7 @@ from coordinator.apitypes import artifacts
 from coordinator.artifacts import manifest, pack, sources
 from coordinator.cli import session
 from coordinator.client import api_client
+from coordinator.host import transfer_rate
 from coordinator.support import backoff, units
 
 PATH = f"{api_client.ADMIN}/artifacts"
@@ -20,7 +21,7 @@ PART_MIN_BYTES = 32 * 1024
 PART_S = 2.0  # parts grow until one takes about this long
 PATIENCE_S = 60.0  # for a coordinator that is being replaced, or a line that is down
 UPLOADS = 3  # a change of the leader loses the parts that the previous one has received
-_BAR_COLUMNS = 24
+_BAR_COLUMNS = 10  # leaves room for the rate and the remaining time in 80 columns
 _REDRAW_S, _LOG_S = 0.1, 5.0
 
 
@@ -34,9 +35,14 @@ class Bar:
         self._activity = activity
         self._interval_s = _REDRAW_S if console.terminal else _LOG_S
         self._drawn_at = console.clock.monotonic()
+        self._rate = transfer_rate.Rate()
+        self._has_begun = False
 
     def __call__(self, done: int, total: int) -> None:
         now = self._console.clock.monotonic()
+        if not self._has_begun:
+            self._has_begun = True
+            self._rate.text(done, total, now)
         if total and now - self._drawn_at >= self._interval_s:
             self._drawn_at = now
             self.draw(done, total)
@@ -44,8 +50,9 @@ class Bar:
     def draw(self, done: int, total: int) -> None:
         filled = "#" * (_BAR_COLUMNS * done // total)
         sizes = f"{units.written_size(done)} of {units.written_size(total)}"
+        rate = self._rate.text(done, total, self._console.clock.monotonic())
         self._console.progress(
-            f"{self._activity} [{filled:-<{_BAR_COLUMNS}}] {100 * done // total:3}%  {sizes}"
+            f"{self._activity} [{filled:-<{_BAR_COLUMNS}}] {100 * done // total:3}%  {sizes}{rate and f', {rate}'}"
         )
 
 

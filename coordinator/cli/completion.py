@@ -1,5 +1,5 @@
-"""Provides shell completion for the names of sites, servers, roles and revisions. The names are fetched from the
-API with a short timeout.
+"""Provides shell completion for the names of sites, servers, roles and other objects. The names are fetched from
+the API with a short timeout.
 
 Completion never fails, never prompts, and prints nothing but names.
 """
@@ -13,7 +13,9 @@ import click
 import msgspec
 
 from coordinator import errors
-from coordinator.apitypes import base, views
+from coordinator.apitypes import artifacts as artifact_types
+from coordinator.apitypes import base, people, views
+from coordinator.apitypes import secrets as secret_types
 from coordinator.cli import session
 from coordinator.client import api_client
 from coordinator.host import contexts
@@ -44,6 +46,38 @@ def roles(context: click.Context, _parameter: click.Parameter, begun: str) -> li
         query = urllib.parse.urlencode({"limit": 1000})
         view = client.call(_ask(f"{api_client.CFG}/roles?{query}")).as_(views.RolesView)
         return (row.role for row in view.roles)
+
+    return _complete(context, begun, found)
+
+
+def groups(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
+    def found(client: api_client.Client) -> Iterable[str]:
+        view = client.call(_ask(f"{api_client.CFG}/status")).as_(base.StatusView)
+        return (group.group for group in view.groups)
+
+    return _complete(context, begun, found)
+
+
+def secrets(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
+    def found(client: api_client.Client) -> Iterable[str]:
+        view = client.call(_ask(f"{api_client.ADMIN}/secrets")).as_(secret_types.Listing)
+        return (secret.name for secret in view.secrets)
+
+    return _complete(context, begun, found)
+
+
+def artifacts(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
+    def found(client: api_client.Client) -> Iterable[str]:
+        view = client.call(_ask(f"{api_client.ADMIN}/artifacts")).as_(artifact_types.Artifacts)
+        return (artifact.name for artifact in view.artifacts)
+
+    return _complete(context, begun, found)
+
+
+def accounts(context: click.Context, _parameter: click.Parameter, begun: str) -> list[str]:
+    def found(client: api_client.Client) -> Iterable[str]:
+        view = client.call(_ask(f"{api_client.ADMIN}/people")).as_(people.PeopleView)
+        return dict.fromkeys(person.name for person in view.people)
 
     return _complete(context, begun, found)
 

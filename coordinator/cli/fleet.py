@@ -13,7 +13,7 @@ import fnmatch
 import functools
 import urllib.parse
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 import click
 import msgspec
@@ -24,8 +24,9 @@ from coordinator.cli import completion, exits, options, session
 from coordinator.client import api_client
 from coordinator.config import findings, model, selection
 from coordinator.host import durations, own_packages
-from coordinator.support import name_lists, wording
+from coordinator.support import name_lists, role_copies, wording
 
+_Result = TypeVar("_Result")
 PAGE = 1_000
 SERVERS_LISTED = 100  # offline servers that get their own line
 _OPTIONS = (
@@ -98,6 +99,39 @@ def role_path(role: str) -> str:
 def is_pattern(word: str) -> bool:
     """Return whether an argument is a shell pattern rather than a name."""
     return bool(set(word) & set("*?["))
+
+
+def copies(client: api_client.Client, word: str, selector: selection.Selector) -> list[Target]:
+    """Return the selected roles that were generated from the role that the document calls `word`, such as `b001-shop`
+    for `shop`. The result is empty if a selected role has exactly this name.
+    """
+    rows = () if is_pattern(word) else _roles(client, selector)
+    if any(row.role == word for row in rows):
+        return []
+    generated = (row for row in rows if role_copies.is_copy(word, row.role, row.server, row.site))
+    return [Target(row.role, row.server, row.site, row.state, row.type) for row in generated]
+
+
+def with_copies(
+    client: api_client.Client,
+    words: Sequence[str],
+    selector: selection.Selector,
+    select: Callable[[tuple[str, ...]], _Result],
+) -> _Result:
+    """Call `select` with the distinct words, or with `*` if there are none. If a name is not found, call `select`
+    again with the document's short names replaced by the names of their copies.
+    """
+    typed = tuple(dict.fromkeys(words)) or ("*",)
+    try:
+        return select(typed)
+    except errors.TiercastError as error:
+        if api_client.code_of(error) != "not_found":
+            raise
+        by_word = ([target.role for target in copies(client, word, selector)] or [word] for word in typed)
+        generated = tuple(dict.fromkeys(name for names in by_word for name in names))
+        if generated == typed:
+            raise
+    return select(generated)
 
 
 def targets(
@@ -246,7 +280,7 @@ class Offline:
             return
         console.message(f"{action} {wording.count(len(self._roles), 'offline server')}:")
         lines = (
-            f"  {server} ({self._states.get(server, 'not responding')}): {wording.listing(roles)}"
+            f"  {server} ({self._states.get(server, 'offline, does not respond')}): {wording.listing(roles)}"
             for server, roles in self._roles.items()
         )
         console.message(wording.listing(lines, SERVERS_LISTED, separator="\n"))
@@ -266,5 +300,5 @@ def _offline_state(server: base.ServerView) -> str:
     if server.sync == "maintenance":
         return "in maintenance"
     if not server.revision:
-        return "never connected"
+        return "offline, has never connected"
     return "offline" if server.since_s is None else f"offline for {durations.written(server.since_s)}"

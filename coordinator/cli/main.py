@@ -307,7 +307,12 @@ def main() -> NoReturn:
     function.
     """
     streams.mend()
-    sys.exit(run(sys.argv[1:], session.here()))
+    console = session.here()
+    if "_TIERCAST_COMPLETE" in console.environment:
+        from coordinator.cli import file_completion  # noqa: PLC0415 only the shell needs it
+
+        file_completion.register()
+    sys.exit(run(sys.argv[1:], console))
 
 
 def run(arguments: Sequence[str], console: session.Session) -> int:

@@ -16,6 +16,7 @@ import click
 import msgspec
 
 from coordinator import effects, errors, role
+from coordinator.cli import line_breaks
 from coordinator.client import api_client, selection
 from coordinator.host import clock as clocks
 from coordinator.host import compatibility, contexts, durations, settings
@@ -30,7 +31,7 @@ Paint = Callable[[str], str]
 _COLOURS = {
     "converged": "32", "ready": "32", "healthy": "32", "active": "32",
     "applying": "33", "held": "33", "leaving": "33", "pending": "33", "unknown": "33", "running": "33", "reached": "33",
-    "maintenance": "36",
+    "offline": "33", "maintenance": "36",
     "stale": "31", "failed": "31", "refused": "31", "reverted": "31", "lost": "31", "stranded": "31",
 }  # fmt: skip
 
@@ -100,18 +101,23 @@ class Session:
 
         return closed_pipe.exit_when_closed(self._out)
 
-    def say(self, text: str, *, paint: Paint | None = None) -> None:
-        """Print a command's result to standard output."""
+    def say(self, text: str, *, paint: Paint | None = None, is_prose: bool = False) -> None:
+        """Print a command's result to standard output. Only prose is fitted to the width of a terminal."""
         self._clear()
-        self._write(self._out, text, paint)
+        self._write(self._out, text, paint, is_prose=is_prose)
 
-    def _write(self, stream: TextIO, text: str, paint: Paint | None) -> None:
+    def _write(self, stream: TextIO, text: str, paint: Paint | None, *, is_prose: bool) -> None:
         """Write text to a stream. `paint` colours each line if the stream is a terminal."""
         text = clean(text).rstrip("\n")
         if paint is not None and self._takes_colour(stream):
             text = "\n".join(map(paint, text.split("\n")))
-        stream.write(text + "\n")
+        stream.write((self._fitted(stream, text) if is_prose else text) + "\n")
         stream.flush()
+
+    def _fitted(self, stream: TextIO, text: str) -> str:
+        if not stream.isatty():
+            return text
+        return line_breaks.fitted(text, _columns(self.environment, 1 if stream is self._out else 2))
 
     def raw(self, text: str) -> None:
         """Print text exactly as given, for example a document. Control characters are removed only if stdout is a
@@ -137,7 +143,7 @@ class Session:
     def message(self, text: str, *, paint: Paint | None = None) -> None:
         """Print a message to stderr."""
         self._clear()
-        self._write(self._talk, text, paint)
+        self._write(self._talk, text, paint, is_prose=True)
 
     def tell(self, text: str) -> None:
         """Print a message to stderr. `tell` is the name that the method `message` had in release 0.1.0, and is kept
@@ -173,7 +179,7 @@ class Session:
         removed, so the caller must already have cleaned any untrusted text.
         """
         self._clear()
-        text = "".join(f"{line.rstrip()}\n" for line in lines)
+        text = self._fitted(self._out, "".join(f"{line.rstrip()}\n" for line in lines))
         self._out.write(text if _supports_line_drawing(self._out) else text.translate(_BRANCHES))
         self._out.flush()
 

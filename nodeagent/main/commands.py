@@ -12,7 +12,7 @@ from typing import Any
 
 import click
 
-from coordinator.host import command_group, own_packages, settings
+from coordinator.host import command_group, own_packages, settings, yes_option
 from nodeagent.main import join_commands, role_commands, service_commands
 
 GROUP = "tiercast.server"
@@ -157,6 +157,7 @@ def metrics(directory: str | None) -> None:
     is_flag=True,
     help="Stop the server only if systemd is shutting the machine down. The unit that `server install` writes uses this option.",
 )
+@yes_option.accepted
 def stop(directory: str | None, *, no_wait: bool, on_shutdown: bool) -> None:
     """Stop this server's worker processes and then its server agent, and wait until all of them have exited."""
     from nodeagent.main import control_client, install_service  # noqa: PLC0415 as above
@@ -177,6 +178,7 @@ def stop(directory: str | None, *, no_wait: bool, on_shutdown: bool) -> None:
 
 @server.command()
 @_DIR
+@yes_option.accepted
 def retry(directory: str | None) -> None:
     """Retry the roles and revisions that failed or were rejected on this server."""
     ask_server(directory, "retry")
@@ -214,6 +216,7 @@ def clean(directory: str | None, role: str | None, *, yes: bool) -> None:
     is_flag=True,
     help="Also restart worker processes that run your own programs: process roles and custom role types.",
 )
+@yes_option.accepted
 def refresh(directory: str | None, *, everything: bool) -> None:
     """Restart this server's worker processes with the installed version of Tiercast.
 

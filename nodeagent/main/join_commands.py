@@ -11,7 +11,7 @@ import time
 import click
 
 from coordinator import errors
-from coordinator.host import secret_input, settings
+from coordinator.host import secret_input, settings, yes_option
 from coordinator.support import endpoints
 
 _DIR = click.option(
@@ -59,6 +59,7 @@ def _layout(directory: str | None) -> settings.Layout:
 @click.option("-o", "output", type=click.Choice(["table", "json"]), default="table")
 @LOCAL_ADDRESS
 @_DIR
+@yes_option.accepted
 def join(  # noqa: PLR0913 one parameter per option
     *,
     line: str,

@@ -4,7 +4,7 @@ lifetime to pass.
 
 import click
 
-from coordinator.host import settings
+from coordinator.host import settings, yes_option
 
 
 @click.command()
@@ -15,6 +15,7 @@ from coordinator.host import settings
     help="The server's directory (default /var/lib/tiercast, or TIERCAST_DIR).",
 )
 @click.option("--new-key", is_flag=True, help="Create a new private key, in case the old one was exposed.")
+@yes_option.accepted
 def renew(directory: str | None, *, new_key: bool) -> None:
     """Request a new certificate for this server. Nothing is restarted. `server status` shows when the
     certificate expires.

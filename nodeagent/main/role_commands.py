@@ -14,8 +14,8 @@ import msgspec
 
 from coordinator import errors
 from coordinator.config import findings, references
-from coordinator.host import clock, durations, settings
-from coordinator.support import job_messages, program_messages, redaction, units, wording
+from coordinator.host import clock, durations, settings, yes_option
+from coordinator.support import job_messages, program_messages, redaction, role_copies, units, wording
 
 if TYPE_CHECKING:
     from coordinator.propagation.protocol import server_status
@@ -46,8 +46,11 @@ class _Server:
         """
         from coordinator.propagation.protocol import server_status  # noqa: PLC0415 reading a log does not need it
 
-        nodes = msgspec.json.decode(self.ask("status"), type=server_status.Status).nodes
-        roles = {role.role: (node.node, role) for node in nodes for role in node.roles}
+        status = msgspec.json.decode(self.ask("status"), type=server_status.Status)
+        roles = {role.role: (node.node, role) for node in status.nodes for role in node.roles}
+        copies = [role for role in roles if role_copies.is_copy(name, role, status.server, status.site)]
+        if name not in roles and len(copies) == 1:
+            return roles[copies[0]]
         if name not in roles:
             hint = (
                 f"the roles on this server are {wording.listing(sorted(roles))}"
@@ -127,6 +130,8 @@ def _log_of(server: _Server, name: str) -> pathlib.Path:
     if name in logs_by_role:
         return logs_by_role[name]
     node, role = server.find(name)
+    if role.role in logs_by_role:
+        return logs_by_role[role.role]
     if role.type in references.PROGRAMS:
         raise errors.NotFoundError(f"{name} has no log, because it has never run on this server")
     return server.layout.logs / f"{node}.log"
@@ -137,12 +142,13 @@ def _log_of(server: _Server, name: str) -> pathlib.Path:
 @click.argument("role")
 @click.option("--timeout", callback=_seconds, default="10m", show_default=True, metavar="DURATION",
               help="Wait this long for the role to become ready.")  # fmt: skip
+@yes_option.accepted
 def restart(directory: str | None, role: str, timeout: float) -> int:
     """Restart a role on this server with its current parameters, and wait until it is ready."""
     from coordinator.propagation import operations  # noqa: PLC0415 only this command needs it
 
     server = _Server(directory)
-    server.find(role)
+    role = server.find(role)[1].role
     server.ask(operations.RESTART.name, role.encode())
     began, failed_since = time.monotonic(), None
     while True:
@@ -166,6 +172,7 @@ def restart(directory: str | None, role: str, timeout: float) -> int:
 @click.command("run-job")
 @_DIR
 @click.argument("role")
+@yes_option.accepted
 def run_job(directory: str | None, role: str) -> int:
     """Run a job on this server now, and print its output. If the job is already running, the new run starts after
     the current run has ended.
@@ -174,6 +181,7 @@ def run_job(directory: str | None, role: str) -> int:
 
     server = _Server(directory)
     state = server.find(role)[1]
+    role = state.role
     if state.type not in references.JOBS:
         raise errors.RefusedError(f"{role} is a role of type {state.type}, and only jobs can be run")
     folder = job_folder.Folder(server.layout.root, role)
@@ -226,6 +234,7 @@ def run_job(directory: str | None, role: str) -> int:
 @click.option(
     "--now", is_flag=True, help="Let this server start the revision outside its maintenance window."
 )
+@yes_option.accepted
 def import_(
     directory: str | None,
     file: pathlib.Path,
@@ -250,6 +259,7 @@ def import_(
 
 @click.command("open-window")
 @_DIR
+@yes_option.accepted
 def open_window(directory: str | None) -> int:
     """Let this server start the revision that waits for its maintenance window.
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from coordinator.host import settings
+from coordinator.host import settings, yes_option
 
 _OPTIONS = (
     click.option("--dry-run", is_flag=True, help="Do not change anything. With `install`, print the unit."),
@@ -30,6 +30,7 @@ def _shared(command: Callable[..., Any]) -> Callable[..., Any]:
 @_shared
 @click.option("--user", help="Run the server as this user (default: the owner of its directory).")
 @click.option("--now", is_flag=True, help="Also start or restart the service, and wait until it is ready.")
+@yes_option.accepted
 def install(directory: str | None, unit: str, user: str | None, *, dry_run: bool, now: bool) -> None:
     """Install this server as a systemd service that starts at boot.
 
@@ -45,6 +46,7 @@ def install(directory: str | None, unit: str, user: str | None, *, dry_run: bool
 
 @click.command()
 @_shared
+@yes_option.accepted
 def uninstall(directory: str | None, unit: str, *, dry_run: bool) -> None:
     """Stop this server's systemd service and remove its unit. The server's data is kept, and its programs keep running."""
     from nodeagent.main import install_service, systemd_unit  # noqa: PLC0415 as above

@@ -9,11 +9,11 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base, people
-from coordinator.cli import exits, options, password_prompt, session
+from coordinator.cli import completion, exits, options, password_prompt, session
 from coordinator.cli.commands import program_files
 from coordinator.cli.output import printing
 from coordinator.client import api_client
-from coordinator.host import command_group
+from coordinator.host import command_group, yes_option
 from coordinator.trust import tokens
 
 PEOPLE = f"{api_client.ADMIN}/people"
@@ -62,6 +62,7 @@ def admin() -> None:
 @password_prompt.from_stdin
 @options.system
 @printing.output(*_RESULT_FORMS)
+@yes_option.accepted
 def add(  # noqa: PLR0913 one parameter per option
     *,
     name: str,
@@ -138,7 +139,7 @@ def _account_row(person: people.PersonView, *, wide: bool) -> tuple[str, ...]:
 
 
 @admin.command()
-@click.argument("name")
+@click.argument("name", shell_complete=completion.accounts)
 @_DOMAIN
 @options.yes
 @options.system
@@ -159,7 +160,7 @@ def remove(name: str, domain: str, form: str, *, yes: bool) -> int:
 
 
 @admin.command()
-@click.argument("name")
+@click.argument("name", shell_complete=completion.accounts)
 @click.argument("role", type=click.Choice(ROLES))
 @_DOMAIN
 @_SITE
@@ -169,6 +170,7 @@ def remove(name: str, domain: str, form: str, *, yes: bool) -> int:
 )
 @options.system
 @printing.output(*_RESULT_FORMS)
+@yes_option.accepted
 def role(  # noqa: PLR0913 one parameter per option
     *,
     name: str,
@@ -195,11 +197,12 @@ def role(  # noqa: PLR0913 one parameter per option
 
 
 @admin.command()
-@click.argument("name", required=False, callback=options.not_empty)
+@click.argument("name", required=False, callback=options.not_empty, shell_complete=completion.accounts)
 @_DOMAIN
 @password_prompt.from_stdin
 @options.system
 @printing.output(*_RESULT_FORMS)
+@yes_option.accepted
 def passwd(name: str | None, domain: str, form: str, *, from_stdin: bool) -> int:
     """Change your own password or, as an administrator, the password of NAME.
 
@@ -245,7 +248,7 @@ def token() -> None:
         "tiercast admin token create postgres --scope kv:/kv//service/:rw --certificate /etc/patroni/tiercast",
     )
 )
-@click.argument("name", required=False, callback=options.not_empty)
+@click.argument("name", required=False, callback=options.not_empty, shell_complete=completion.accounts)
 @_DOMAIN
 @click.option(
     "--ttl",
@@ -271,6 +274,7 @@ def token() -> None:
 )  # fmt: skip
 @options.system
 @printing.output("table", "json", "yaml", "name")
+@yes_option.accepted
 def create(  # noqa: PLR0913 one parameter per option
     *,
     name: str | None,
@@ -316,6 +320,7 @@ def create(  # noqa: PLR0913 one parameter per option
     "folder", metavar="DIR", type=click.Path(path_type=pathlib.Path, file_okay=False, exists=True)
 )
 @printing.output(*_RESULT_FORMS)
+@yes_option.accepted
 def renew(folder: pathlib.Path, form: str) -> int:
     """Renew the API token and the client certificate that are stored in DIR.
 
@@ -342,7 +347,7 @@ def renew(folder: pathlib.Path, form: str) -> int:
 
 
 @token.command("list")
-@click.argument("name", required=False, callback=options.not_empty)
+@click.argument("name", required=False, callback=options.not_empty, shell_complete=completion.accounts)
 @_DOMAIN
 @options.system
 @printing.output(*_FORMS)
@@ -396,6 +401,7 @@ def _token_row(token: people.TokenView, *, wide: bool) -> tuple[str, ...]:
 @click.argument("token_id", metavar="ID")
 @options.system
 @printing.output(*_RESULT_FORMS)
+@yes_option.accepted
 def revoke(token_id: str, form: str) -> int:
     """Revoke an API token immediately."""
     console = session.current()

@@ -13,10 +13,11 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import artifacts
 from coordinator.artifacts import archives, byte_code, content, manifest, sources, store
-from coordinator.cli import artifact_transfer, exits, options, session
+from coordinator.cli import artifact_transfer, completion, exits, options, session
 from coordinator.cli.output import artifact_text, printing
 from coordinator.client import api_client
 from coordinator.config import artifact_references
+from coordinator.host import yes_option
 from coordinator.support import redaction, units, wording
 
 PATH = artifact_transfer.PATH
@@ -58,6 +59,7 @@ def artifact() -> None:
 )
 @options.system
 @printing.output("table", "json", "yaml")
+@yes_option.accepted
 def put(path: pathlib.Path, name: str, form: str, *, unpack: bool) -> int:
     """Upload a folder, a file or the contents of an archive.
 
@@ -143,7 +145,7 @@ def list_(form: str) -> int:
 
 
 @artifact.command(epilog=options.examples("tiercast artifact status shop/2"))
-@click.argument("name")
+@click.argument("name", shell_complete=completion.artifacts)
 @options.system
 @printing.output("table", "json", "yaml")
 def status(name: str, form: str) -> int:
@@ -167,7 +169,7 @@ def status(name: str, form: str) -> int:
 
 
 @artifact.command(epilog=options.examples("tiercast artifact get shop/2 -o ./shop-2"))
-@click.argument("name")
+@click.argument("name", shell_complete=completion.artifacts)
 @click.option(
     "-o",
     "--output",
@@ -213,8 +215,9 @@ def _get(
 
 
 @artifact.command(epilog=options.examples("tiercast artifact rm shop/1"))
-@click.argument("names", nargs=-1, required=True, metavar="NAME...")
+@click.argument("names", nargs=-1, required=True, metavar="NAME...", shell_complete=completion.artifacts)
 @options.system
+@yes_option.accepted
 def rm(names: tuple[str, ...]) -> int:
     """Remove artifacts that are not in use.
 

@@ -14,7 +14,7 @@ from coordinator.apitypes import backups
 from coordinator.cli import artifact_transfer, exits, options, session
 from coordinator.cli.output import printing
 from coordinator.client import api_client
-from coordinator.host import backup_archive, command_group, passphrase_option, secret_input
+from coordinator.host import backup_archive, command_group, passphrase_option, secret_input, yes_option
 from coordinator.support import new_file, redaction, units, wording
 from coordinator.trust import passphrases
 
@@ -35,6 +35,7 @@ def backup() -> None:
               metavar="FILE", help="Write the archive to this file, which must not exist yet.")  # fmt: skip
 @passphrase_option.OPTION
 @options.system
+@yes_option.accepted
 def create(path: pathlib.Path, passphrase_file: str | None) -> int:
     """Write the keys, the store and the artifacts to an encrypted archive.
 

@@ -11,7 +11,7 @@ from coordinator.apitypes import bundles
 from coordinator.cli import artifact_transfer, completion, exits, options, session
 from coordinator.cli.output import printing
 from coordinator.client import api_client
-from coordinator.host import command_group
+from coordinator.host import command_group, yes_option
 from coordinator.support import bundle_file, new_file, redaction, units, wording
 
 PATH = f"{api_client.CFG}/bundles"
@@ -38,6 +38,7 @@ def bundle() -> None:
 @click.option("-o", "--output", "path", type=click.Path(path_type=pathlib.Path, dir_okay=False), metavar="FILE",
               help="Write the bundle to this file, which must not exist yet [default: SITE-rREVISION.bundle].")  # fmt: skip
 @options.system
+@yes_option.accepted
 def create(site: str, path: pathlib.Path | None) -> int:
     """Write a bundle file that updates an offline site.
 
@@ -87,6 +88,7 @@ def create(site: str, path: pathlib.Path | None) -> int:
 @click.argument("file", type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False))
 @options.system
 @printing.output("table", "json")
+@yes_option.accepted
 def receipt(file: pathlib.Path, form: str) -> int:
     """Tell the coordinator the result of a bundle import at an offline site.
 

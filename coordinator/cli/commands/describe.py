@@ -13,6 +13,7 @@ from coordinator.cli.output import printing, role_text
 from coordinator.client import api_client
 from coordinator.config import findings, selection
 from coordinator.host import durations
+from coordinator.support import states
 
 
 def _names(context: click.Context, parameter: click.Parameter, begun: str) -> list[str]:
@@ -77,7 +78,7 @@ def _server_lines(console: session.Session, view: base.Described) -> Iterator[st
         if view.accepted and view.accepted != server.revision:
             facts["revision"] += f", accepted {view.accepted}"
         facts |= {"parent": view.parent or "-", "boot": str(view.boot)}
-    yield f"{session.clean(server.server)}  {console.coloured(server.sync)}  {session.clean(server.reason)}"
+    yield f"{session.clean(server.server)}  {console.coloured(states.label(server.sync))}  {session.clean(server.reason)}"
     yield from (f"  {name + ':':<10}{session.clean(value)}" for name, value in facts.items() if value)
     if view.reason:
         yield ""
@@ -99,7 +100,7 @@ def _last_known(view: base.Described) -> Iterator[str]:
         yield f"The server is offline. This is its last known state, from {durations.written(server.since_s)} ago."
     if view.last_roles:
         rows = [
-            (role.role, role_text.state_of(role), role.type, role.revision, role.detail)
+            (role.role, role_text.state_of(role), role.type, role.revision, role_text.detail_of(role))
             for role in view.last_roles
         ]
         yield from printing.table(("ROLE", "LAST STATE", "TYPE", "REVISION", "DETAIL"), rows)
@@ -128,7 +129,7 @@ def _role_row(role: base.RoleView, now: float) -> tuple[str, ...]:
         role.level,
         role.revision,
         _restarts(role.program, now),
-        role.detail,
+        role_text.detail_of(role),
     )
 
 

@@ -12,7 +12,7 @@ from coordinator.cli import completion, exits, options, session
 from coordinator.cli.commands import admin
 from coordinator.cli.output import printing
 from coordinator.client import api_client
-from coordinator.host import command_group, settings
+from coordinator.host import command_group, settings, yes_option
 from coordinator.support import decoding, new_file, redaction, wording
 
 DOMAINS = f"{api_client.ADMIN}/domains"
@@ -125,6 +125,7 @@ def _row(domain: people.DomainView) -> tuple[str, ...]:
 @click.option("--note", default="", help="Store a note with the entity.")
 @options.system
 @printing.output("table", "json", "yaml")
+@yes_option.accepted
 def attach(name: str, role: str, domain: str, note: str, form: str) -> int:
     """Attach the entity NAME to a role, to record that the role stores data of a domain.
 
@@ -142,6 +143,7 @@ def attach(name: str, role: str, domain: str, note: str, form: str) -> int:
 @_DOMAIN
 @options.system
 @printing.output("table", "json", "yaml")
+@yes_option.accepted
 def detach(name: str, domain: str, form: str) -> int:
     """Detach the entity NAME from its role, so that the entity no longer prevents moving or stopping the role."""
     console = session.current()
@@ -212,6 +214,7 @@ def _write(output: pathlib.Path, text: bytes) -> None:
 @click.option("--dry-run", is_flag=True, help="Show what the import would change, without changing anything.")
 @options.system
 @printing.output("table", "json", "yaml")
+@yes_option.accepted
 def take(file: pathlib.Path, domain: str, form: str, *, replace: bool, dry_run: bool) -> int:
     """Import the accounts and entities from a file that `tiercast domains export` wrote.
 

@@ -15,6 +15,7 @@ import msgspec
 from coordinator import errors, names
 from coordinator.cli import exits, options, session
 from coordinator.client import api_client
+from coordinator.host import yes_option
 from coordinator.support import redaction
 
 AGAIN_S = 30.0  # as for a change: the web role may restart during a request
@@ -48,6 +49,7 @@ class Enrolled(msgspec.Struct, frozen=True):
     help="Write the identity to this file. The file contains the server's private key.",
 )
 @options.system
+@yes_option.accepted
 def enroll(name: str, output: pathlib.Path) -> int:
     """Create an identity file for the new server NAME.
 

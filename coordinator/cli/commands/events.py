@@ -16,6 +16,7 @@ from coordinator.cli import completion, exits, options, session
 from coordinator.cli.commands import past_events, status
 from coordinator.cli.output import printing
 from coordinator.client import api_client
+from coordinator.support import states
 
 SILENCE_S = 40.0  # the server sends a heartbeat every 15 s
 AGAIN_S = 1.0
@@ -179,11 +180,9 @@ def line(console: session.Session, event: views.Event) -> str:
                 f"{moment}  rollout {clean(event.rollout)}  {console.coloured(clean(event.now))}: {numbers}"
             )
         case "server" | "job":
-            previous_state = f"{clean(event.before)} -> " if event.before else ""
-            reason = f": {clean(event.reason)}" if event.reason else ""
-            return f"{moment}  {clean(event.server)} ({clean(event.site)})  {previous_state}{console.coloured(clean(event.now))}{reason}"
+            return f"{moment}  {past_events.transition(console, event)}"
         case "site":
-            counts = ", ".join(f"{number} {state}" for state, number in event.counts.items())
+            counts = states.counted(event.counts)
             return f"{moment}  site {clean(event.site)}: {clean(counts)}"
         case _:
             return f"{moment}  {clean(event.kind)} {clean(event.id)}"

@@ -14,6 +14,7 @@ from coordinator.cli import completion, empty_list, exits, fleet, options, sessi
 from coordinator.cli.output import printing
 from coordinator.client import api_client
 from coordinator.config import selection
+from coordinator.host import yes_option
 from coordinator.support import name_lists
 
 HEAD = ("KIND", "FOR", "UNTIL", "BY", "REASON")
@@ -47,6 +48,7 @@ UNTIL = click.option(
 @options.system
 @printing.output("table", "json", "yaml")
 @fleet.selectors
+@yes_option.accepted
 def maintenance(
     names: tuple[str, ...], selector: selection.Selector, end: str, message: str, form: str, *, ended: bool
 ) -> int:
@@ -101,6 +103,7 @@ def maintenance(
 @options.message
 @options.system
 @printing.output("table", "json", "yaml")
+@yes_option.accepted
 def freeze(site: str, end: str, message: str, form: str) -> int:
     """Reject configuration changes until a given time.
 
@@ -128,6 +131,7 @@ def freeze(site: str, end: str, message: str, form: str) -> int:
 @options.selector("--site", metavar="S", help="End the freeze of this site.", shell_complete=completion.sites)
 @options.system
 @printing.output("table", "json", "yaml")
+@yes_option.accepted
 def thaw(site: str, form: str) -> int:
     """End the freeze of the whole system, or of one site.
 

@@ -13,8 +13,8 @@ from coordinator.cli.commands import queued_runs
 from coordinator.cli.output import printing
 from coordinator.client import api_client
 from coordinator.config import findings, selection
-from coordinator.host import durations
-from coordinator.support import job_messages, wording
+from coordinator.host import durations, yes_option
+from coordinator.support import job_messages, role_copies, wording
 
 HEAD = ("JOB", "RESULT", "SERVER", "LAST RUN", "DURATION", "NEXT RUN", "DETAIL")
 
@@ -36,6 +36,7 @@ HEAD = ("JOB", "RESULT", "SERVER", "LAST RUN", "DURATION", "NEXT RUN", "DETAIL")
 @options.system
 @printing.output("table", "json", "yaml", "name")
 @fleet.selectors
+@yes_option.accepted
 def jobs(
     names: Sequence[str], selector: selection.Selector, form: str, *, failed: bool, queued: bool, cancel: bool
 ) -> int:
@@ -84,10 +85,16 @@ def select(client: api_client.Client, words: Sequence[str], selector: selection.
     `NotFoundError` if a name or pattern matches no job.
     """
     rows = msgspec.convert(fleet.pages(client, "jobs", selector)["jobs"], list[api.JobRow])
+    selected: set[str] = set()
     for word in words:
-        if not any(fnmatch.fnmatchcase(row.role, word) for row in rows):
+        matching = {row.role for row in rows if fnmatch.fnmatchcase(row.role, word)}
+        matching = matching or {
+            row.role for row in rows if role_copies.is_copy(word, row.role, row.server, row.site)
+        }
+        if not matching:
             raise not_found(client, selector, word, [row.role for row in rows])
-    return [row for row in rows if not words or any(fnmatch.fnmatchcase(row.role, word) for word in words)]
+        selected |= matching
+    return [row for row in rows if not words or row.role in selected]
 
 
 def not_found(

@@ -10,7 +10,7 @@ from coordinator.apitypes import servers
 from coordinator.cli import completion, exits, options, session
 from coordinator.cli.output import printing
 from coordinator.client import api_client
-from coordinator.host import command_group
+from coordinator.host import command_group, yes_option
 
 TOKENS = f"{api_client.ADMIN}/tokens"
 SERVERS = f"{api_client.ADMIN}/servers"
@@ -49,6 +49,7 @@ def token() -> None:
 )
 @options.context
 @printing.output("table", "json", "yaml", "name")
+@yes_option.accepted
 def create(name: str, ttl: float, places: tuple[str, ...], directory: str, form: str) -> int:
     """Create a join token, and print the command to run on the new machine.
 
@@ -122,6 +123,7 @@ def _row(line: servers.LineView) -> tuple[str, ...]:
 @token.command()
 @click.argument("line_id", metavar="ID")
 @options.system
+@yes_option.accepted
 def revoke(line_id: str) -> int:
     """Revoke a join token."""
     console = session.current()
@@ -138,6 +140,7 @@ def revoke(line_id: str) -> int:
 @click.argument("name")
 @options.system
 @printing.output("table", "json", "yaml", "name")
+@yes_option.accepted
 def accept(server_id: str, name: str, form: str) -> int:
     """Give a name to a server that joined without a name.
 

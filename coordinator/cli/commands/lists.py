@@ -10,10 +10,10 @@ import msgspec
 from coordinator.apitypes import base, views
 from coordinator.cli import empty_list, exits, fleet, options, session
 from coordinator.cli.commands import status
-from coordinator.cli.output import artifact_text, printing
+from coordinator.cli.output import artifact_text, printing, role_text
 from coordinator.client import api_client
 from coordinator.config import selection
-from coordinator.support import group_states, wording
+from coordinator.support import group_states, states, wording
 
 _STRUCTURED = frozenset({"json", "yaml"})
 
@@ -33,7 +33,12 @@ def sites(form: str) -> int:
         console.say("\n".join(item.site for item in view.sites))
     else:
         rows = [
-            (item.site, item.sync, str(sum(item.counts.values())), str(item.counts.get("converged", 0)))
+            (
+                item.site,
+                states.label(item.sync),
+                str(sum(item.counts.values())),
+                str(item.counts.get("converged", 0)),
+            )
             for item in view.sites
         ]
         console.say_coloured(
@@ -91,7 +96,7 @@ def _print_nodes(console: session.Session, form: str, whole: dict[str, Any], vie
     rows = [
         (
             item.node,
-            item.state,
+            states.label(item.state),
             item.site,
             item.server,
             ", ".join(item.roles) if form == "wide" else str(len(item.roles)),
@@ -118,14 +123,14 @@ def roles(selector: selection.Selector, kind: str, form: str) -> int:
     rows = [
         (
             item.role,
-            item.state,
+            "failed" if item.failed_run and item.state == "ready" else states.label(item.state),
             item.type,
             item.site,
             item.server,
             *([item.node] if wide else ()),
             *([", ".join(item.artifacts)] if view.artifacts else ()),
             *([_group_cell(item)] if has_groups else ()),
-            item.reason,
+            _reason(item),
         )
         for item in view.roles
     ]
@@ -143,7 +148,10 @@ def roles(selector: selection.Selector, kind: str, form: str) -> int:
     _print(console, form, whole, (head, rows))
     if form in {"table", "wide"}:
         for name, counts in view.counts.items():
-            console.message(f"{name}: {counted(counts)}")
+            failed = sum(
+                1 for row in view.roles if row.type == name and row.failed_run and row.state == "ready"
+            )
+            console.message(f"{name}: {counted(_with_failed_jobs(counts, failed))}")
         if view.artifacts:
             console.message(artifact_text.versions(view.artifacts))
         for group in dict.fromkeys(item.group for item in view.roles if item.group):
@@ -153,6 +161,11 @@ def roles(selector: selection.Selector, kind: str, form: str) -> int:
     if kind and (not rows or "," in kind):
         empty_list.explain_type(console, console.client(), kind)
     return exits.Exit.OK
+
+
+def _reason(row: views.RoleRow) -> str:
+    offline = "its server is not connected" if row.state in states.OFFLINE else ""
+    return "; ".join(filter(None, (row.reason or offline, role_text.failed_run(row))))
 
 
 def _group_cell(row: views.RoleRow) -> str:
@@ -181,12 +194,18 @@ def _tree(console: session.Session, nodes: Sequence[views.NodeRow]) -> Iterator[
             for number, node in enumerate(server_nodes):
                 twig = "└─" if number == len(server_nodes) - 1 else "├─"
                 roles = session.clean(", ".join(node.roles))
-                yield f"{'   ' if last else '│  '}{twig} {session.clean(node.node)}  {console.coloured(node.state)}  {roles}"
+                yield f"{'   ' if last else '│  '}{twig} {session.clean(node.node)}  {console.coloured(states.label(node.state))}  {roles}"
+
+
+def _with_failed_jobs(counts: Mapping[str, int], failed: int) -> Mapping[str, int]:
+    """Count the ready jobs whose last run did not succeed as failed, as the table shows them."""
+    moved = {**counts, "ready": counts.get("ready", 0) - failed, "failed": counts.get("failed", 0) + failed}
+    return {state: number for state, number in moved.items() if number > 0}
 
 
 def counted(counts: Mapping[str, int]) -> str:
     """Format the number of items in each state, as in `12 ready, 1 failed`."""
-    return ", ".join(f"{number} {state}" for state, number in counts.items()) or "none"
+    return states.counted(counts) or "none"
 
 
 def _print(

@@ -86,27 +86,40 @@ def logs(  # noqa: PLR0913 one parameter per option
         query["since"] = str(int(console.clock.wall() - since))
     query |= {name: "true" for name, wanted in (("previous", previous), ("follow", follow)) if wanted}
     client, offline = console.client(), fleet.Offline()
-    words = tuple(dict.fromkeys(roles)) or ("*",)
-    selected, reachable = _select(client, words, selector, offline)
-    pinned = bool(
-        selector.site or selector.server or selector.label
-    )  # otherwise a role is followed when it moves
+    selected, reachable = fleet.with_copies(
+        client, roles, selector, lambda words: _select(client, words, selector, offline)
+    )
     readers = {
-        target: _Reader(
-            console, target.role, (form, len(selected) > 1), query | ({"on": target.server} if pinned else {})
-        )
-        for target in selected
+        target: _reader(console, target, selector, (form, len(selected) > 1), query) for target in selected
     }
     with console.streaming():
-        for target in reachable:
-            _print_existing(client, target, readers[target], offline)
-        offline_code = offline.finish(console, len(selected))
+        for target in (unread := list(reachable)):
+            if copies := _print_existing(client, target, readers[target], offline, selector):
+                del readers[target]
+                style = (form, len(readers) + len(copies) > 1)
+                new = [copy for copy in copies if all(copy.role != known.role for known in readers)]
+                readers |= {copy: _reader(console, copy, selector, style, query) for copy in new}
+                unread += offline.reachable(client, new, selector)
+        offline_code = offline.finish(console, len(readers))
         if follow:
             try:
                 _follow(console, client, list(readers.values()))
             except KeyboardInterrupt:
                 return exits.Exit.INTERRUPTED
     return next((reader.code for reader in readers.values() if reader.code), offline_code)
+
+
+def _reader(
+    console: session.Session,
+    target: fleet.Target,
+    selector: selection.Selector,
+    style: tuple[str, bool],
+    query: dict[str, str],
+) -> "_Reader":
+    is_pinned = (
+        selector.site or selector.server or selector.label
+    )  # otherwise a role is followed when it moves
+    return _Reader(console, target.role, style, query | ({"on": target.server} if is_pinned else {}))
 
 
 def _select(
@@ -125,10 +138,15 @@ def _select(
 
 
 def _print_existing(
-    client: api_client.Client, target: fleet.Target, reader: "_Reader", offline: fleet.Offline
-) -> None:
+    client: api_client.Client,
+    target: fleet.Target,
+    reader: "_Reader",
+    offline: fleet.Offline,
+    selector: selection.Selector,
+) -> list[fleet.Target]:
     """Print the lines that a role's log already contains. If the role's server is unreachable, add the role to
-    `offline`. If the log cannot be read for another reason, report the error.
+    `offline`. If the log cannot be read for another reason, report the error. If the name turns out to be a
+    short name from the document, return the roles that were generated from it.
     """
     try:
         reader.catch_up(client)
@@ -136,8 +154,20 @@ def _print_existing(
         if fleet.server_is_unreachable(error):
             server = target.server or fleet.describe_role(client, target.role).server
             offline.add(msgspec.structs.replace(target, server=server))
+        elif api_client.code_of(error) == "not_found" and (copies := _copies(client, target, selector)):
+            return copies
         else:
             reader.fail(error)
+    return []
+
+
+def _copies(
+    client: api_client.Client, target: fleet.Target, selector: selection.Selector
+) -> list[fleet.Target]:
+    try:
+        return [] if target.site else fleet.copies(client, target.role, selector)
+    except errors.TiercastError:
+        return []  # the caller may be allowed to read logs, but not to list roles
 
 
 def _follow(console: session.Session, client: api_client.Client, readers: Sequence["_Reader"]) -> None:

@@ -10,6 +10,7 @@ from coordinator.cli import empty_list, exits, options, session
 from coordinator.cli.output import printing
 from coordinator.client import api_client
 from coordinator.config import selection
+from coordinator.support import states
 
 
 def say(console: session.Session, form: str, on: str, wanted: Mapping[str, object]) -> int:
@@ -64,5 +65,13 @@ def _line(console: session.Session, one: views.Event) -> str:
         case "site":
             return f"{moment}  site {clean(one.site)}{reason}"
         case _:
-            previous_state = f"{clean(one.before)} -> " if one.before else ""
-            return f"{moment}  {clean(one.server)} ({clean(one.site)})  {previous_state}{console.coloured(clean(one.now))}{reason}"
+            return f"{moment}  {transition(console, one)}"
+
+
+def transition(console: session.Session, event: views.Event) -> str:
+    """Format the new state of a server or a job, as in `n1 (north)  converged -> offline: not connected`."""
+    clean = session.clean
+    before, now = (states.label(clean(state)) for state in (event.before, event.now))
+    previous_state = f"{before} -> " if before and (before != now or event.before == event.now) else ""
+    reason = f": {clean(event.reason)}" if event.reason else ""
+    return f"{clean(event.server)} ({clean(event.site)})  {previous_state}{console.coloured(now)}{reason}"

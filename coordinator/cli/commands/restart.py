@@ -14,8 +14,8 @@ from coordinator.cli import completion, exits, fleet, options, session
 from coordinator.cli.output import printing
 from coordinator.client import api_client
 from coordinator.config import references, selection
-from coordinator.host import durations
-from coordinator.support import wording
+from coordinator.host import durations, yes_option
+from coordinator.support import states, wording
 
 POLL_S = 0.5
 FAILED_S = 5.0  # a program that fails on its first attempt may start on the next one
@@ -36,6 +36,7 @@ FAILED_S = 5.0  # a program that fails on its first attempt may start on the nex
               help="Wait this long for each role to become ready.")  # fmt: skip
 @options.system
 @fleet.selectors
+@yes_option.accepted
 def restart(
     roles: Sequence[str], selector: selection.Selector, at_once: int, timeout: float, *, dry_run: bool
 ) -> int:
@@ -54,13 +55,15 @@ def restart(
         )
     console = session.current()
     client, offline = console.client(), fleet.Offline()
-    words = tuple(dict.fromkeys(roles)) or ("*",)
-    named_targets = [_find_role(client, word) for word in words if not fleet.is_pattern(word)]
-    if len(named_targets) == len(words) and selector == selection.Selector() and not dry_run:
-        selected = reachable = named_targets
-    else:
-        selected = _without_unnamed_jobs(fleet.targets(client, words, selector), words)
-        reachable = list(selected) if console.mode else offline.reachable(client, selected, selector)
+
+    def select(words: Sequence[str]) -> tuple[list[fleet.Target], list[fleet.Target]]:
+        named = [_find_role(client, word) for word in words if word in roles and not fleet.is_pattern(word)]
+        if len(named) == len(words) and selector == selection.Selector() and not dry_run:
+            return named, named
+        matched = _without_unnamed_jobs(fleet.targets(client, words, selector), words)
+        return matched, list(matched) if console.mode else offline.reachable(client, matched, selector)
+
+    selected, reachable = fleet.with_copies(client, roles, selector, select)
     if dry_run:
         console.say_coloured(_order_table(console, reachable, at_once))
         offline.report(console)
@@ -105,7 +108,7 @@ def _find_role(client: api_client.Client, role: str) -> fleet.Target:
 
 def _order_table(console: session.Session, targets: Sequence[fleet.Target], at_once: int) -> list[str]:
     rows = [
-        (str(number // at_once + 1), target.role, target.state, target.server, target.site)
+        (str(number // at_once + 1), target.role, states.label(target.state), target.server, target.site)
         for number, target in enumerate(targets)
     ]
     return printing.painted(console, printing.table(("BATCH", "ROLE", "STATE", "SERVER", "SITE"), rows), 2)

@@ -16,7 +16,7 @@ from coordinator.cli import completion, exits, fleet, options, session
 from coordinator.cli.output import printing
 from coordinator.client import api_client
 from coordinator.config import references, selection
-from coordinator.host import durations
+from coordinator.host import durations, yes_option
 from coordinator.support import job_messages, units, wording
 
 RUNS = f"{api_client.CFG}/jobs/runs"
@@ -46,6 +46,7 @@ _IN_PROGRESS = frozenset({job_messages.WAITING, job_messages.RUNNING, jobs.UNKNO
 @options.system
 @printing.output("table", "json")
 @fleet.selectors
+@yes_option.accepted
 def run(  # noqa: PLR0913 one parameter per option
     *,
     names: Sequence[str],
@@ -72,7 +73,9 @@ def run(  # noqa: PLR0913 one parameter per option
         )
     console = session.current()
     client, offline = console.client(), fleet.Offline()
-    selected = fleet.targets(client, tuple(dict.fromkeys(names)) or ("*",), selector, references.JOB)
+    selected = fleet.with_copies(
+        client, names, selector, lambda words: fleet.targets(client, words, selector, references.JOB)
+    )
     reachable = offline.reachable(client, selected, selector)
     if dry_run:
         rows = [(target.role, target.server, target.site) for target in reachable]

@@ -18,7 +18,7 @@ import msgspec
 
 from coordinator import errors, limits
 from coordinator.apitypes import secrets
-from coordinator.cli import exits, options, password_prompt, session, sources
+from coordinator.cli import completion, exits, options, password_prompt, session, sources
 from coordinator.cli.commands.configuration import change, review, rollout_options
 from coordinator.cli.output import printing
 from coordinator.client import api_client
@@ -28,7 +28,7 @@ from coordinator.support import redaction, wording
 SECRETS = "/api/admin/v1/secrets"
 GENERATED_CHARACTERS = 32  # letters and digits, which need no quoting anywhere; about 190 bits
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f]")
-_PREFIX = click.argument("prefix", default="")
+_PREFIX = click.argument("prefix", default="", shell_complete=completion.secrets)
 
 
 @click.group(cls=command_group.Group)
@@ -47,7 +47,7 @@ def secret() -> None:
         "tiercast secret put tls/key --from-file shop.key --stages 1,10%,rest",
     )
 )
-@click.argument("name")
+@click.argument("name", shell_complete=completion.secrets)
 @click.argument("misplaced", nargs=-1, metavar="")
 @click.option(
     "--from-file", "file", default=None, metavar="FILE", help="Read the value from a file, byte for byte."
@@ -181,7 +181,7 @@ def _kept_marks(data: bytes, *, is_line: bool) -> str:
         "tiercast secret get db/b001", "tiercast secret get tls/key --version 3 > old.key"
     )
 )
-@click.argument("name")
+@click.argument("name", shell_complete=completion.secrets)
 @click.option(
     "--version",
     type=click.IntRange(min=1),
@@ -273,7 +273,7 @@ def _state(use: secrets.Use) -> str:
 
 
 @secret.command(name="rm", epilog=options.examples("tiercast secret rm db/b001"))
-@click.argument("name")
+@click.argument("name", shell_complete=completion.secrets)
 @options.yes
 @options.system
 def remove(name: str, *, yes: bool) -> int:

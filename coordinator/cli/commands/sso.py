@@ -12,7 +12,7 @@ from coordinator.cli import exits, options, session, sso_login
 from coordinator.cli.commands import admin
 from coordinator.cli.output import printing
 from coordinator.client import api_client, https
-from coordinator.host import command_group, durations, pem
+from coordinator.host import command_group, durations, pem, yes_option
 from coordinator.support import redaction
 
 SSO = f"{api_client.ADMIN}/sso"
@@ -70,6 +70,7 @@ def sso() -> None:
               help="Make each new single sign-on session expire after this time [default: 12h].")  # fmt: skip
 @options.system
 @printing.output(*_FORMS)
+@yes_option.accepted
 def configure(form: str, ca: str | None, **option_values: Any) -> int:  # noqa: ANN401 the options, as click converts them
     """Turn single sign-on on, or change its settings.
 
@@ -197,6 +198,7 @@ def show(form: str) -> int:
               help="Limit the group's members to a scope such as cfg:r or kv:/kv/app/:rw. Can be repeated.")  # fmt: skip
 @options.system
 @printing.output(*_FORMS)
+@yes_option.accepted
 def map_group(
     *,
     group: str,
@@ -219,6 +221,7 @@ def map_group(
 @click.argument("group")
 @options.system
 @printing.output(*_FORMS)
+@yes_option.accepted
 def unmap(group: str, form: str) -> int:
     """Remove the mapping of a group to a role. The group's members lose the role immediately."""
     return _post(session.current(), "/groups/remove", {"group": group}, form)
@@ -229,6 +232,7 @@ def unmap(group: str, form: str) -> int:
 @click.option("--all", "everyone", is_flag=True, help="End the sessions of all single sign-on users.")
 @options.system
 @printing.output(*_FORMS)
+@yes_option.accepted
 def revoke(name: str, form: str, *, everyone: bool) -> int:
     """End all single sign-on sessions of a user immediately.
 

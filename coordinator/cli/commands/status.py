@@ -11,6 +11,7 @@ from coordinator.cli import completion, exits, options, polling, rollout_wait, s
 from coordinator.cli.output import printing, rollouts, status_summary
 from coordinator.client import api_client
 from coordinator.host import durations
+from coordinator.support import states
 
 WATCH_S = 1.0
 WATCH_WAIT_S = 20.0  # of a long poll; the system answers sooner on a change
@@ -127,7 +128,7 @@ def _by_site(console: session.Session, view: base.RolloutView) -> list[str]:
     rows = [
         (
             site_progress.site,
-            site_progress.sync,
+            states.label(site_progress.sync),
             str(site_progress.ready),
             str(site_progress.reachable),
             str(site_progress.asked),
@@ -244,7 +245,16 @@ def server_row(server: base.ServerView) -> tuple[str, ...]:
     reason = f"{server.reason} (id {server.id})" if server.id else server.reason
     span = "" if server.since_s is None else durations.written(server.since_s)
     link = "yes" if server.linked else "no"
-    return server.server, server.sync, server.site, span, server.level, server.revision, link, reason
+    return (
+        server.server,
+        states.label(server.sync),
+        server.site,
+        span,
+        server.level,
+        server.revision,
+        link,
+        reason,
+    )
 
 
 def _tree(console: session.Session, view: base.StatusView) -> Iterator[str]:
@@ -252,7 +262,7 @@ def _tree(console: session.Session, view: base.StatusView) -> Iterator[str]:
     for index, site in enumerate(view.sites):
         last = index == len(view.sites) - 1
         ready, total = site.counts.get("converged", 0), sum(site.counts.values())
-        yield f"{'└─' if last else '├─'} {session.clean(site.site)}  {console.coloured(site.sync)}  {ready} of {total}"
+        yield f"{'└─' if last else '├─'} {session.clean(site.site)}  {console.coloured(states.label(site.sync))}  {ready} of {total}"
         yield from _branch(console, site.servers, "   " if last else "│  ")
 
 
@@ -260,7 +270,13 @@ def _branch(console: session.Session, servers: Sequence[base.ServerView], before
     for index, server in enumerate(servers):
         last = index == len(servers) - 1
         level = "" if server.level == "none" else server.level
-        lines = [server.server, console.coloured(server.sync), server.revision, level, server.reason]
+        lines = [
+            server.server,
+            console.coloured(states.label(server.sync)),
+            server.revision,
+            level,
+            server.reason,
+        ]
         lines.append(printing.since(server.since_s))
         line = "  ".join(part if part.startswith("\x1b") else session.clean(part) for part in lines if part)
         yield f"{before}{'└─' if last else '├─'} {line}"

@@ -8,11 +8,13 @@ import click
 import msgspec
 
 from coordinator import errors
-from coordinator.apitypes import programs
+from coordinator.apitypes import programs, views
 from coordinator.cli import completion, exits, fleet, options, session
 from coordinator.cli.output import printing
 from coordinator.client import api_client
+from coordinator.config import selection
 from coordinator.host import durations
+from coordinator.support import role_copies
 
 LOOK_S = 0.5
 
@@ -24,13 +26,20 @@ LOOK_S = 0.5
         "tiercast switchover cache --to redis2 --force",
     )
 )
-@click.argument("group", metavar="GROUP")
+@click.argument("group", metavar="GROUP", shell_complete=completion.groups)
 @options.selector(
     "--to",
     single=True,
     metavar="ROLE",
     help="Activate the standby that has this role name or runs on this server. By default, the command activates the synced standby with the lowest `order` value.",
     shell_complete=completion.roles,
+)
+@options.selector(
+    "--site",
+    single=True,
+    metavar="SITE",
+    help="Look for GROUP and ROLE among the short names at this site.",
+    shell_complete=completion.sites,
 )
 @click.option("--force", is_flag=True,
               help="Switch over even if data may be lost. If the active instance is unreachable, assume that it has stopped.")  # fmt: skip
@@ -39,7 +48,9 @@ LOOK_S = 0.5
 @options.yes
 @options.system
 @printing.output("table", "json", "yaml")
-def switchover(group: str, to: str, timeout: float, form: str, *, force: bool, yes: bool) -> int:
+def switchover(  # noqa: PLR0913 one parameter per option
+    group: str, to: str, site: str, timeout: float, form: str, *, force: bool, yes: bool
+) -> int:
     """Make a standby the active instance of its group.
 
     The active instance stops first and then becomes a standby, so the group has no active instance for a moment.
@@ -51,6 +62,8 @@ def switchover(group: str, to: str, timeout: float, form: str, *, force: bool, y
     """
     console = session.current()
     client = console.client()
+    if site:
+        group, to = _at_site(client, site, group, to)
     plan = _request_switchover(console, client, programs.Switchover(group, to, rehearse=True, force=force))
     if plan.warning:
         console.message(f"{plan.to} on {plan.to_server} becomes active by force")
@@ -64,6 +77,25 @@ def switchover(group: str, to: str, timeout: float, form: str, *, force: bool, y
         return exits.Exit.OK
     accepted = _request_switchover(console, client, programs.Switchover(group, to or plan.to, force=force))
     return _wait(console, client, accepted, timeout, form)
+
+
+def _at_site(client: api_client.Client, site: str, group: str, to: str) -> tuple[str, str]:
+    """Return the full names of a site's standby group and of the instance to activate."""
+    selector = selection.Selector(site=site)
+    rows = msgspec.convert(fleet.pages(client, "roles", selector)["roles"], list[views.RoleRow])
+    for row in rows:
+        if row.group and (
+            row.group.group == group or role_copies.is_copy(group, row.group.group, "", row.site)
+        ):
+            members = [member for member in rows if member.group == row.group]
+            names = (name for member in members for name in (member.role, member.server))
+            return row.group.group, next(
+                (name for name in names if role_copies.is_copy(to, name, "", row.site)), to
+            )
+    raise next(fleet.unknown_names(client, selector), None) or errors.NotFoundError(
+        f"there is no standby group {group[:64]} at {site}",
+        hint=f"run `tiercast roles --site {site}` to see the groups",
+    )
 
 
 def _request_switchover(

@@ -24,7 +24,7 @@ def say(console: session.Session, text: str, left_out: int = 0, whole: str = "")
     """Print a plan or a diff to standard output. If `left_out` items were omitted from the text, suggest the
     command `whole`, which shows everything.
     """
-    console.say(text, paint=_painted)
+    console.say(text, paint=_painted, is_prose=True)
     _hint(console, left_out, whole)
 
 

@@ -2,11 +2,11 @@
 
 from collections.abc import Iterator
 
-from coordinator.apitypes import base, programs
+from coordinator.apitypes import base, jobs, programs, views
 from coordinator.cli import session
 from coordinator.cli.output import printing
 from coordinator.host import durations
-from coordinator.support import program_messages
+from coordinator.support import job_messages, program_messages
 
 SHOWN = 5
 uncoloured = session.uncoloured  # its location in release 0.2.0
@@ -25,8 +25,12 @@ WHY = {
 def described(console: session.Session, view: programs.RoleDescribed) -> Iterator[str]:
     """Yield the lines that describe a role, with control characters removed."""
     state = view.state
-    health = "disabled" if not view.enabled else "unknown" if state is None else state_of(state)
-    detail = view.reason if state is None else ": ".join(part for part in (state.code, state.detail) if part)
+    if state is None:
+        health, detail = "offline" if view.offline else "unknown", view.reason
+    else:
+        problem = ": ".join(part for part in (state.code, state.detail) if part)
+        health, detail = state_of(state), "; ".join(filter(None, (problem, failed_run(state))))
+    health = health if view.enabled else "disabled"
     yield f"{session.clean(view.role)}  {console.coloured(health)}" + (
         f"  {session.clean(detail)}" if detail else ""
     )
@@ -39,6 +43,8 @@ def described(console: session.Session, view: programs.RoleDescribed) -> Iterato
     if view.began or view.exits:
         facts["running"] = f"since {printing.moment(view.began)}" if view.began else "no"
         facts["restarts"] = restarts(view)
+    if view.job:
+        facts |= _job_facts(view.job)
     if view.instances:
         facts["peers"] = ", ".join(f"{one.role} on {one.server} {one.does}" for one in view.instances)
     if view.group is not None:
@@ -49,6 +55,10 @@ def described(console: session.Session, view: programs.RoleDescribed) -> Iterato
     if view.waits and (view.group is None or view.waits != view.group.reason):
         facts["waits"] = view.waits
     yield from (f"  {name + ':':<10}{session.clean(value)}" for name, value in facts.items())
+    if view.runs:
+        yield ""
+        yield "last runs:"
+        yield from (f"  {printing.moment(run.started)}  {_run(console, run)}" for run in view.runs[:SHOWN])
     if view.exits:
         yield ""
         yield "last exits:"
@@ -57,10 +67,39 @@ def described(console: session.Session, view: programs.RoleDescribed) -> Iterato
         yield from (f"      {session.clean(line)}" for line in one.said)
 
 
+def _job_facts(job: jobs.JobRow) -> dict[str, str]:
+    facts = {
+        "schedule": job.schedule or "on request",
+        "success": printing.moment(job.last_success) if job.last_success else "never" if job.reported else "",
+        "next run": printing.moment(job.next_run) if job.next_run else "",
+        "queued": ", ".join(f"by {run.author} until {printing.moment(run.until)}" for run in job.queued),
+    }
+    return {name: value for name, value in facts.items() if value}
+
+
+def _run(console: session.Session, run: job_messages.Run) -> str:
+    after = f" after {durations.written(run.duration_s)}" if run.duration_s else ""
+    detail = f": {run.detail}" if run.detail else ""
+    return console.coloured(session.clean(run.result)) + session.clean(f"{after} ({run.trigger}){detail}")
+
+
+def failed_run(role: base.RoleView | views.RoleRow) -> str:
+    """Describe the last run of a job if that run did not succeed. Otherwise, return an empty string."""
+    run = role.failed_run
+    return f"its last run did not succeed: {run.detail or run.result}" if run else ""
+
+
+def detail_of(role: base.RoleView) -> str:
+    """Return the text that explains the state of a role."""
+    return "; ".join(filter(None, (role.detail, failed_run(role))))
+
+
 def state_of(role: base.RoleView) -> str:
     """Return the state to display for a role: `refused` if the role has rejected its parameters, as in `tiercast
-    roles`, and the role's health otherwise.
+    roles`, `failed` for a job whose last run did not succeed, and the role's health otherwise.
     """
+    if role.failed_run and role.health == "healthy":
+        return "failed"
     return "refused" if role.refused else role.health
 
 

@@ -3,7 +3,7 @@
 from coordinator.apitypes import base
 from coordinator.cli.output import printing
 from coordinator.host import durations
-from coordinator.support import wording
+from coordinator.support import states, wording
 
 
 def progress(view: base.RolloutView, elapsed_s: float) -> str:
@@ -21,7 +21,7 @@ def glance(view: base.RolloutView, elapsed_s: float) -> str:
     line = f"{durations.written(elapsed_s)}  {view.ready}/{view.asked} ready"
     if view.blocking:
         first, others = view.blocking[0], wording.and_more(view.reachable - view.ready - 1)
-        state = f"{first.sync}{first.reason and f', {first.reason}'}"
+        state = f"{states.label(first.sync)}{first.reason and f', {first.reason}'}"
         return f"{line}; {first.server} ({first.site}){others and f' {others}'}: {state}"
     names = (f"{server.server} ({server.site})" for server in view.absent)
     offline = wording.listing(names, 1, total=view.asked - view.reachable) if view.absent else ""
@@ -94,7 +94,7 @@ def _offline(view: base.RolloutView, limit: int) -> str:
 
 def blocker(server: base.Blocking) -> str:
     """Describe a reachable server that is not ready."""
-    state = f"{server.sync}, {server.reason}" if server.reason else server.sync
+    state = ", ".join(filter(None, (states.label(server.sync), server.reason)))
     return f"{server.server} ({server.site}): {state}, {printing.since(server.since_s)}"
 
 

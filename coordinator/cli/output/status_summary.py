@@ -61,9 +61,14 @@ def _severity_rank(site: base.SiteView) -> int:
 
 
 def _site_row(site: base.SiteView) -> tuple[str, str, str, str]:
-    others = ", ".join(f"{number} {sync}" for sync, number in site.counts.items() if sync != "converged")
+    others = states.counted({sync: number for sync, number in site.counts.items() if sync != "converged"})
     ready, total = site.counts.get("converged", 0), sum(site.counts.values())
-    return site.site, site.sync, f"{ready} of {total}", "; ".join(filter(None, (others, site.download)))
+    return (
+        site.site,
+        states.label(site.sync),
+        f"{ready} of {total}",
+        "; ".join(filter(None, (others, site.download))),
+    )
 
 
 def server_rows(view: base.StatusView) -> list[tuple[str, str, str, str, str]]:
@@ -71,7 +76,13 @@ def server_rows(view: base.StatusView) -> list[tuple[str, str, str, str, str]]:
     warning, or if it is offline while the rest of its site is reachable.
     """
     late = [
-        (blocking.server, blocking.sync, blocking.site, durations.written(blocking.since_s), blocking.reason)
+        (
+            blocking.server,
+            states.label(blocking.sync),
+            blocking.site,
+            durations.written(blocking.since_s),
+            blocking.reason,
+        )
         for blocking in _blocking_servers(view)[:NAMED]
     ]
     with_warnings = view.remarked[: NAMED - len(late)]

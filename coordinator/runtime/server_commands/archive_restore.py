@@ -21,7 +21,7 @@ from coordinator import errors
 from coordinator.apitypes import backups
 from coordinator.artifacts import content, sources, store
 from coordinator.config import expansion, model, public_addresses
-from coordinator.host import backup_archive, clock, machine_addresses, settings, staging
+from coordinator.host import backup_archive, clock, machine_addresses, settings, staging, transfer_rate
 from coordinator.mic.state import consistency_check, keys
 from coordinator.runtime.server_commands import bootstrap, key_backup
 from coordinator.runtime.store import adoption, handover, recovery
@@ -114,13 +114,14 @@ def _unpack_artifacts(request: Request, artifacts: store.Store, say: Say) -> Non
 
 
 def _progress(activity: str, say: Say) -> sources.Progress:
-    said_at = time.monotonic()
+    said_at, rate = time.monotonic(), transfer_rate.Rate()
+    rate.text(0, 0, said_at)
 
     def report(done: int, total: int) -> None:
         nonlocal said_at
         if time.monotonic() - said_at >= PROGRESS_S:
             said_at = time.monotonic()
-            say(f"{activity}: {100 * done // total}%")
+            say(f"{activity}: {100 * done // total}%  {rate.text(done, total, said_at)}".rstrip())
 
     return report
 

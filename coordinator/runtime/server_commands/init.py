@@ -6,7 +6,7 @@ import pathlib
 import click
 
 from coordinator import errors
-from coordinator.host import settings
+from coordinator.host import settings, yes_option
 from coordinator.support import redaction
 
 
@@ -71,6 +71,7 @@ def _check_writable(path: pathlib.Path) -> None:
     type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False),
     help="Private key for --store-cert, if the key is in a separate file.",
 )
+@yes_option.accepted
 def init(  # noqa: PLR0913 one parameter per option
     *,
     directory: str | None,

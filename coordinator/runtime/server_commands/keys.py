@@ -9,7 +9,7 @@ import sys
 
 import click
 
-from coordinator.host import passphrase_option, secret_input, settings
+from coordinator.host import passphrase_option, secret_input, settings, yes_option
 
 _DIR = click.option(
     "--dir",
@@ -68,6 +68,7 @@ def export_keys(output: pathlib.Path, passphrase_file: str | None, directory: st
 @click.argument("file", type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False))
 @passphrase_option.OPTION
 @_DIR
+@yes_option.accepted
 def import_keys(file: pathlib.Path, passphrase_file: str | None, directory: str | None) -> None:
     """Restore a backup made by `export-keys` into an empty directory.
 

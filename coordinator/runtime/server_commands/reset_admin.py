@@ -10,7 +10,7 @@ import sys
 import click
 
 from coordinator import errors
-from coordinator.host import secret_input, settings
+from coordinator.host import secret_input, settings, yes_option
 from coordinator.support import decoding
 
 
@@ -25,6 +25,7 @@ from coordinator.support import decoding
     "--password-stdin", "from_stdin", is_flag=True, help="Read the password from the first line of stdin."
 )
 @click.option("--dir", "directory", default=None, help="The server's directory (default /var/lib/tiercast, or TIERCAST_DIR).")  # fmt: skip
+@yes_option.accepted
 def reset_admin(name: str, directory: str | None, *, from_stdin: bool) -> None:
     """Reset an administrator's password when nobody can log in.
 

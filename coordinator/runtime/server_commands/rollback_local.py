@@ -18,7 +18,7 @@ from coordinator.apitypes import base as apitypes_base
 from coordinator.host import clock, durations, revision_number, settings
 from coordinator.runtime import local_rollback
 from coordinator.runtime.store import control_socket
-from coordinator.support import wording
+from coordinator.support import states, wording
 
 LOOK_S = 2.0
 PAUSE_S = 0.5  # interval of retries while MIC restarts
@@ -229,7 +229,7 @@ def _line(view: apitypes_base.RolloutView) -> str:
     for label, servers in (("waiting for", view.blocking), ("absent", view.absent)):
         if servers and view.state != "converged":
             lines = [
-                f"{entry.server} ({entry.site}): {entry.sync}{entry.reason and ', ' + entry.reason}"
+                f"{entry.server} ({entry.site}): {states.label(entry.sync)}{entry.reason and ', ' + entry.reason}"
                 for entry in servers
             ]
             line += f"; {label} {wording.listing(lines)}"

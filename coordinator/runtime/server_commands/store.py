@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import click
 
 from coordinator import errors
-from coordinator.host import command_group, settings
+from coordinator.host import command_group, settings, yes_option
 from coordinator.runtime.server_commands import recovery_options
 
 if TYPE_CHECKING:
@@ -96,6 +96,7 @@ def check(directory: str | None) -> None:
 @store.command()
 @_OUTPUT
 @_DIR
+@yes_option.accepted
 def snapshot(output: pathlib.Path, directory: str | None) -> None:
     """Write a consistent snapshot of the store to a file.
 
@@ -106,6 +107,7 @@ def snapshot(output: pathlib.Path, directory: str | None) -> None:
 
 @store.command()
 @_DIR
+@yes_option.accepted
 def upgrade(directory: str | None) -> None:
     """Raise the store to the newest feature level.
 
@@ -121,6 +123,7 @@ def upgrade(directory: str | None) -> None:
 @store.command()
 @click.argument("file", type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False))
 @_DIR
+@yes_option.accepted
 def restore(file: pathlib.Path, directory: str | None) -> None:
     """Create a single-member store from a snapshot.
 
@@ -184,6 +187,7 @@ def members(wanted: str, output: pathlib.Path | None, directory: str | None) -> 
 @store.command()
 @click.argument("file", type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False))
 @_DIR
+@yes_option.accepted
 def join(file: pathlib.Path, directory: str | None) -> None:
     """Make this server a member of the store.
 
@@ -214,6 +218,7 @@ def join(file: pathlib.Path, directory: str | None) -> None:
     "file", required=False, type=click.Path(path_type=pathlib.Path, exists=True, dir_okay=False), default=None
 )
 @_DIR
+@yes_option.accepted
 def rejoin(file: pathlib.Path | None, directory: str | None) -> None:
     """Rebuild this store member from the other members.
 

@@ -10,7 +10,7 @@ from typing import IO, TYPE_CHECKING
 import click
 
 from coordinator import errors
-from coordinator.host import settings
+from coordinator.host import settings, yes_option
 from coordinator.support import wording
 
 if TYPE_CHECKING:
@@ -26,6 +26,7 @@ _DIR = click.option(
 
 @click.command(name="rotate-ca")
 @_DIR
+@yes_option.accepted
 def rotate_ca(directory: str | None) -> None:
     """Start a rotation of the certificate authority.
 
@@ -37,6 +38,7 @@ def rotate_ca(directory: str | None) -> None:
 
 @click.command(name="rotate-keys")
 @_DIR
+@yes_option.accepted
 def rotate_keys(directory: str | None) -> None:
     """Start a rotation of the signing key.
 

@@ -7,7 +7,7 @@ from coordinator.apitypes import stages
 from coordinator.cli import exits, options, session
 from coordinator.cli.output import printing
 from coordinator.client import api_client
-from coordinator.host import revision_number
+from coordinator.host import revision_number, yes_option
 
 
 @click.command(epilog=options.examples("tiercast rollout confirm", "tiercast confirm --revision 43"))
@@ -20,6 +20,7 @@ from coordinator.host import revision_number
 )
 @options.system
 @printing.output("table", "json", "yaml")
+@yes_option.accepted
 def confirm(revision: int | None, form: str) -> int:
     """Confirm a change that was applied with `apply --confirm`, so that it is not reverted.
 

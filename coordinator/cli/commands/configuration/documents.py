@@ -14,6 +14,7 @@ from coordinator.config import equivalence, model, reading, rollout_settings
 from coordinator.config import findings as faults
 from coordinator.config import schema as schemas
 from coordinator.config.compiler import upgrade
+from coordinator.host import yes_option
 
 FILES = click.argument("files", nargs=-1, required=True, metavar="FILES...")
 
@@ -131,6 +132,7 @@ def schema() -> int:
 @options.message
 @options.system
 @printing.output("table", "json", "yaml", "name")
+@yes_option.accepted
 def upload(files: tuple[str, ...], message: str, form: str) -> int:
     """Save a document as a draft on the coordinator without applying it."""
     console = session.current()

@@ -6,7 +6,7 @@ import click
 import msgspec
 
 from coordinator.apitypes import base
-from coordinator.cli import exits, options, session, sources
+from coordinator.cli import completion, exits, options, session, sources
 from coordinator.cli.output import findings, printing
 from coordinator.client import api_client
 from coordinator.config import notation, reading
@@ -20,7 +20,7 @@ _COMMENT_COLUMN = 52
 @click.command(
     epilog=options.examples("tiercast explain b002-shop1", "tiercast explain b002-shop1 chain.yaml")
 )
-@click.argument("role")
+@click.argument("role", shell_complete=completion.roles)
 @click.argument("files", nargs=-1, metavar="[FILES]...")
 @options.system
 @printing.output("table", "json", "yaml")

@@ -8,7 +8,7 @@ from coordinator.apitypes import migration as apitypes_migration
 from coordinator.cli import exits, migration_wait, options, rollout_wait, session
 from coordinator.cli.output import migrations, printing
 from coordinator.client import api_client
-from coordinator.host import command_group
+from coordinator.host import command_group, yes_option
 
 
 @click.group(
@@ -55,6 +55,7 @@ def _add_action_command(act: str, text: str) -> click.Command:
     @migration.command(act, help=text, epilog=options.examples(f"tiercast migration {act}"))
     @options.system
     @printing.output("table", "json", "yaml")
+    @yes_option.accepted
     def steer(form: str) -> int:
         return send_action(act, form)
 

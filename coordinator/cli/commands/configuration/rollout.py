@@ -16,7 +16,7 @@ from coordinator.cli.commands.configuration import confirm, migration
 from coordinator.cli.output import printing, trace_text
 from coordinator.cli.output import stages as stages_text
 from coordinator.client import api_client
-from coordinator.host import command_group, revision_number
+from coordinator.host import command_group, revision_number, yes_option
 
 WHICH = click.argument(
     "which", required=False, default="active", metavar="[REVISION]", shell_complete=completion.revisions
@@ -101,6 +101,7 @@ def _action_command(action: apitypes_stages.Action, text: str) -> click.Command:
     @_ANY_KIND
     @options.system
     @printing.output("table", "json", "yaml")
+    @yes_option.accepted
     def steer(revision: int | None, form: str, *, any_kind: bool, now: bool = False, on: str = "") -> int:
         console = session.current()
         request: dict[str, object] = {"revision": revision or 0}

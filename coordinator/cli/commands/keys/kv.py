@@ -17,7 +17,7 @@ from coordinator.cli import exits, options, session
 from coordinator.cli.commands.keys import kv_copy, kv_lock, kv_programs, kv_published, kv_requests
 from coordinator.cli.output import printing
 from coordinator.client import api_client, key_requests
-from coordinator.host import command_group
+from coordinator.host import command_group, yes_option
 from coordinator.support import decoding, redaction
 
 SHOWN_CHARACTERS = 60  # longest value shown in a table
@@ -134,6 +134,7 @@ def _row(item: apitypes_kv.Item) -> tuple[str, ...]:
 @kv_published.wait
 @options.system
 @printing.output("plain", *_STRUCTURED)
+@yes_option.accepted
 def put(  # noqa: PLR0913 one for each option
     key: str,
     value: str | None,
@@ -232,6 +233,7 @@ def delete(key: str, form: str, *, prefix: bool, yes: bool) -> int:
 @click.option("--detailed-exitcode", is_flag=True, help="Exit with code 2 if the `failure` branch ran.")
 @options.system
 @printing.output("plain", *_STRUCTURED)
+@yes_option.accepted
 def txn(source: str, form: str, *, detailed_exitcode: bool) -> int:
     """Run several key operations atomically, depending on conditions.
 
@@ -394,6 +396,7 @@ def lease() -> None:
 @click.argument("ttl", type=options.Duration())
 @options.system
 @printing.output("plain", *_STRUCTURED)
+@yes_option.accepted
 def grant(ttl: float, form: str) -> int:
     """Create a lease and print its ID.
 
@@ -430,6 +433,7 @@ def keep_alive(number: int, *, once: bool) -> int:
 @lease.command()
 @click.argument("number", metavar="LEASE", type=click.IntRange(min=1))
 @options.system
+@yes_option.accepted
 def revoke(number: int) -> int:
     """Revoke a lease immediately and delete its keys."""
     console = session.current()

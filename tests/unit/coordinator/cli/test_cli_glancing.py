@@ -56,7 +56,7 @@ def test_whoever_is_behind_is_named_with_how_long_and_why() -> None:
     )
     assert status_summary.server_rows(view) == [
         ("a", "applying", "s0", "30.0 s", "role web1 is not ready yet"),
-        ("b", "pending", "s0", "30.0 s", "no link"),
+        ("b", "offline", "s0", "30.0 s", "no link"),
     ]
     assert list(status_summary.remarks(view, every=False)) == [
         "offline: s1 (1 server, for 30.0 s, not enrolled)"

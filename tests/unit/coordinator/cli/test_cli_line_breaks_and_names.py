@@ -1,0 +1,113 @@
+"""Line breaks, progress, completion of files, `--yes`, short role names and failed jobs on the command line."""
+
+import click
+import msgspec
+import pytest
+from click import shell_completion
+
+from coordinator.apitypes import base, jobs, views
+from coordinator.cli import file_completion, line_breaks, main, session
+from coordinator.host import transfer_rate
+from coordinator.support import job_messages, states
+from tests.support import fake_mic, fake_mic_programs, terminal
+
+Verb = base.Verb
+MISSING = base.Problem("not_found", "there is no role shop")
+
+
+@pytest.fixture
+def driven(tmp_path):
+    return terminal.Terminal(tmp_path)
+
+
+def test_a_long_line_breaks_between_words_and_never_in_a_command():
+    line = (
+        "  hint: \x1b[31mfailed\x1b[0m " + "word " * 9 + "run `tiercast describe b001-shop` to see the cause"
+    )
+    lines = session.uncoloured(line_breaks.fitted(line, 70)).splitlines()
+    assert lines[1] == "    `tiercast describe b001-shop` to see the cause"
+    assert " ".join(lines).split() == session.uncoloured(line).split()
+
+
+@pytest.mark.parametrize("line", ["  12 | " + "a b " * 30, "tiercast server join " + "a b " * 30, "x" * 100])
+def test_source_lines_commands_and_long_words_stay_whole(line):
+    assert line_breaks.fitted(line, 40) == line
+
+
+@pytest.mark.parametrize("command", ["describe n2", "describe web1", "events", "status"])
+def test_only_a_terminal_gets_broken_lines(driven, command):
+    piped = driven.run(*command.split()).out
+    driven.environment["COLUMNS"] = "50"
+    fitted = session.uncoloured(driven.run(*command.split(), colour=True).out)
+    assert max(map(len, piped.splitlines())) > 50
+    assert max(len(line) for line in fitted.splitlines() if "`" not in line) <= 50
+
+
+def test_the_rate_ignores_what_was_transferred_before_a_resumption():
+    rate = transfer_rate.Rate()
+    assert rate.text(90 * 1024, 100 * 1024, 7.0) == ""
+    assert rate.text(92 * 1024, 100 * 1024, 9.0) == "1.0 KiB/s, 8.0 s left"
+    assert rate.text(0, 100 * 1024, 10.0) == ""
+
+
+@pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
+def test_the_shell_completes_files_where_there_is_no_other_completion(shell, monkeypatch):
+    monkeypatch.setattr(shell_completion, "_available_shells", dict(shell_completion._available_shells))
+    file_completion.register()
+    complete = shell_completion.get_completion_class(shell)(main.root, {}, "tiercast", "_TIERCAST_COMPLETE")
+    assert [item.type for item in complete.get_completions(["apply"], "sys")] == ["file"]
+    assert [item.value for item in complete.get_completions(["apply"], "--dry")] == ["--dry-run"]
+
+
+@pytest.mark.parametrize(
+    "path", ["restart", "run", "freeze", "rollout abort", "artifact rm", "kv put", "server restart"]
+)
+def test_commands_that_act_accept_yes(path):
+    command, context = main.root, click.Context(main.root)
+    for word in path.split():
+        command = command.get_command(context, word)
+    assert any("--yes" in parameter.opts for parameter in command.params)
+
+
+def with_shops(driven):
+    rows = [
+        views.RoleRow(name, "process", "", "n1", "north", "ready")
+        for name in ("north-shop", "north-workshop", "shop-n1")
+    ]
+    driven.system.answers[Verb.ROLES] = views.RolesView(fake_mic.STATUS.version, 3, {}, tuple(rows), "")
+
+
+def test_a_short_name_selects_its_copies_for_a_restart(driven):
+    with_shops(driven)
+    driven.system.answers[Verb.ROLE] = MISSING
+    done = driven.run("restart", "shop", "--site", "north", "--dry-run", "--yes")
+    assert [line.split()[1] for line in done.out.splitlines()[1:]] == ["north-shop", "shop-n1"]
+    assert driven.run("restart", "sho", "--dry-run").exit != 0
+
+
+def test_a_short_name_selects_the_logs_of_its_copies(driven):
+    with_shops(driven)
+    driven.system.answers[Verb.LOG] = [MISSING, fake_mic_programs.GOOD[Verb.LOG]]
+    assert driven.run("logs", "shop").exit == 0
+    assert [request.role for verb, request in driven.system.asked if verb == Verb.LOG] == [
+        "shop",
+        "north-shop",
+        "shop-n1",
+    ]
+
+
+def test_a_job_whose_last_run_failed_is_described_as_failed(driven):
+    run = job_messages.Run("0" * 16, "request", terminal.WALL_S, "failed", 2.0, 37, "exited with status 37")
+    state = msgspec.structs.replace(fake_mic_programs.STATE, failed_run=run)
+    job = jobs.JobRow("web1", "n1", "north", reported=True)
+    driven.system.answers |= {
+        Verb.DESCRIBE: base.Problem("not_found", "there is no server web1"),
+        Verb.ROLE: msgspec.structs.replace(fake_mic_programs.DESCRIBED, state=state, job=job, runs=(run,)),
+    }
+    first, *rest = driven.run("describe", "web1").out.splitlines()
+    assert first == "web1  failed  its last run did not succeed: exited with status 37"
+    assert "last runs:" in rest
+
+
+def test_every_state_of_a_disconnected_server_is_counted_as_offline():
+    assert states.counted({"converged": 2, "lost": 1, "pending": 3, "unknown": 1}) == "2 converged, 5 offline"
