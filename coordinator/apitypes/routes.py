@@ -308,7 +308,7 @@ ROUTES = (
           "List the roles of the active revision in pages, with counts by type and state.",
           page=1_000, cached=True, other_domains=True),
     Route(_V.ROLE, "GET", CFG + "/roles/{role}", _VIEWER,
-          programs.DescribeRole, programs.RoleDescribed, "programs.describe:describe",
+          programs.DescribeRole, programs.RoleDescribed, "jobs.listing:described",
           "Get a role's configuration, its current state and the recent exits of its program.",
           codes=("not_found",), other_domains=True),
     Route(_V.LOG, "GET", CFG + "/roles/{role}/logs", _OPERATOR,

@@ -34,7 +34,7 @@ export function logCard(name, path) {
       const page = await get(path, { previous: own.previous || "", ...(own.after ? { after: own.after, follow: !own.previous } : { tail: LINES / 2 }) });
       if (own !== cursor) return;
       const isAtEnd = text.scrollTop + text.clientHeight >= text.scrollHeight - 8;
-      if (page.lost && own.after) text.append(h("span", {}, h("span", { class: "warn" }, "[Log rotation deleted some lines before they could be read.]")));
+      if (page.lost && text.hasChildNodes()) text.append(h("span", {}, h("span", { class: "warn" }, "[Log rotation deleted some lines before they could be read.]")));
       text.append(...page.lines.slice(-LINES).map((line) => h("span", {}, time(line.at), h("span", {}, coloured(line.text), "\n"))));
       while (text.childElementCount > LINES) text.firstChild.remove();
       if (page.lines.length || !own.after) filter();

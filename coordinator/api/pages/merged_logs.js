@@ -38,7 +38,7 @@ export async function mergedLogs(main, { query }) {
       const position = source.after ? { after: source.after, follow: true } : { tail: Math.ceil(LINES / 2 / sources.length) };
       const page = await get(`${CFG}/roles/${encodeURIComponent(source.role)}/logs`, { on: source.server, ...position });
       const isAtEnd = text.scrollTop + text.clientHeight >= text.scrollHeight - 8;
-      if (page.lost && source.after) insert(source, page.lines[0]?.at ?? source.at, "[Log rotation deleted some lines before they could be read.]");
+      if (page.lost && source.at) insert(source, page.lines[0]?.at ?? source.at, "[Log rotation deleted some lines before they could be read.]");
       for (const line of page.lines.slice(-LINES)) insert(source, (source.at = line.at ?? source.at ?? 0), coloured(line.text));
       while (text.childElementCount > LINES) text.firstChild.remove();
       Object.assign(source, { after: page.next, problem: "" });

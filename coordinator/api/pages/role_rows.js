@@ -7,7 +7,7 @@ const CORE_TYPES = new Set(["mic", "ic", "dc", "ws"]);
 
 export const isJob = ({ type }) => ["job", "builtin:job"].includes(type);
 export const isProgram = (role) => !CORE_TYPES.has(role.type) && !isJob(role);
-export const failedRun = ({ failed_run: run }) => (run ? `The last run did not succeed: ${run.detail || run.result}` : "");
+export const failedRun = ({ failed_run: run }) => (run ? `Last run: ${run.detail || run.result}` : "");
 
 // A job accepts runs even if they fail, so its own health does not show a failed run.
 export const healthOf = (role) => (role.failed_run && role.health === "healthy" ? "failed" : role.health);

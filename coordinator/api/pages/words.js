@@ -123,9 +123,9 @@ export function listing(names, total = names.length, most = 5) {
 
 export const sum = (numbers) => numbers.reduce((total, number) => total + number, 0);
 
-// Displays a map of labels as chips, and counts those beyond the first few.
+// Displays a map of labels as chips, and counts those beyond the first few. A site's window is displayed separately.
 export function labelChips(labels, most = Infinity) {
-  const all = Object.entries(labels).map(([key, value]) => `${key}=${value}`);
+  const all = Object.entries(labels).filter(([key]) => key !== "tiercast.window").map(([key, value]) => `${key}=${value}`);
   return [all.slice(0, most).map((text) => [h("span", { class: "label", title: text }, text), " "]), all.length > most && `+${all.length - most}`];
 }
 

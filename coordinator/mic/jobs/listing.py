@@ -1,10 +1,13 @@
-"""Reports the last known state of jobs, both as a list for `tiercast jobs` and as metrics."""
+"""Reports the last known state of jobs, as a list for `tiercast jobs`, in a role's description, and as metrics."""
 
 from collections.abc import Iterator
 
-from coordinator.apitypes import jobs
-from coordinator.config import expansion, selection
+import msgspec
+
+from coordinator.apitypes import jobs, programs
+from coordinator.config import selection
 from coordinator.mic.jobs import servers
+from coordinator.mic.programs import describe, places
 from coordinator.mic.request import context, visibility
 from coordinator.mic.state import job_table
 from coordinator.support import job_messages, measurements
@@ -40,16 +43,23 @@ async def listed(
 
 
 async def described(
-    ctx: context.RequestContext, placed: expansion.PlacedRole
-) -> tuple[jobs.JobRow, tuple[job_messages.Run, ...]] | None:
-    """Return the state of one job and its recent runs, newest first, or None if the role is not a job that can run."""
+    ctx: context.RequestContext, caller: context.Caller, request: programs.DescribeRole
+) -> programs.RoleDescribed:
+    """Describe a role and, if it is a job, add its runs. Raises `NotFoundError` if the role does not exist."""
+    placed = places.role(ctx, caller, request.role)
+    view = await describe.describe(ctx, caller, request)
     for job in servers.placed(ctx, (placed,)):
         table = await servers.table(ctx)
         reports = await servers.refresh(ctx, (job,), REFRESH_S)
         status = reports.get(job.server, {}).get(job.role) or table.status(job.server, job.role)
-        row = _row(ctx, job, tuple(_queued(table).get(job.role, ())))
-        return row, () if status is None else status.runs[::-1]
-    return None
+        failed_run = table.failed_run(job.server, job.role)
+        view = msgspec.structs.replace(
+            view,
+            state=view.state and msgspec.structs.replace(view.state, failed_run=failed_run),
+            job=_row(ctx, job, tuple(_queued(table).get(job.role, ()))),
+            runs=() if status is None else status.runs[::-1],
+        )
+    return view
 
 
 def _queued(table: job_table.Table) -> dict[str, list[jobs.QueuedRun]]:

@@ -7,10 +7,9 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import base, programs
 from coordinator.config import expansion, standby
-from coordinator.mic.jobs import listing
 from coordinator.mic.programs import places
 from coordinator.mic.request import context, server_requests, visibility
-from coordinator.mic.state import failover, job_table
+from coordinator.mic.state import failover
 from coordinator.mic.views import histories
 from coordinator.propagation import operations
 from coordinator.propagation.failover import records
@@ -37,11 +36,6 @@ async def describe(
     described = _build_description(ctx, placed, (node, state, reason), history)
     if is_offline:
         described = msgspec.structs.replace(described, offline=True)
-    if (job := await listing.described(ctx, placed)) is not None:
-        if state is not None:
-            failed_run = ctx.component(job_table.Table).failed_run(described.server, placed.name)
-            state = msgspec.structs.replace(state, failed_run=failed_run)
-        described = msgspec.structs.replace(described, state=state, job=job[0], runs=job[1])
     if asked.with_params and visibility.sites(ctx, caller.person) is None:
         return msgspec.structs.replace(described, params=_without_secrets(placed.running_params))
     return described
