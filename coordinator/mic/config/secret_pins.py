@@ -130,7 +130,8 @@ def _newer_than_written(
 ) -> Iterator[findings.Finding]:
     """Warn that restoring an earlier revision does not restore the earlier values of its secrets."""
     written = (reference for placed in roles for reference in secret_references.of_params(placed.params))
-    changed = sorted({reference.name for reference in written if reference.pin != pins[reference.name]})
+    current = set(pins.values())  # a role that names a new secret has inherited its template's pin so far
+    changed = sorted({reference.name for reference in written if reference.pin not in current})
     if changed and rotation is None:
         message = f"restoring an earlier revision does not restore earlier secrets, so the current value stays for {wording.listing(changed)}"
         hint = "to restore a value, read it with `tiercast secret get --version` and set it again"

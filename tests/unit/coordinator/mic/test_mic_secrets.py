@@ -106,6 +106,21 @@ async def test_the_status_shows_the_old_version_of_a_role_that_fell_back_or_wait
         assert await states(system) == {"n1": (1, state), "n2": (0, state)}
 
 
+async def test_a_role_that_gets_its_own_secret_causes_no_warning_about_earlier_secrets():
+    async with secret_world.running(b"one") as system:
+        await system.put(b"other", "db/other")
+        plain = msgspec.to_builtins(secret_world.document())
+        plain["templates"]["client"]["params"]["secrets"]["db"]["from"] = NAME
+        plain["roles"]["web2"]["params"] = {"secrets": {"db": {"from": "db/other"}}}
+        code, applied = await system.world.apply(
+            system.at, msgspec.convert(plain, type(secret_world.document()))
+        )
+        assert (code, [warning for warning in applied["warnings"] if warning.startswith("secrets")]) == (
+            "",
+            [],
+        )
+
+
 async def test_a_rollback_keeps_the_current_value():
     async with secret_world.running(b"one") as system:
         first = system.at.ctx.state.version.revision
