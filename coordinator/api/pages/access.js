@@ -86,13 +86,13 @@ export async function access(main, { who }) {
     }, "danger")];
 
   const [accountsChanged, tokensChanged] = [changeDetector(), changeDetector()];
-  async function draw() {
+  async function draw(isPeriodic = false) {
     const [{ people }, issued] = await Promise.all([get(`${ADMIN}/people`), isAdministrator ? get(`${ADMIN}/access/tokens`) : { tokens: [] }]);
-    if (accountsChanged(people)) redrawn(accounts, table("Accounts", ["Name", "Domain", "Role", "Sites", "Credentials", "Note", "Created", ""], people.map(accountRow), empty("There are no accounts yet", "Add an account for each user, so that the audit log shows who made a change.")));
-    if (tokensChanged(issued.tokens)) redrawn(tokens, table("API tokens", ["ID", "Account", "Role", "Scopes", "Note", "Expires", ""], issued.tokens.map(tokenRow), empty("There are no API tokens")));
+    if (accountsChanged(people) || !isPeriodic) redrawn(accounts, table("Accounts", ["Name", "Domain", "Role", "Sites", "Credentials", "Note", "Created", ""], people.map(accountRow), empty("There are no accounts yet", "Add an account for each user, so that the audit log shows who made a change.")));
+    if (tokensChanged(issued.tokens) || !isPeriodic) redrawn(tokens, table("API tokens", ["ID", "Account", "Role", "Scopes", "Note", "Expires", ""], issued.tokens.map(tokenRow), empty("There are no API tokens")));
   }
   await draw();
   show(main, heading("Users"), alert, card("Accounts", accounts, isAdministrator && collapsed("Add a user or service account", accountForm(draw))),
     isAdministrator && card("API tokens", tokens, collapsed("Create a token", tokenForm(draw))), !who.name.startsWith("sso:") && card("Your account", collapsed("Change your password", passwordForm(who))));
-  return keepCurrent(main, draw);
+  return keepCurrent(main, () => draw(true));
 }
