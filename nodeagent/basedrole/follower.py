@@ -151,7 +151,21 @@ class Follower:
                     outputs.append(output)
                 case _:
                     pass
-        return tuple(outputs)
+        return (*outputs, *self._follow_confirmation())
+
+    def _follow_confirmation(self) -> tuple[Output, ...]:
+        """Tell the roles when their revision has been confirmed. A confirmation changes only the signed target."""
+        view = self._view
+        if view is None or not view.is_unconfirmed or view.version != self.intake.content.version:
+            return ()
+        if self._is_unconfirmed(view.version):
+            return ()
+        return (self._configure(view.version, view.digest, view.body),)
+
+    def _is_unconfirmed(self, version: names.Version) -> bool:
+        target = self.intake.content.target
+        unconfirmed = None if target is None else target.content.unconfirmed
+        return unconfirmed is not None and version.revision > unconfirmed.previous.revision
 
     def _handle_request(self, output: requests.Output) -> tuple[Output, ...]:
         """Accept a retry or restart request from the server agent, and deny every other request."""
@@ -191,7 +205,7 @@ class Follower:
     def _configure(self, version: names.Version, digest: names.Digest, body: bytes) -> Configure:
         target = self.intake.content.target
         is_second = target is not None and version.revision in target.content.second_schema
-        self._view = role.View(version, digest, body, is_second)
+        self._view = role.View(version, digest, body, is_second, self._is_unconfirmed(version))
         return self._build_configure(self._view)
 
     def _build_configure(self, view: role.View) -> Configure:

@@ -12,6 +12,9 @@ A role falls back to its last *good* parameters. Parameters count as good in the
 - The role stayed healthy with them for the whole crash window.
 - They are the first parameters of a role with artifacts or secrets, and the role has become healthy. Such a role
   must be able to start with them while the server waits for a later download.
+
+Parameters that an unconfirmed revision has introduced are not good before the confirmation. Otherwise, a role that
+fails after the revert would fall back to the change that was just reverted.
 """
 
 import enum
@@ -108,6 +111,7 @@ class Slot:
         self._earlier: events.WantedRole | None = None
         """The parameters that were replaced in place, for as long as the role may still be using them."""
         self._remembered = good
+        self._unconfirmed: tuple[events.WantedRole, ...] = ()
         self._trying: events.WantedRole | None = None
         self._rejected: tuple[events.WantedRole, ...] = ()
         self._verdict: Verdict | None = None
@@ -134,6 +138,20 @@ class Slot:
     def gone(self) -> bool:
         """Whether the role is neither wanted nor running."""
         return self.phase is Phase.DOWN and self.wanted is None
+
+    def note_confirmation(
+        self, wanted: events.WantedRole | None, *, is_unconfirmed: bool
+    ) -> tuple[events.RoleOutput, ...]:
+        """Record whether the revision with the parameters `wanted` is unconfirmed. Call this method before `want`."""
+        in_use = (self.running, self._trying, self.wanted)
+        self._unconfirmed = tuple(one for one in self._unconfirmed if one in in_use)
+        if is_unconfirmed:
+            if wanted is not None and wanted != self.wanted:
+                self._unconfirmed += (wanted,)
+        elif wanted in self._unconfirmed:
+            self._unconfirmed = tuple(one for one in self._unconfirmed if one != wanted)
+            return self._remember_first()
+        return ()
 
     def want(
         self,
@@ -386,10 +404,13 @@ class Slot:
             outputs = self._stop("crash")
             self._set_timers(now)
             return outputs
-        is_first = self.good is None and self.phase is Phase.UP and report.health is role.Health.HEALTHY
-        remembered = self._remember() if is_first and self._uses_downloads() else ()
+        remembered = self._remember_first()
         self._set_timers(now)
         return remembered
+
+    def _remember_first(self) -> tuple[events.RoleOutput, ...]:
+        is_first = self.good is None and self.phase is Phase.UP and self._report.health is role.Health.HEALTHY
+        return self._remember() if is_first and self._uses_downloads() else ()
 
     def _uses_downloads(self) -> bool:
         assert self.running is not None
@@ -406,12 +427,14 @@ class Slot:
         """
         if self._report.health is role.Health.HEALTHY:
             return self._remember()
-        if self._report.health is not role.Health.FAILED:
+        if self._report.health is not role.Health.FAILED and self.running not in self._unconfirmed:
             self.good = self.good or self.running
         return ()
 
     def _remember(self) -> tuple[events.RoleOutput, ...]:
         assert self.running is not None
+        if self.running in self._unconfirmed:
+            return ()
         self.good = self.running
         if self._remembered == self.good:
             return ()

@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import msgspec
 import pytest
 
 from coordinator import limits, names, role
@@ -187,6 +188,19 @@ def test_parameters_that_were_healthy_for_long_are_the_good_ones() -> None:
     assert node.feed(events.Tick()) == [events.Remember(ONE, wanted(a=2))]
     assert node.feed(events.Reported(ONE, role.Report(role.Health.FAILED, "crash_loop"))) == []
     assert node.says() == (2, "accepted", "failed", "crash_loop")
+
+
+@pytest.mark.parametrize(("is_confirmed", "fallback"), [(False, 1), (True, 2)])
+def test_unconfirmed_parameters_become_good_only_with_the_confirmation(is_confirmed, fallback) -> None:
+    node = Node().running(a=1)
+    unconfirmed = events.Configured(msgspec.structs.replace(view(2), is_unconfirmed=True), (wanted(a=2),))
+    node.feed(unconfirmed, events.RoleAppliedHot(ONE), events.Reported(ONE, HEALTHY))
+    node.now = role_state.GOOD_AFTER_S
+    assert node.feed(events.Tick()) == []
+    if is_confirmed:
+        assert node.feed(configured(2, wanted(a=2))) == []
+    node.feed(configured(3, wanted(a=3)), events.RoleFailed(ONE, "crash", "ended"))
+    assert node.feed(events.RoleStopped(ONE)) == [events.Start(ONE, wanted(a=fallback))]
 
 
 def test_parameters_that_failed_are_no_good_ones() -> None:
