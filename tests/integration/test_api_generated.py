@@ -7,6 +7,7 @@ refusal a problem document with a code that has a row.
 import contextlib
 import http.client
 import os
+import pathlib
 import re
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
@@ -22,8 +23,9 @@ from coordinator.api import openapi
 from coordinator.api.http import server
 from coordinator.api.responses import problems, statuses
 from coordinator.apitypes import base, routes
-from coordinator.host import clock, metrics
+from coordinator.host import clock, disk, metrics
 from coordinator.mic import service
+from coordinator.mic.backup import export
 from coordinator.propagation.protocol import messages
 from tests.support import builders, mic_world, openapi_requests
 
@@ -79,10 +81,17 @@ class Running:
         return status, nothing
 
 
+async def snapshot(path: pathlib.Path) -> int:
+    """The store in memory has no snapshots, so a backup gets an empty file."""
+    return await anyio.Path(path).write_bytes(b"")
+
+
 @contextlib.asynccontextmanager
 async def serving() -> AsyncIterator[Running]:
     world = mic_world.World()
-    async with world.running() as (served, _):
+    async with world.running() as (served, _), anyio.TemporaryDirectory() as folder:
+        root = pathlib.Path(folder)
+        await export.attach(served.ctx, export.Source(disk.DirectoryDisk(root), root / "backups", snapshot))
         app = server.application(Link(served), clock.SystemClock(), clock.SystemRandom(), metrics.Metrics())
         runner = await server.serve(app, "127.0.0.1", 0, None)
         try:

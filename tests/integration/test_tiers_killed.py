@@ -207,6 +207,8 @@ MEMBERS_ONLY = {"tiercast_store_lag_entries", "tiercast_store_silence_seconds"}
 """Metrics of a store with several members; this one has a single one."""
 JOBS_ONLY = {"tiercast_job_failed", "tiercast_job_last_success_timestamp_seconds"}
 """Metrics of scheduled jobs; this system has none."""
+GROUPS_ONLY = {"tiercast_group_state"}
+"""Metrics of standby groups; this system has none."""
 
 
 def empty(scraper: prometheus_server.Prometheus, panels: Mapping[str, list[str]]) -> list[str]:
@@ -231,7 +233,7 @@ def test_prometheus_reads_all_that_the_example_alerts_and_the_dashboard_ask_for(
         for expression in asked:
             scraper.ask("query", query=expression)
         known = set(scraper.ask("label/__name__/values"))
-        assert prometheus_server.metrics(asked) - known == MEMBERS_ONLY | JOBS_ONLY
+        assert prometheus_server.metrics(asked) - known == MEMBERS_ONLY | JOBS_ONLY | GROUPS_ONLY
         panels = prometheus_server.panels()
         towns.until(
             lambda: not empty(scraper, panels),

@@ -51,6 +51,7 @@ def differences(known: registry.Format, before: list[str], added: dict[str, str]
             line not in now
             and not line.endswith(type_lines.STRICT)
             and not any(_wider(one, line) for one in now)
+            and not _is_member_of_union(line, now)
         ):
             yield f"released line is missing or changed: {line}"
     for line in now:
@@ -63,6 +64,13 @@ def differences(known: registry.Format, before: list[str], added: dict[str, str]
             yield f"new field without a default, which older data does not have: {line}"
         elif not known.extensible and line not in added:
             yield f"new line: {line}"
+
+
+def _is_member_of_union(line: str, now: list[str]) -> bool:
+    """Whether a released type is now one member of a union with the same default. The other members are new lines."""
+    path, _, text = line.partition(": ")
+    kind, comma, default = text.partition(", ")
+    return f"{path}: union{comma}{default}" in now and f"{path}<{kind}>: {kind}" in now
 
 
 def _widened(line: str) -> str:

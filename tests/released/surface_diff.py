@@ -179,7 +179,8 @@ class _Schemas:
         one, other = _followed(self._old, one), _followed(self._new, other)
         if use != ANSWER and "anyOf" in other and "anyOf" not in one:  # more is accepted than before
             members = [_followed(self._new, member) for member in other["anyOf"]]
-            other = next((member for member in members if _type(member) == _type(one)), other)
+            default = {"default": other["default"]} if "default" in other else {}  # it belongs to the union
+            other = next(({**member, **default} for member in members if _type(member) == _type(one)), other)
         if _type(one) != _type(other):
             yield f"{where}: is {_type(other)} (was {_type(one)})"
             return

@@ -179,7 +179,7 @@ async def test_a_name_in_the_path_leads_to_nobody(place: str) -> None:
 
 @pytest.mark.parametrize(
     "query",
-    ["since=yesterday", "limit=-1", "limit=1e3", "before=x", "oldest_first=maybe", "wait=9q", "who=a&who=b", "hwo=a",
+    ["since=yesterday", "limit=-1", "limit=1e3", "before=x", "oldest_first=maybe", "wait=9q", "limit=1&limit=2", "hwo=a",
      f"password={SECRET}", "after=99999999999999999999"],
 )  # fmt: skip
 async def test_a_question_about_the_audit_that_cannot_be_read_is_refused(query: str) -> None:

@@ -226,7 +226,10 @@ class Chain:
                 model.decode(await self.ctx.body(pointer.revision))
             )
         expanded = self.documents[pointer.digest]
-        version = "" if agent.name == "c1" else expanded.roles[f"shop{agent.name}"].params["command"][1]
+        shop = (
+            expanded.roles.get(f"shop{agent.name}") or expanded.document.templates["shop"]
+        )  # it may be renamed
+        version = "" if agent.name == "c1" else shop.params["command"][1]
         return version, expanded.document.servers[agent.name].interfaces["lan"]
 
     async def step_servers(self):

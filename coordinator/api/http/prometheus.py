@@ -40,7 +40,8 @@ class Page:
         asking = forwarding.Asking(token, request.remote or "", request_id)
         if "server" in request.query:
             query = {key: request.query.getall(key) for key in request.query}
-            (server,) = parameters.known_query(selectors.in_query(query, ""), _ROUTE.query).values()
+            (server,) = parameters.known_query(query, _ROUTE.query).values()
+            selectors.in_query(query, "")
             return _text(metrics.text(await self._fetch_metrics(asking, server)))
         if not token:
             return _text(self._meters.text())

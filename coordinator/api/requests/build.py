@@ -54,6 +54,9 @@ def _plain(route: routes.Route, given: parameters.Given) -> msgspec.Struct:
         if route.body_type is None:
             return msgspec.structs.replace(body, **result)
         result |= msgspec.structs.asdict(body)
+    for name, field in _fields(route.request).items():
+        if field.required and name not in result and name in route.query:
+            raise errors.UsageError(f"the query parameter {name} is required")
     return route.request(**result)
 
 

@@ -93,14 +93,14 @@ def test_a_field_that_is_added_later_counts_only_where_it_is_given(
     value: msgspec.Struct, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first = type(value)
-    later = longer(first, ticket="none", urgent=False)
+    later = longer(first, ticket="none", added_later=False)
     known = digests.FIRST_FIELDS[first]
     monkeypatch.setattr(digests, "FIRST_FIELDS", {**digests.FIRST_FIELDS, later: known})
     same = {name: getattr(value, name) for name in first.__struct_fields__}
     before = digests.request("verb", value)
     assert digests.request("verb", later(**same)) == before
     assert digests.request("verb", later(**same, ticket="T-1")) != before
-    assert digests.request("verb", later(**same, urgent=True)) != before
+    assert digests.request("verb", later(**same, added_later=True)) != before
 
 
 def test_the_number_of_first_fields_is_that_of_the_released_version() -> None:

@@ -4,7 +4,6 @@ import pathlib
 import types
 from typing import Any
 
-import msgspec
 import pytest
 
 from coordinator.config import expansion, standby
@@ -19,11 +18,12 @@ from tests.unit.coordinator.config import test_migration_stateful as documents
 async def test_a_server_is_told_of_a_holder_once_it_has_started_and_until_the_server_has_stored_it() -> None:
     heard, link, now = [], types.SimpleNamespace(is_up=True), [0.0]
 
-    async def ask(_server: str, _verb: str, data: bytes) -> tuple[str, bytes]:
+    async def call_each(_operation: Any, targets: Any, _within_s: float) -> Any:
         if not link.is_up:
-            return "lost", b""
-        heard.extend(one.server for one in msgspec.msgpack.decode(data, type=activity.Decisions).followed)
-        return "", msgspec.msgpack.encode(activity.Answer(0.0, (), follows=True))
+            return dict.fromkeys(targets, "lost")
+        for _server, unsigned in targets.values():
+            heard.extend(one.server for one in unsigned.keywords["followed"])
+        return dict.fromkeys(targets, activity.Answer(0.0, (), follows=True))
 
     admission = types.SimpleNamespace(name="c1", server_id="c1", state=objects.AdmissionState.PLACED)
     ctx: Any = types.SimpleNamespace(
@@ -33,8 +33,7 @@ async def test_a_server_is_told_of_a_holder_once_it_has_started_and_until_the_se
         ),
         clock=types.SimpleNamespace(monotonic=lambda: now[0]),
         office=types.SimpleNamespace(left_s=1.0),
-        signer=types.SimpleNamespace(sign=lambda _kind, payload: payload),
-        servers=types.SimpleNamespace(ask=ask),
+        servers=types.SimpleNamespace(call_each=call_each),
     )
     deciding: Any = types.SimpleNamespace(recalled=True, number=lambda _office: orders.Number())
     telling: Any = followers.Followers(ctx, deciding)

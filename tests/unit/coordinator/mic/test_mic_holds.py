@@ -144,7 +144,8 @@ async def test_a_frozen_site_is_protected_and_others_are_not() -> None:
     assert code == "refused"
     assert answer["detail"].startswith("site north is frozen until ")
     assert answer["detail"].endswith("this would change role web1")
-    assert answer["hint"].endswith("`tiercast thaw --site north`")
+    assert "`tiercast thaw --site north`" in answer["hint"]
+    assert "`--skip-frozen`" in answer["hint"]
     code, _answer = await world.apply(at, described("the first"))
     assert code == ""
     code, answer = await world.ask(at, Verb.THAW, holds.Thaw())

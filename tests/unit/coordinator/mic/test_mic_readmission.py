@@ -56,13 +56,29 @@ def test_a_server_that_joined_after_the_copy_is_known_again_unless_its_name_was_
         async with world.running() as (served, tree):
             first = await world.enroll(served, "n1")
             held = served.ctx.state.content.admissions[first].content
-            lost = msgspec.structs.replace(held, seq=held.seq + 3, server_id=names.ServerId("lost"))
+            lost = msgspec.structs.replace(held, seq=held.seq - 1, server_id=names.ServerId("lost"))
             shows(served, tree, lost)
             tree.feed(events.Gone(LINK, "gone"))
-            shows(served, tree, msgspec.structs.replace(lost, name=names.ServerName("n2")))
+            shows(served, tree, msgspec.structs.replace(lost, seq=held.seq + 3, name=names.ServerName("n2")))
             await mic_world.until(lambda: "n2" in membership.by_name(served.ctx.state.content))
             live = membership.by_name(served.ctx.state.content)
             assert (live["n1"].server_id, live["n2"].server_id) == (first, "lost")
             assert live["n2"].state is State.PARKED
+
+    anyio.run(main)
+
+
+def test_a_server_that_replaced_another_after_the_copy_takes_its_name_again() -> None:
+    async def main() -> None:
+        world = mic_world.World()
+        async with world.running() as (served, tree):
+            first = await world.enroll(served, "n1")
+            held = served.ctx.state.content.admissions[first].content
+            shows(
+                served, tree, msgspec.structs.replace(held, seq=held.seq + 3, server_id=names.ServerId("new"))
+            )
+            await mic_world.until(lambda: "new" in served.ctx.state.content.admissions)
+            assert membership.by_name(served.ctx.state.content)["n1"].server_id == "new"
+            assert served.ctx.state.content.admissions[first].content.state is State.EXPELLED
 
     anyio.run(main)

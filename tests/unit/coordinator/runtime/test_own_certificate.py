@@ -6,6 +6,7 @@ import msgspec
 import pytest
 import trustme
 
+from coordinator import features
 from coordinator.config import core_params
 from coordinator.runtime import types
 from coordinator.runtime.roles import own_certificate
@@ -84,6 +85,10 @@ def test_half_of_a_pair_is_refused_in_the_document(given):
 
 def test_an_older_server_cannot_read_the_parameters_of_a_certificate():
     given = {"port": 8443, "certificate": "/a", "certificate_key": "/b"}
-    assert types.WS.newer(given, 1) == ("certificate", "certificate_key")
-    assert types.WS.newer(given, 2) == types.WS.newer({"port": 8443}, 1) == ()
-    assert types.MIC.newer({"etcd_certificates": False}, 1) == ("etcd_certificates",)
+
+    def newer(role_type, params, protocol):
+        return tuple(path for path, _ in features.newer_parameters(role_type.name, params, protocol))
+
+    assert newer(types.WS, given, 1) == ("certificate", "certificate_key")
+    assert newer(types.WS, given, 2) == newer(types.WS, {"port": 8443}, 1) == ()
+    assert newer(types.MIC, {"etcd_certificates": False}, 1) == ("etcd_certificates",)

@@ -50,6 +50,7 @@ async def test_what_is_wrong_with_one_revision_is_not_said_of_the_one_prepared_m
         _catalogue={},
         _releases=SimpleNamespace(of_prepared=downloaded),
         _layout=None,
+        _prepares_second_schema=lambda: False,
         _place=SimpleNamespace(ground=SimpleNamespace(clock=clock.SystemClock()), launcher=None),
     )
     told = await shell.ServerShell._check(cast("shell.ServerShell", one), None)
