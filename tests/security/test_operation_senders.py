@@ -4,7 +4,20 @@ import pytest
 
 from coordinator.propagation import operations
 
-READ_ONLY = {"status", "check", "trace", "ports", "counts", "metrics", "log", "exits", "jobs", "job-result"}
+READ_ONLY = {
+    "holdings",
+    "read-artifact",
+    "status",
+    "check",
+    "trace",
+    "ports",
+    "counts",
+    "metrics",
+    "log",
+    "exits",
+    "jobs",
+    "job-result",
+}
 
 
 def test_a_parent_can_change_a_server_only_with_the_coordinators_signature():
