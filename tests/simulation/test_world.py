@@ -1,6 +1,5 @@
 """The tree under faults: nothing untrue at any moment, and everything as it should be once it is left in peace."""
 
-import math
 import os
 import pathlib
 import subprocess
@@ -9,7 +8,6 @@ from collections.abc import Iterable
 
 import pytest
 
-from coordinator.propagation.child import freshness
 from tests import conftest
 from tests.simulation import planted, runs
 from tests.support import world_seeds
@@ -33,10 +31,6 @@ def play(number: int) -> None:
 def play_all(numbers: Iterable[int]) -> None:
     for number in numbers:
         play(number)
-
-
-PUT_BACK = 325
-"""A world in which a parked server gets a disk back whose document still names it."""
 
 
 @pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
@@ -109,11 +103,30 @@ def test_a_planted_bug_is_found(bug: str, monkeypatch: pytest.MonkeyPatch) -> No
     pytest.fail(f"{bug} stays unnoticed in {SEEDS_FOR_A_BUG} seeds")
 
 
+def put_back_the_disk_of_a_server_that_has_left() -> None:
+    """An unassigned server gets a disk back whose document still names it."""
+    one = runs.Run(0)
+    runs.live(one, trouble_s=0.0)
+    stage = one.stage
+    server = stage.servers[stage.design.sites["north"][-1]]
+    old_disk = dict(server.disk.files)
+    stage.design.remove_server(server.name)
+    stage.apply()
+    stage.settle(runs.CONVERGE_S)
+    stage.rest(runs.REST_S)
+    server.power_off()
+    server.disk.files = old_disk
+    stage.checks.disk_lost(f"shell {server.name}")
+    server.power_on()
+    stage.run(runs.CONVERGE_S)
+    stage.rest(runs.CONVERGE_S)
+    assert not server.nodes, "the server runs its roles instead of staying at rest"
+
+
 def test_a_server_that_has_left_stays_at_rest_when_its_old_disk_is_put_back(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(freshness, "QUIET_S", math.inf)  # the world of this seed has no such questions
-    runs.run(PUT_BACK)
+    put_back_the_disk_of_a_server_that_has_left()
     planted.parked_servers_keep_their_place(monkeypatch)
     with pytest.raises(AssertionError, match="rest"):
-        runs.run(PUT_BACK)
+        put_back_the_disk_of_a_server_that_has_left()
