@@ -143,7 +143,8 @@ def test_a_queued_run_happens_once_with_the_newest_revision_when_the_branch_retu
     assert "1 queued" in fleet.run("run check-s2 --when-back 1h", code=7).talk
     fleet.world.start("s2")
     town.until(lambda: fleet.jobs()["s2"]["last_run"]["trigger"] == "request", "the queued run has started")
-    town.until(lambda: "second" in fleet.run("logs check-s2").out, "its output has arrived")
+    # The server is out of reach for a moment when it moves from the coordinator to its own relay.
+    town.until(lambda: "second" in fleet.world.run("logs", "check-s2").out, "its output has arrived")
     assert (fleet.state("s2") / "runs").read_text().split() == ["s2"] * 3
 
 
