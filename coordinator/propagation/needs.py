@@ -40,6 +40,8 @@ class Fallback(msgspec.Struct, frozen=True):
 
     type: str
     params: artifact_references.Params
+    latest: "Fallback | None" = None
+    """Newer parameters with which the role starts while the server waits for a download."""
 
 
 class Needs(msgspec.Struct, frozen=True):
@@ -91,7 +93,7 @@ def of_server(
     known = [one for one in by_revision.values() if one is not None]
     artifacts = (reference for one in known for used in one.artifacts.values() for reference in used)
     kept = {digest for ack in acks for digest in running_artifacts(ack)}
-    for fallback in fallbacks:
+    for fallback in (one for good in fallbacks for one in (good, good.latest) if one is not None):
         kept.update(reference.digest for reference in artifact_references.of(fallback.type, fallback.params))
         kept.update(reference.pin for reference in secret_references.of_params(fallback.params))
     return Needs(

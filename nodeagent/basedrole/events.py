@@ -78,6 +78,8 @@ class Recalled(msgspec.Struct, frozen=True):
     """
 
     roles: tuple[WantedRole, ...]
+    latest: tuple[WantedRole, ...] = ()
+    """The `latest` parameters of the roles that have them; see `Remember`."""
 
 
 class Retry(msgspec.Struct, frozen=True):
@@ -224,6 +226,14 @@ class Remember(msgspec.Struct, frozen=True):
 
     name: names.RoleName
     good: WantedRole
+    latest: WantedRole | None = None
+    """Newer parameters with which the role has been healthy, although not long enough for them to be good."""
+
+
+class StoredRole(WantedRole, frozen=True, omit_defaults=True):
+    """The content of a `Remember` output, as stored on disk."""
+
+    latest: WantedRole | None = None
 
 
 class Acked(msgspec.Struct, frozen=True):

@@ -200,14 +200,15 @@ class Host:
     def _recall(self) -> None:
         if self._memory is None:
             return
-        recalled = []
+        recalled, latest = [], []
         for name in self._memory.names(f"{role_runner.REMEMBERED}/"):
             try:
-                data = self._memory.read(name)
-                recalled += [msgspec.json.decode(data, type=events.WantedRole)] if data else []
+                if data := self._memory.read(name):
+                    recalled.append(msgspec.json.decode(data, type=events.WantedRole))
+                    latest.append(msgspec.json.decode(data, type=events.StoredRole).latest)
             except (OSError, msgspec.DecodeError):
                 log.crashed("cannot read the last good parameters", file=name)
-        self._inbox.appendleft(events.Recalled(tuple(recalled)))
+        self._inbox.appendleft(events.Recalled(tuple(recalled), tuple(filter(None, latest))))
 
 
 def _normalize(wanted: events.WantedRole) -> events.WantedRole:

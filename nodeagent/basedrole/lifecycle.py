@@ -27,6 +27,7 @@ class Machine:
         self.slots: dict[names.RoleName, role_state.Slot] = {}
         self._view: role.View | None = None
         self._recalled: dict[names.RoleName, events.WantedRole] = {}
+        self._latest: dict[names.RoleName, events.WantedRole] = {}
         self._reported: acks.NodeAck | None = None
         self._ending = False
         self._delayed_stops: list[events.Stop] = []
@@ -49,7 +50,8 @@ class Machine:
         match event:
             case events.Configured():
                 return self._configure(event, now)
-            case events.Recalled(roles=roles):
+            case events.Recalled(roles=roles, latest=latest):
+                self._latest = {one.name: one for one in latest}
                 self._recalled = {good.name: good for good in roles}
                 return ()
             case events.Awaiting(roles=waiting):
@@ -98,7 +100,7 @@ class Machine:
         self._view = event.view
         wanted = {wanted_role.name: wanted_role for wanted_role in event.roles}
         for name in wanted.keys() - self.slots.keys():
-            self.slots[name] = role_state.Slot(name, self._recalled.get(name))
+            self.slots[name] = role_state.Slot(name, self._recalled.get(name), self._latest.get(name))
         outputs: list[events.Output] = []
         for name, slot in sorted(self.slots.items()):
             outputs += slot.note_confirmation(wanted.get(name), is_unconfirmed=event.view.is_unconfirmed)

@@ -130,8 +130,8 @@ class Lane:
                 self._around.answer(await self._stop(reason))
             case events.Tell(view=view):
                 await self._send_view(view)
-            case events.Remember(good=good):
-                await self._remember(good)
+            case events.Remember(good=good, latest=latest):
+                await self._remember(events.StoredRole(**msgspec.structs.asdict(good), latest=latest))
 
     def _answer(self, answer: events.RoleInput) -> None:
         if isinstance(answer, events.RoleRefused | events.RoleFailed):
@@ -256,7 +256,7 @@ class Lane:
             log.crashed("a role raised an exception on a new configuration", role=self.name)
             self._answer(events.RoleFailed(self.name, "exception", _describe_exception(error)))
 
-    async def _remember(self, good: events.WantedRole) -> None:
+    async def _remember(self, good: events.StoredRole) -> None:
         memory = self._around.memory
         if memory is None:
             return

@@ -13,6 +13,9 @@ A role falls back to its last *good* parameters. Parameters count as good in the
 - They are the first parameters of a role with artifacts or secrets, and the role has become healthy. Such a role
   must be able to start with them while the server waits for a later download.
 
+A role that must start while the server waits for a download uses the *latest* parameters with which it was healthy,
+even if they are not good yet. Otherwise, a power cut shortly after a release would bring back the release before.
+
 Parameters that an unconfirmed revision has introduced are not good before the confirmation. Otherwise, a role that
 fails after the revert would fall back to the change that was just reverted.
 """
@@ -102,7 +105,9 @@ class Verdict(msgspec.Struct, frozen=True):
 class Slot:
     """The state machine of one role: its wanted, running and last good parameters, and the operation in progress."""
 
-    def __init__(self, name: names.RoleName, good: events.WantedRole | None) -> None:
+    def __init__(
+        self, name: names.RoleName, good: events.WantedRole | None, latest: events.WantedRole | None = None
+    ) -> None:
         self.name = name
         self.phase = Phase.DOWN
         self.wanted: events.WantedRole | None = None
@@ -110,7 +115,8 @@ class Slot:
         self.good = good
         self._earlier: events.WantedRole | None = None
         """The parameters that were replaced in place, for as long as the role may still be using them."""
-        self._remembered = good
+        self._latest = latest
+        self._remembered = good, latest
         self._unconfirmed: tuple[events.WantedRole, ...] = ()
         self._trying: events.WantedRole | None = None
         self._rejected: tuple[events.WantedRole, ...] = ()
@@ -150,7 +156,7 @@ class Slot:
                 self._unconfirmed += (wanted,)
         elif wanted in self._unconfirmed:
             self._unconfirmed = tuple(one for one in self._unconfirmed if one != wanted)
-            return self._remember_first()
+            return self._remember_healthy()
         return ()
 
     def want(
@@ -338,7 +344,7 @@ class Slot:
     def _from_down(self, now: float) -> tuple[events.RoleOutput, ...]:
         if self.wanted is None:
             return ()
-        for candidate in (self.wanted, self.good):
+        for candidate in (self.wanted, self._latest if self._awaits else None, self.good):
             if (
                 candidate is not None
                 and candidate.place == self.wanted.place
@@ -404,13 +410,19 @@ class Slot:
             outputs = self._stop("crash")
             self._set_timers(now)
             return outputs
-        remembered = self._remember_first()
+        remembered = self._remember_healthy()
         self._set_timers(now)
         return remembered
 
-    def _remember_first(self) -> tuple[events.RoleOutput, ...]:
-        is_first = self.good is None and self.phase is Phase.UP and self._report.health is role.Health.HEALTHY
-        return self._remember() if is_first and self._uses_downloads() else ()
+    def _remember_healthy(self) -> tuple[events.RoleOutput, ...]:
+        """If the role is healthy, store the parameters with which it can start during a later download."""
+        is_healthy = self.phase is Phase.UP and self._report.health is role.Health.HEALTHY
+        if not is_healthy or self.running in self._unconfirmed:
+            return ()
+        if self.good is None:
+            return self._remember() if self._uses_downloads() else ()
+        self._latest = self.running if self.running != self.good and self._uses_downloads() else None
+        return self._store() if self._latest != self._remembered[1] else ()
 
     def _uses_downloads(self) -> bool:
         assert self.running is not None
@@ -435,11 +447,15 @@ class Slot:
         assert self.running is not None
         if self.running in self._unconfirmed:
             return ()
-        self.good = self.running
-        if self._remembered == self.good:
+        self.good, self._latest = self.running, None
+        return self._store()
+
+    def _store(self) -> tuple[events.RoleOutput, ...]:
+        assert self.good is not None
+        if self._remembered == (self.good, self._latest):
             return ()
-        self._remembered = self.good
-        return (events.Remember(self.name, self.good),)
+        self._remembered = self.good, self._latest
+        return (events.Remember(self.name, self.good, self._latest),)
 
     def _set_timers(self, now: float) -> None:
         """Start or cancel the role's two timers. One limits how long the role may take to become healthy. The other

@@ -257,7 +257,7 @@ _JSON: dict[str, Any] = {
     "contexts": contexts.Contexts,
     "node": spec.Spec,
     "process": effects.ProcessId,
-    "last good role": node_events.WantedRole,
+    "last good role": node_events.StoredRole,
     "store order's file": receive.Order,
     "store socket request": control_socket.Ask,
     "store socket answer": control_socket.Answer,
