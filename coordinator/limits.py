@@ -188,7 +188,7 @@ EVENTS_KEPT = 5_000  # a year of a quiet system: about 1 MiB in the store, also 
 AUDIT_LOOKED_AT = 2_000  # entries examined for one response, about 20 ms
 
 KV_ETCD_ANSWER_BYTES = 16 * 1024 * 1024  # a page is cut to this size; a read without a limit is rejected
-KV_FORWARDED_BYTES = KV_TXN_BYTES + 128 * 1024  # a write through a site relay, as encoded, and its response
+KV_FORWARDED_BYTES = KV_TXN_BYTES + 128 * 1024  # a write through a site relay, and one part of its response
 KV_FORWARDED_S = 600.0  # the longest wait for such a write; the largest one needs this long at 24 kbit/s
 KV_ETCD_WATCHES = 1000  # over one stream
 KV_ETCD_STREAMS = 24_000  # concurrent requests and streams: a watch and a lease on each connection

@@ -5,10 +5,12 @@ Invariants:
 
 - The coordinator checks the client's token, as its own etcd port would. The relay has no rights of its own.
 - However slow the line is, the writes in progress fit into the connection's buffers and leave half of its request
-  slots free. A write counts until the coordinator has responded, even if the client has stopped waiting.
+  slots free. A write counts until the coordinator has responded, even if the client has stopped waiting. The relay
+  fetches a large response part by part.
 """
 
 import contextlib
+import secrets
 from collections.abc import Callable
 from typing import Any
 
@@ -35,6 +37,7 @@ _CODE = grpc.StatusCode
 _OFFLINE = "tiercast: this site cannot reach the coordinator, so its keys are read-only; nothing was written"
 _NO_PORT = "tiercast: this site relay cannot forward writes, because the coordinator has no `etcd_port`"
 _NO_RESPONSE = "tiercast: the coordinator did not respond; the write may or may not have been made"
+_REST_LOST = "tiercast: the request was carried out, but its response was lost on the way to this site"
 _FAILURES = {
     requests.UNREACHABLE: (_CODE.UNAVAILABLE, _OFFLINE),
     requests.BUSY: (_CODE.RESOURCE_EXHAUSTED, "etcdserver: too many requests"),
@@ -75,21 +78,31 @@ class Forwarder:
         if leader is not None and leader.protocol < operations.KV_WRITE.since:
             return row.gives.FromString(await self._send_to_etcd_port(leader, row, data, context))
         is_large = len(data) > limits.ASK_WAITING_BYTES // 2 or _returns_values(request)
+        write = messages.Write(row.method, data, context.token, context.peer(), context.time_remaining())
+        result = await self._send(write, is_large=is_large)
+        parts = [result.response]
+        while result.rest:
+            result = await self._send(messages.Write("", b"", "", "", rest=result.rest), is_large=True)
+            parts.append(result.response)
+        return row.gives.FromString(b"".join(parts))
+
+    async def _send(self, write: messages.Write, *, is_large: bool) -> messages.Written:
         with contextlib.ExitStack() as acquired:
             for slots in (self._large_slots, self._slots) if is_large else (self._slots,):
                 await slots.acquire()
                 acquired.callback(slots.release)
-            write = messages.Write(row.method, data, context.token, context.peer(), context.time_remaining())
             encoded = operations.KV_WRITE.encode_request(write)
             code, response = await self._upward.ask(
                 operations.KV_WRITE.name, encoded, acquired.pop_all().close
             )
+        if code and write.rest:
+            raise refusals.refused(_CODE.UNAVAILABLE, _REST_LOST)
         if code:
             raise refusals.refused(*_FAILURES.get(code, (_CODE.UNAVAILABLE, _NO_RESPONSE)))
         result = operations.KV_WRITE.decode_response(response)
         if result.status:
             raise refusals.refused(_CODE.__members__.get(result.status, _CODE.UNKNOWN), result.message)
-        return row.gives.FromString(result.response)
+        return result
 
     async def _send_to_etcd_port(self, leader: Leader, row: service.Row, data: bytes, context: Any) -> bytes:
         """Send a write to a coordinator of release 0.3.0 or older, which accepts writes only on its etcd port. Each
@@ -126,11 +139,39 @@ def _returns_values(request: Any) -> bool:
     return bool(getattr(request, "prev_kv", True))
 
 
-async def carry_out(served: mic_service.Mic, write: messages.Write) -> messages.Written:
+class Remainders:
+    """Keeps the unsent parts of large responses on the coordinator. If the parts exceed the port's budget, the
+    response that has waited longest for its relay is dropped.
+    """
+
+    def __init__(self) -> None:
+        self._kept: dict[str, bytes] = {}
+
+    def first_part(self, response: bytes) -> messages.Written:
+        part, rest = response[: limits.KV_FORWARDED_BYTES], response[limits.KV_FORWARDED_BYTES :]
+        if not rest:
+            return messages.Written(part)
+        name = secrets.token_urlsafe()
+        self._kept[name] = rest
+        while sum(map(len, self._kept.values())) > limits.KV_ETCD_PORT_BYTES:
+            del self._kept[next(iter(self._kept))]
+        return messages.Written(part, rest=name)
+
+    def next_part(self, name: str) -> messages.Written:
+        if name not in self._kept:
+            return messages.Written(status=_CODE.UNAVAILABLE.name, message=_REST_LOST)
+        return self.first_part(self._kept.pop(name))
+
+
+async def carry_out(
+    served: mic_service.Mic, remainders: Remainders, write: messages.Write
+) -> messages.Written:
     """On the coordinator, authorize and perform a write that a site relay has forwarded."""
+    if write.rest:
+        return remainders.next_part(write.rest)
     try:
         with anyio.move_on_after(write.within_s):
-            return messages.Written(await _perform(served, write))
+            return remainders.first_part(await _perform(served, write))
         status, message = refusals.status_and_message(
             errors.TimedOutError("the client's deadline has passed")
         )
@@ -156,11 +197,4 @@ async def _perform(served: mic_service.Mic, write: messages.Write) -> bytes:
         if write.token:
             raise
         raise refusals.refused(_CODE.INVALID_ARGUMENT, refusals.USER_EMPTY) from error
-    data: bytes = response.SerializeToString()
-    if len(data) > limits.KV_FORWARDED_BYTES:
-        raise refusals.refused(
-            _CODE.RESOURCE_EXHAUSTED,
-            "tiercast: the request was carried out, but its response is too large for a site relay: "
-            f"{len(data)} bytes (limit {limits.KV_FORWARDED_BYTES})",
-        )
-    return data
+    return bytes(response.SerializeToString())

@@ -132,6 +132,8 @@ class Write(msgspec.Struct, frozen=True, array_like=True):
     """The client's address, for the audit log."""
     within_s: Annotated[float, msgspec.Meta(ge=0)] | None = None
     """The time until the client's deadline, if it has one."""
+    rest: str = ""
+    """The `rest` of an earlier result. If it is set, this message asks for the next part of that response."""
 
 
 class Written(msgspec.Struct, frozen=True, array_like=True):
@@ -140,6 +142,8 @@ class Written(msgspec.Struct, frozen=True, array_like=True):
     response: bytes = b""
     status: str = ""
     message: str = ""
+    rest: str = ""
+    """If `response` is not the last part of the response, a random name under which the coordinator keeps the rest."""
 
 
 HEAD = msgspec.msgpack.Decoder(Head)

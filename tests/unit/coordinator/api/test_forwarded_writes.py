@@ -75,6 +75,42 @@ async def test_a_failure_says_whether_the_write_may_have_been_made(code, written
     assert raised.value.status is status
 
 
+@pytest.mark.parametrize("is_cut", [False, True])
+async def test_a_large_response_arrives_part_by_part(is_cut):
+    relay, remainders = Relay(), forwarded_writes.Remainders()
+    response = rpc_pb2.PutResponse()
+    response.prev_kv.value = bytes(range(256)) * (limits.KV_ETCD_ANSWER_BYTES // 256)
+
+    async def coordinator():
+        written = remainders.first_part(response.SerializeToString())
+        await relay.respond(written=written)
+        while written.rest:
+            await anyio.wait_all_tasks_blocked()
+            number, data = relay.sent.popitem()
+            written = remainders.next_part(operations.KV_WRITE.decode_request(data).rest)
+            assert len(written.response) <= limits.KV_FORWARDED_BYTES
+            if is_cut:
+                return relay.upward.answered(number, requests.UNREACHABLE, b"")
+            relay.upward.answered(number, "", operations.KV_WRITE.encode_response(written))
+        return None
+
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(coordinator)
+        if is_cut:
+            with pytest.raises(refusals.EtcdError, match="was carried out"):
+                await relay.put()
+        else:
+            assert await relay.put() == response
+
+
+def test_responses_that_no_relay_fetches_are_dropped_oldest_first(monkeypatch):
+    monkeypatch.setattr(limits, "KV_ETCD_PORT_BYTES", 15)
+    remainders = forwarded_writes.Remainders()
+    older, newer = (remainders.first_part(bytes(limits.KV_FORWARDED_BYTES + 10)) for _ in range(2))
+    assert "was carried out" in remainders.next_part(older.rest).message
+    assert remainders.next_part(newer.rest) == messages.Written(bytes(10))
+
+
 def test_a_write_may_take_longer_than_other_requests():
     asks, link = requests.Asks(), names.LinkId(1)
     asks.timeouts_s = {operations.KV_WRITE.name: operations.KV_WRITE.timeout_s}
