@@ -104,7 +104,7 @@ class Chain:
         self.unreplicated = set()
         self.notes = {}
         """What one action leaves for a later one."""
-        self._agents, self._releases = {}, 0
+        self._agents, self._help, self._releases = {}, {}, 0
         self._environment = {
             "PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "HOME": str(root), "LC_ALL": "C.UTF-8", "COLUMNS": "200",
             "TIERCAST_CONTEXT_FILE": str(root / "contexts.yaml"),
@@ -136,7 +136,9 @@ class Chain:
 
     def offers(self, command, option):
         """Whether the release under test has this option."""
-        return option in self.run(*command.split(), "--help").stdout
+        if command not in self._help:
+            self._help[command] = self.run(*command.split(), "--help").stdout
+        return option in self._help[command]
 
     def apply(self, *options, wait="20s"):
         (self.root / "chain.json").write_text(json.dumps(self._document()), encoding="utf-8")
@@ -163,6 +165,7 @@ class Chain:
             "schema": "tiercast/2",
             "general": {"master_domain": "acme"},
             "domains": {"acme": {"fqdn": "acme.example"}, "branch": {"fqdn": "branch.acme.example"}},
+            "keys": {"publish": ["flags/"]},
             "templates": {"redis": redis, "single-redis": {**redis, "params": single}, "shop": {"type": "process", "params": shop_params}, "report": report},
             "sites": {network.HEAD_OFFICE: {"type": "master_communication", "domains": ["acme"]}, **sites},
             "servers": {COORDINATOR: {"interfaces": {"lan": network.address(network.HEAD_OFFICE, 1)}}},

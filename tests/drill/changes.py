@@ -79,6 +79,32 @@ def release(chain, target, way):
         result(chain.apply(*options, wait="5s" if way == "window-nowhere" else "30s"))
 
 
+@step(lambda chain: branches(chain) if chain.offers("apply", "--urgent") else [], weight=3)
+def urgent_release(chain, name):
+    """Release at one branch at once. Its replicas stay up, and the other branches keep their windows."""
+    new = chain.build_release()
+    with requested(chain) as result:
+        _request(chain, {name: new})
+        for window in chain.record.sites[name].closed_windows:
+            window.close()
+        result(chain.apply("--urgent", "--keep", "1", wait="30s"))
+
+
+@step(lambda chain: branches(chain) if chain.offers("apply", "--skip-frozen") else [])
+def release_past_a_freeze(chain, name):
+    """Freeze one branch and release everywhere else. The frozen branch must wait for the thaw."""
+    new = chain.build_release()
+    chain.must("freeze", "--site", name, "--until", "1h", "-m", "drill")
+    with requested(chain) as result:
+        plain(chain)
+        _request(chain, dict.fromkeys(chain.branches, new))
+        chain.record.sites[name].closed_windows.append(record.Period(new))
+        result(chain.apply("--skip-frozen", wait="20s"))
+    time.sleep(promises.SEEN_S)
+    chain.record.lift_windows()
+    chain.must("thaw", "--site", name)
+
+
 def _has_waiting_release(chain):
     now = time.monotonic()
     return any(window.end > now for site in chain.record.sites.values() for window in site.closed_windows)
@@ -182,6 +208,19 @@ def run_job(chain, name):
 def freeze(chain, name):
     chain.run("freeze", "--site", name, "--until", "40s", "-m", "drill")
     chain.notes["frozen"] = time.monotonic() + 40
+
+
+@step(always)
+def publish_key(chain):
+    """A server that `kv put --wait` does not name must have the value."""
+    value = str(time.monotonic_ns())
+    done = chain.run("kv", "put", "flags/sale", value, "--wait", "--timeout", "10s", "-o", "json")
+    for (server,) in faults.running_servers(chain) if done.returncode == 0 else ():
+        held = chain.run("kv", "get", "--local", "flags/sale", on=server).stdout.strip()
+        if held != value and f'"{server}"' not in done.stdout:
+            chain.record.violations.append(
+                f"P4: `kv put --wait` does not name {server}, which lacks the value"
+            )
 
 
 @step(always)

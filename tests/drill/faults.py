@@ -1,5 +1,6 @@
 """Lines, power, machines and replication fail, and recover."""
 
+import json
 import signal
 import time
 
@@ -44,6 +45,22 @@ def reconnect(chain, name):
     del chain.lines[name]
     _note_reachability(chain)
     time.sleep(15)
+
+
+@step(
+    lambda chain: [(name,) for name, one in chain.branches.items() if one.relays > 1 and chain.is_calm(name)]
+)
+def cut_line_of_first_relay(chain, name):
+    """The second relay keeps its line, so the branch must be online after a minute."""
+    branch = chain.branches[name]
+    network.block_line_of(name, [branch.addresses[branch.servers[0]]])
+    time.sleep(60)
+    rows = json.loads(chain.must("servers", "--site", name, "-o", "json"))
+    if offline := [row["server"] for row in rows if not row["linked"]]:
+        chain.record.violations.append(
+            f"P7: {offline} are offline, although a relay of their site has a line"
+        )
+    network.block_line_of(name, [])
 
 
 def running_servers(chain):

@@ -101,6 +101,12 @@ def set_line(site, state):
         _run([*inside(namespace), "tc", "qdisc", "replace", "dev", device, *shape])
 
 
+def block_line_of(site, addresses):
+    """Drop what the machines with these addresses send to other sites. Without addresses, drop nothing."""
+    rules = [f'ip saddr {sender} oifname "wan" drop' for sender in addresses]
+    _rules(site, "machines", "filter hook forward priority 1", "\n".join(rules))
+
+
 def block_port(machine, port, senders):
     """Drop what `senders` send to or from a port of the machine. Without senders, drop nothing."""
     rules = [f"ip saddr {sender} tcp {end} {port} drop" for sender in senders for end in ("dport", "sport")]

@@ -1,17 +1,27 @@
 """Plays one drill: builds a chain from a seed, performs steps, ends the faults, and checks the promises throughout."""
 
 import collections
+import importlib
+import pathlib
 import random
 import time
 
 from tests.drill import chain as chains
-from tests.drill import changes, faults, promises, steps, upkeep
+from tests.drill import changes, faults, promises, steps
 
-assert upkeep  # importing the module registers its steps
+for _file in sorted(pathlib.Path(__file__).parent.glob("[a-z]*.py")):
+    importlib.import_module(f"tests.drill.{_file.stem}")  # registers the module's steps
+
 CONVERGE_S = 180
 REPEAT_PENALTY = 4
 """Each time a kind of step is played, it becomes this many times less likely, because a drill has few steps."""
-RECOVERIES = {"line": "reconnect", "power-cut": "power-on", "stop-server": "power-on", "restore": "back-up"}
+RECOVERIES = {
+    "line": "reconnect",
+    "power-cut": "power-on",
+    "stop-server": "power-on",
+    "restore": "back-up",
+    "close-branch": "open-branch",
+}
 """Steps that are enabled together."""
 
 

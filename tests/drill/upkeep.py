@@ -74,7 +74,7 @@ def replace_machine(chain, server):
     chains.until(lambda: all(chain.clients[name].answers.values()) and chain.writers[name].active, 60)
 
 
-@step(lambda chain: [] if "east" in chain.branches or "backup" in chain.notes else [()])
+@step(lambda chain: [] if "east" in chain.clients or "backup" in chain.notes else [()])
 def open_branch(chain):
     chain.prepare_branch(chains.Branch("east", size=2, relays=1, standby_order=3))
     chain.notes.pop("undo", None)
@@ -83,6 +83,22 @@ def open_branch(chain):
         lambda: chain.apply("--now", "--replace", wait="40s").returncode not in changes.REJECTED, 90
     ):
         raise chains.SetupError("the new branch was not accepted")
+
+
+@step(lambda chain: [()] if "east" in chain.branches and chain.is_calm("east") else [])
+def close_branch(chain):
+    """Remove a branch from the document. Its programs must stop."""
+    branch = chain.branches.pop("east")
+    chain.notes.pop("undo", None)
+    changes.plain(chain)
+    options = ("--now", "--replace", "--allow-removals", "20")
+    if not chains.until(lambda: chain.apply(*options, wait="40s").returncode not in changes.REJECTED, 90):
+        raise chains.SetupError("the branch could not be closed")
+    client = chain.clients[branch.name]
+    if not chains.until(lambda: not any(client.answers.values()), 60):
+        chain.record.violations.append(f"P7: the closed branch still runs {client.answers}")
+    client.stopped.set()
+    chain.writers[branch.name].stopped.set()
 
 
 @step(always, weight=2)
