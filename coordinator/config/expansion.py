@@ -9,9 +9,8 @@ Expansion never fails: a reference that does not resolve has no value, and `conf
 result depends only on the document and contains every role once.
 """
 
-import functools
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 import msgspec
@@ -28,6 +27,7 @@ ANY_ADDRESS, LOOPBACK = "0.0.0.0", "127.0.0.1"  # noqa: S104 the address of such
 """The address on which the roles of an `auto` interface listen, and the address at which their own server reaches them."""
 
 Params = Mapping[str, Any]
+_Spot = tuple[names.SiteName, names.ServerName]
 
 
 class PlacedRole(msgspec.Struct, frozen=True, gc=False):
@@ -91,27 +91,114 @@ class Expanded(msgspec.Struct, frozen=True):
     """
 
 
-def expand(document: model.Document, *, aliased: bool = True, referring: bool = True) -> Expanded:
+class _Kept(msgspec.Struct, frozen=True, gc=False):
+    """The expansion that a document keeps. It does not refer to the document."""
+
+    fields: tuple[Any, ...]
+    """The fields of `Expanded`, without the first."""
+    unresolved: Mapping[names.RoleName, PlacedRole]
+    """The roles without the values that depend on other roles: references and leases."""
+    referring: Mapping[names.RoleName, tuple[str, ...]]
+    """The sorted references of each program that has any."""
+
+
+def expand(
+    document: model.Document,
+    *,
+    aliased: bool = True,
+    referring: bool = True,
+    earlier: model.Document | None = None,
+) -> Expanded:
     """Return the document with the final parameters and placement of every role. If the document is known to
     contain no aliases or no references, pass False for `aliased` or `referring` to skip the search for them.
+
+    The document keeps its expansion, so a second call takes no time. If `earlier` has been expanded, only the changed
+    roles are expanded again. A role is the same object in both results only if its definition, its template, its
+    server and its references are unchanged.
     """
-    expander = _Expander(document, aliased=aliased)
+    if not (aliased and referring):
+        return Expanded(document, *_expanded(document, None, aliased=aliased, referring=referring).fields)
+    kept = _kept(document)
+    if kept is None:
+        kept = vars(document)["expansion"] = _expanded(document, earlier, aliased=True, referring=True)
+    return Expanded(document, *kept.fields)
+
+
+def with_unresolved_references(document: model.Document) -> list[PlacedRole]:
+    """Return the programs that contain a reference without a value, sorted by name."""
+    roles, kept = expand(document).roles, _kept(document)
+    assert kept is not None
+    incomplete = (
+        name for name, listed in kept.referring.items() if len(roles[name].references) < len(listed)
+    )
+    return [roles[name] for name in sorted(incomplete)]
+
+
+def _kept(document: model.Document | None) -> _Kept | None:
+    return None if document is None else vars(document).get("expansion")
+
+
+def _expanded(
+    document: model.Document, earlier: model.Document | None, *, aliased: bool, referring: bool
+) -> _Kept:
+    expander, before = _Expander(document, aliased=aliased), _kept(earlier)
     spots = {
-        name: (site, server)
+        name: spot
         for site, servers in document.structure.items()
         for server, placed in servers.items()
+        for spot in [(site, server)]
         for name in placed
     }
-    roles = {
-        name: expander.role(name, definition, spots.get(name)) for name, definition in document.roles.items()
+    same = {} if earlier is None or before is None else _unchanged(document, spots, earlier, before)
+    unresolved = {
+        name: same.get(name) or expander.role(name, definition, spots.get(name))
+        for name, definition in document.roles.items()
     }
-    if referring:
-        roles |= dict(_resolve_references(roles, document))
-    roles |= {placed.name: placed for placed in _rivals(roles)}
+    changed = (placed for name, placed in unresolved.items() if name not in same)
+    found = dict(_references(changed)) if referring else {}
+    found |= {name: listed for name, listed in before.referring.items() if name in same} if before else {}
+    resolved = {name: _resolved(unresolved, name, listed, document) for name, listed in found.items()}
+    roles = unresolved | resolved
+    resolved |= {placed.name: placed for placed in _rivals(roles)}
+    for name, placed in resolved.items():
+        old = before.fields[0][name] if before and name in same else None
+        roles[name] = old if old == placed else placed
+    return _Kept(_indexed(document, roles, spots), unresolved if resolved else roles, found)
+
+
+def _unchanged(
+    document: model.Document, spots: Mapping[names.RoleName, _Spot], earlier: model.Document, before: _Kept
+) -> dict[names.RoleName, PlacedRole]:
+    """Return the roles of `earlier` that `document` expands in the same way. The parts of the documents are compared
+    by identity, because equality does not distinguish 1 from `true`.
+    """
+    if document.aliases != earlier.aliases:
+        return {}
+    templates = _replaced_entries(earlier.templates, document.templates)
+    servers = _replaced_entries(earlier.servers, document.servers)
+    return {
+        name: placed
+        for name, placed in before.unresolved.items()
+        if (definition := earlier.roles[name]) is document.roles.get(name)
+        and (definition.like or "") not in templates
+        and (placed.server or "") not in servers
+        and spots.get(name, (None, None)) == (placed.site, placed.server)
+    }
+
+
+def _replaced_entries(old: Mapping[Any, object], new: Mapping[Any, object]) -> set[str]:
+    return {name for name in old.keys() | new.keys() if old.get(name) is not new.get(name)}
+
+
+def _indexed(
+    document: model.Document,
+    roles: Mapping[names.RoleName, PlacedRole],
+    spots: Mapping[names.RoleName, _Spot],
+) -> tuple[Any, ...]:
     seconds = tuple(_second_instances(roles, document))
     by_server = {
         server: tuple(
-            roles[name] for name in dict.fromkeys(placed) if name in roles and spots[name] == (site, server)
+            [roles[name] for name in dict.fromkeys(placed) if name in roles and spots[name] == (site, server)]
         )
         for site, servers in document.structure.items()
         for server, placed in servers.items()
@@ -121,10 +208,10 @@ def expand(document: model.Document, *, aliased: bool = True, referring: bool = 
         by_server[placed.server] = (*by_server[placed.server], placed)
     by_type: dict[names.RoleTypeName, list[PlacedRole]] = {}
     for role in roles.values():
-        if role.running:
+        if role.enabled and role.server is not None:
             by_type.setdefault(role.type, []).append(role)
     kinds = {kind: tuple(roles_of_type) for kind, roles_of_type in by_type.items()}
-    return Expanded(document, roles, by_server, kinds, seconds)
+    return roles, by_server, kinds, seconds
 
 
 def _rivals(roles: Mapping[names.RoleName, PlacedRole]) -> Iterator[PlacedRole]:
@@ -180,25 +267,29 @@ def programs(expanded: Expanded) -> Iterator[PlacedRole]:
     return (placed for kind in references.PROGRAMS for placed in expanded.by_type.get(kind, ()))
 
 
-def _resolve_references(
-    roles: Mapping[names.RoleName, PlacedRole], document: model.Document
-) -> Iterator[tuple[names.RoleName, PlacedRole]]:
-    """Resolve references such as `{address:redis1}`. Yield each program that contains such a reference, with the
-    resolved values attached.
-    """
-    of_params: dict[int, frozenset[str]] = {}  # the roles of a template share their parameters
-    for name, placed in roles.items():
-        if placed.type not in references.PROGRAMS:
-            continue
-        role_references = of_params.get(id(placed.params))
-        if role_references is None:
-            role_references = of_params[id(placed.params)] = references.of(placed.params)
-        if role_references:
-            values = {
-                reference: value_of(roles, name, reference, document) for reference in sorted(role_references)
-            }
-            known = {reference: value for reference, value in values.items() if value}
-            yield name, msgspec.structs.replace(placed, references=known)
+def _references(roles: Iterable[PlacedRole]) -> Iterator[tuple[names.RoleName, tuple[str, ...]]]:
+    """Yield each program that contains references such as `{address:redis1}`, with its sorted references."""
+    of_params: dict[int, tuple[str, ...]] = {}  # equal roles share their parameters
+    for placed in roles:
+        if placed.type in references.PROGRAMS:
+            listed = of_params.get(id(placed.params))
+            if listed is None:
+                listed = of_params[id(placed.params)] = tuple(sorted(references.of(placed.params)))
+            if listed:
+                yield placed.name, listed
+
+
+def _resolved(
+    roles: Mapping[names.RoleName, PlacedRole],
+    name: names.RoleName,
+    listed: Iterable[str],
+    document: model.Document,
+) -> PlacedRole:
+    """Return a program with the values of those references in `listed` that resolve."""
+    values = {
+        reference: value for reference in listed if (value := value_of(roles, name, reference, document))
+    }
+    return msgspec.structs.replace(roles[name], references=values)
 
 
 def value_of(
@@ -291,13 +382,14 @@ class _Expander:
     def __init__(self, document: model.Document, *, aliased: bool) -> None:
         self._document = document
         self._aliased = aliased
-        self._template_params = functools.cache(self._template_params_uncached)
+        self._params_of: dict[tuple[int, names.ServerName | None], Params] = {}
+        self._template_params: dict[tuple[str, names.ServerName | None], Params] = {}
 
     def role(
         self,
         name: names.RoleName,
         role: model.Role,
-        spot: tuple[names.SiteName, names.ServerName] | None,
+        spot: _Spot | None,
     ) -> PlacedRole:
         template = self._document.templates.get(role.like or "", _NO_TEMPLATE)
         site, server_name = spot or (None, None)
@@ -323,17 +415,23 @@ class _Expander:
 
     def _params(self, role: model.Role, server: model.Server, name: names.ServerName | None) -> Params:
         own_paths = name if server.paths else None
-        base = self._template_params(role.like or "", own_paths)
-        if not role.params:
-            return base
-        own = replaced(role.params, self._paths(own_paths)) if self._aliased else role.params
-        assert isinstance(own, Mapping)
-        return merged(base, own)
+        params = self._params_of.get((id(role), own_paths))
+        if params is None:
+            params = self._inherited(role.like or "", own_paths)
+            if role.params:
+                paths = self._paths(own_paths)
+                own = replaced(role.params, paths) if self._aliased and paths else role.params
+                assert isinstance(own, Mapping)
+                params = merged(params, own)
+            self._params_of[id(role), own_paths] = params
+        return params
 
-    def _template_params_uncached(self, like: str, own_paths: names.ServerName | None) -> Params:
-        params = replaced(self._document.templates.get(like, _NO_TEMPLATE).params, self._paths(own_paths))
-        assert isinstance(params, Mapping)
-        return merged({}, params)
+    def _inherited(self, like: str, own_paths: names.ServerName | None) -> Params:
+        if (like, own_paths) not in self._template_params:
+            params = replaced(self._document.templates.get(like, _NO_TEMPLATE).params, self._paths(own_paths))
+            assert isinstance(params, Mapping)
+            self._template_params[like, own_paths] = merged({}, params)
+        return self._template_params[like, own_paths]
 
     def _paths(self, own_paths: names.ServerName | None) -> Mapping[str, str]:
         shared = self._document.aliases.paths

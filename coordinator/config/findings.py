@@ -93,6 +93,8 @@ class Findings:
         self._entries: dict[tuple[str, Path, str], _Entry] = {}
         self._suggestions: dict[str, str] = {}
         self._searches = 0
+        self.reports = 0
+        """How many errors and warnings were added, including those that were merged or left out."""
 
     def error(
         self, rule: str, path: Path, message: str, hint: str = "", *, subject: Subject | None = None
@@ -106,6 +108,7 @@ class Findings:
         """Add a validation error or warning. If an identical one already exists for another role or site, the two
         are merged into one entry that counts the affected roles and sites.
         """
+        self.reports += 1
         path, located = self._locate(finding.path)
         subject = subject or located
         exact, general = (

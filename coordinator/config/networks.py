@@ -22,6 +22,7 @@ def of_site(document: model.Document, site: names.SiteName | None) -> str:
     return site if site and definition is not None and definition.labels.get(LABEL) == PRIVATE else ROUTED
 
 
+@model.derived
 def private_servers(document: model.Document) -> Mapping[names.ServerName, str]:
     """Return the network of each server on a private site."""
     return {

@@ -20,8 +20,11 @@ whether a role keeps data.
 """
 
 
+@model.derived
 def outline(document: model.Document) -> names.Digest:
     """Return the digest of the document, ignoring the parameters that no change rule reads."""
+    distinct = {id(role): role for role in document.roles.values()}
+    roles = {key: msgspec.structs.replace(role, params=_bare(role.params)) for key, role in distinct.items()}
     bare = msgspec.structs.replace(
         document,
         aliases=model.Aliases(),
@@ -33,10 +36,7 @@ def outline(document: model.Document) -> names.Digest:
             name: msgspec.structs.replace(template, params=_bare(template.params))
             for name, template in document.templates.items()
         },
-        roles={
-            name: msgspec.structs.replace(role, params=_bare(role.params))
-            for name, role in document.roles.items()
-        },
+        roles={name: roles[id(role)] for name, role in document.roles.items()},
     )
     return names.Digest(hashlib.sha256(model.canonical(bare)).hexdigest())
 

@@ -93,6 +93,7 @@ def place(document: model.Document, server: names.ServerName) -> Place | None:
     return None
 
 
+@model.derived
 def places(document: model.Document) -> Mapping[names.ServerName, names.SiteName]:
     """Return the site of every placed server."""
     return {

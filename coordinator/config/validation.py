@@ -25,7 +25,8 @@ from coordinator.config.rules import (
     start_order,
 )
 
-_RULES: tuple[Callable[[rule_input.Scope, findings.Findings], None], ...] = (
+_Rule = Callable[[rule_input.Scope, findings.Findings], None]
+_RULES: tuple[_Rule, ...] = (
     naming.bounds,  # first, so that it is reported even where there are more findings than are kept
     parameters.overrides,
     naming.schema,
@@ -60,6 +61,29 @@ _RULES: tuple[Callable[[rule_input.Scope, findings.Findings], None], ...] = (
     site_bandwidth.valid,
     site_heartbeats.valid,
 )
+_LOCAL: frozenset[_Rule] = frozenset(
+    (
+        naming.bounds,
+        naming.names_of_things,
+        placement.interfaces,
+        placement.orders,
+        parameters.types,
+        parameters.aliases,
+        parameters.params,
+        parameters.nothing,
+    )
+)
+"""The rules whose result for the roles and servers of one site does not depend on the other sites."""
+
+
+class Memo:
+    """Remembers the last valid document, so that the next validation with the same catalogue can skip the unchanged
+    sites. The memo never changes the result.
+    """
+
+    def __init__(self) -> None:
+        self.last: tuple[model.Document | None, frozenset[_Rule]] = (None, frozenset())
+        """The document, and the local rules that found nothing in it, not even a reason for a warning."""
 
 
 def validate(
@@ -68,6 +92,7 @@ def validate(
     *,
     lost: Sequence[findings.Path] = (),
     origin: Callable[[findings.Path], findings.Path] | None = None,
+    memo: Memo | None = None,
 ) -> tuple[findings.Finding, ...]:
     """Check a document against the static rules. Return the errors and then the warnings, each sorted by rule and
     path, up to `limits.FINDINGS` in total. The document is valid if there is no error.
@@ -75,8 +100,10 @@ def validate(
     `lost` holds the paths that could not be read; errors that only result from those missing values are omitted.
     For a compiled document, `origin` maps a path back to the source.
     """
+    memo = memo or Memo()
+    earlier, passed_earlier = memo.last
     try:
-        scope = rule_input.of(document, catalogue, lost)
+        scope = rule_input.of(document, catalogue, lost, earlier)
     except (
         RecursionError,
         ValueError,
@@ -84,6 +111,21 @@ def validate(
         message = f"the document is nested deeper than {limits.NESTING} levels or contains invalid Unicode"
         return (findings.Finding("S19", "error", (), message),)
     collector = findings.Findings(functools.partial(rule_input.located, scope, origin))
+    # A fault in `structure`, such as a server on two sites, makes the sites depend on each other.
+    is_divisible = not lost and _is_well_placed(scope)
+    changed = rule_input.of_changed_sites(scope, earlier) if earlier and is_divisible else scope
+    passed = set()
     for rule in _RULES:
-        rule(scope, collector)
-    return collector.result()
+        reports = collector.reports
+        rule(changed if rule in passed_earlier else scope, collector)
+        if rule in _LOCAL and collector.reports == reports:
+            passed.add(rule)
+    result = collector.result()
+    if is_divisible and not findings.invalid(result):
+        memo.last = (scope.document, frozenset(passed))
+    return result
+
+
+def _is_well_placed(scope: rule_input.Scope) -> bool:
+    """Return whether `structure` lists only defined servers, and each of them once."""
+    return sum(map(len, scope.document.structure.values())) == len(scope.places)

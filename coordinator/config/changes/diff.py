@@ -5,8 +5,9 @@ is not listed. Applying the difference to the running roles of the old document 
 """
 
 import enum
-from collections.abc import Iterator, Mapping
-from typing import Any, Literal
+import operator
+from collections.abc import Hashable, Iterable, Iterator, Mapping
+from typing import Any, Literal, TypeVar
 
 import msgspec
 
@@ -25,7 +26,9 @@ _PLAIN = {
     "separate": "separate",
     "node": "label",  # the path "node" is that of the node's name
 }
-_NEEDS_RESTART = ("site", "address", "type")
+_plain_fields = operator.attrgetter(*_PLAIN)
+_needs_restart = operator.attrgetter("site", "address", "type")
+_Name = TypeVar("_Name")
 _ITEMIZED = ("templates", "sites", "servers", "roles", "structure")
 _SECTIONS = tuple(name for name in model.Document.__struct_fields__ if name not in _ITEMIZED)
 
@@ -40,7 +43,7 @@ class Action(enum.StrEnum):
     MOVE = "move"
 
 
-class Change(msgspec.Struct, frozen=True):
+class Change(msgspec.Struct, frozen=True, gc=False):
     """One changed value at a dotted path. A missing value is None."""
 
     path: str
@@ -48,7 +51,7 @@ class Change(msgspec.Struct, frozen=True):
     new: Any
 
 
-class Spot(msgspec.Struct, frozen=True):
+class Spot(msgspec.Struct, frozen=True, gc=False):
     """The site, server and worker process in which a role runs."""
 
     site: names.SiteName
@@ -56,7 +59,7 @@ class Spot(msgspec.Struct, frozen=True):
     node: names.NodeName
 
 
-class RoleChange(msgspec.Struct, frozen=True):
+class RoleChange(msgspec.Struct, frozen=True, gc=False):
     """The action that a change requires for one role, and the changed values that cause it."""
 
     role: names.RoleName
@@ -72,7 +75,7 @@ class RoleChange(msgspec.Struct, frozen=True):
     """The role's template in the new document, or in the old one if the role stops."""
 
 
-class NodeChange(msgspec.Struct, frozen=True):
+class NodeChange(msgspec.Struct, frozen=True, gc=False):
     """A worker process that is added or removed. If the roles of a process change, the process is listed as
     removed under its old name and as added under its new name.
     """
@@ -121,7 +124,11 @@ Running = Mapping[names.RoleName, expansion.PlacedRole]
 
 def running(expanded: expansion.Expanded) -> Running:
     """Return the roles of a document that are enabled and placed on a server."""
-    return {name: placed for name, placed in expanded.roles.items() if placed.running}
+    return {
+        name: placed
+        for name, placed in expanded.roles.items()
+        if placed.enabled and placed.server is not None
+    }
 
 
 def applied(difference: Difference, before: Running) -> Running:
@@ -146,19 +153,21 @@ def difference(old: model.Document, new: model.Document, catalogue: role.Catalog
 
 def between(old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Catalogue) -> Difference:
     """Return the differences from `old` to `new`, as `difference` does, for documents that are already expanded."""
-    old_spots, new_spots = _spots(old), _spots(new)
-    before, after = running(old), running(new)
+    servers = _changed_servers(old, new)
+    old_spots, new_spots = _spots(old, servers), _spots(new, servers)
+    before, after, comparer = running(old), running(new), _Comparer(catalogue)
     changes = tuple(
-        change
-        for name in sorted(before.keys() | after.keys())
+        _with_template(change, old.document, new.document)
+        for name in sorted({*old_spots, *new_spots, *_differing(before, after)})
         if (
-            change := _role_change(
-                before.get(name), after.get(name), (old_spots.get(name), new_spots.get(name)), catalogue
+            change := comparer.role(
+                before.get(name), after.get(name), (old_spots.get(name), new_spots.get(name))
             )
         )
     )
-    changes = tuple(_with_template(change, old.document, new.document) for change in changes)
-    idle = (old.document.roles.keys() | new.document.roles.keys()) - before.keys() - after.keys()
+    idle = (old.document.roles.keys() - before.keys() | new.document.roles.keys() - after.keys()).difference(
+        before, after
+    )
     return Difference(
         sites=_items(old.document.sites, new.document.sites),
         servers=_servers(old.document, new.document),
@@ -191,34 +200,28 @@ def changed(old: object, new: object, path: str = "") -> Iterator[Change]:
 Spots = Mapping[names.RoleName, Spot]
 
 
-def _spots(expanded: expansion.Expanded) -> Spots:
-    spots = {}
-    for server, site in topology.places(expanded.document).items():
+def _differing(old: Mapping[_Name, object], new: Mapping[_Name, object]) -> set[_Name]:
+    """Return the names of the entries that are added, removed or changed."""
+    changed_or_added = {
+        name for name, entry in new.items() if (before := old.get(name)) is not entry and before != entry
+    }
+    return changed_or_added | (old.keys() - new.keys())
+
+
+def _changed_servers(old: expansion.Expanded, new: expansion.Expanded) -> set[names.ServerName]:
+    """Return the servers whose worker processes may differ. The other servers need no comparison."""
+    return _differing(old.by_server, new.by_server) | _differing(old.document.servers, new.document.servers)
+
+
+def _spots(expanded: expansion.Expanded, servers: Iterable[names.ServerName]) -> Spots:
+    spots, places = {}, topology.places(expanded.document)
+    for server in sorted(places.keys() & servers):
         for node in topology.nodes(expanded, server):
-            spot = Spot(site, server, node.name)
-            spots.update({placed.name: spot for placed in node.roles if not placed.second})
+            spot = Spot(places[server], server, node.name)
+            for placed in node.roles:
+                if not placed.second:
+                    spots[placed.name] = spot
     return spots
-
-
-def _role_change(
-    old: expansion.PlacedRole | None,
-    new: expansion.PlacedRole | None,
-    spots: tuple[Spot | None, Spot | None],
-    catalogue: role.Catalogue,
-) -> RoleChange | None:
-    if old is None:
-        assert new is not None
-        return RoleChange(new.name, Action.START, *spots, placed=new)
-    if new is None:
-        return RoleChange(old.name, Action.STOP, *spots, keeps=_data_folder(old, catalogue))
-    if old == new and spots[0] == spots[1]:
-        return None
-    assert spots[0] is not None
-    assert spots[1] is not None
-    changes = tuple(_changed_values(old, new, (spots[0], spots[1])))
-    action = _action(old, new, spots[0].node != spots[1].node, catalogue)
-    keeps = _data_folder(old, catalogue) if action is Action.MOVE else ""
-    return RoleChange(new.name, action, *spots, changes=changes, placed=new, keeps=keeps)
 
 
 def _data_folder(old: expansion.PlacedRole, catalogue: role.Catalogue) -> str:
@@ -226,32 +229,68 @@ def _data_folder(old: expansion.PlacedRole, catalogue: role.Catalogue) -> str:
     return f"state/{old.name}/" if role_type is not None and role_type.keeps_data else ""
 
 
-def _changed_values(
+class _Comparer:
+    """Compares roles. Many roles share their parameters, so each pair of parameter maps is compared only once."""
+
+    def __init__(self, catalogue: role.Catalogue) -> None:
+        self._catalogue = catalogue
+        self._changes: dict[tuple[int, int], tuple[Change, ...]] = {}
+        self._is_hot: dict[Hashable, bool] = {}
+
+    def role(
+        self,
+        old: expansion.PlacedRole | None,
+        new: expansion.PlacedRole | None,
+        spots: tuple[Spot | None, Spot | None],
+    ) -> RoleChange | None:
+        if old is None:
+            assert new is not None
+            return RoleChange(new.name, Action.START, *spots, placed=new)
+        if new is None:
+            return RoleChange(old.name, Action.STOP, *spots, keeps=_data_folder(old, self._catalogue))
+        if old == new and spots[0] == spots[1]:
+            return None
+        assert spots[0] is not None
+        assert spots[1] is not None
+        params = (id(old.params), id(new.params))
+        if params not in self._changes:
+            self._changes[params] = tuple(changed(old.params, new.params, "params"))
+        changes = tuple(_changed_fields(old, new, (spots[0], spots[1]))) + self._changes[params]
+        action = self._action(old, new, renamed=spots[0].node != spots[1].node)
+        keeps = _data_folder(old, self._catalogue) if action is Action.MOVE else ""
+        return RoleChange(new.name, action, *spots, changes=changes, placed=new, keeps=keeps)
+
+    def _action(self, old: expansion.PlacedRole, new: expansion.PlacedRole, *, renamed: bool) -> Action:
+        if old.server != new.server:
+            return Action.MOVE
+        if renamed or _needs_restart(old) != _needs_restart(new):
+            return Action.RESTART
+        key = (new.type, _running_key(old), _running_key(new))
+        if key not in self._is_hot:
+            is_same = old.running_params == new.running_params
+            self._is_hot[key] = is_same or _reloads_in_place(old, new, self._catalogue)
+        return Action.HOT if self._is_hot[key] else Action.RESTART
+
+
+def _running_key(placed: expansion.PlacedRole) -> Hashable:
+    """Return a key that two roles of one type share only if they run with the same parameters."""
+    return id(placed.params), placed.lease, *placed.references.items()
+
+
+def _changed_fields(
     old: expansion.PlacedRole, new: expansion.PlacedRole, spots: tuple[Spot, Spot]
 ) -> Iterator[Change]:
-    for field, path in _PLAIN.items():
-        before, after = getattr(old, field), getattr(new, field)
-        if before != after:
-            yield Change(path, before, after)
+    if (old_fields := _plain_fields(old)) != (new_fields := _plain_fields(new)):
+        fields = zip(_PLAIN.values(), old_fields, new_fields, strict=True)
+        yield from (Change(path, before, after) for path, before, after in fields if before != after)
     if spots[0].node != spots[1].node:
         yield Change("node", spots[0].node, spots[1].node)
-    for reference in sorted(old.references.keys() | new.references.keys()):
+    for reference in (
+        sorted(_differing(old.references, new.references)) if old.references != new.references else ()
+    ):
         before, after = old.references.get(reference), new.references.get(reference)
-        if before != after and (None not in {before, after} or old.params == new.params):
+        if None not in {before, after} or old.params == new.params:
             yield Change(f"{{{reference}}}", before, after)
-    yield from changed(old.params, new.params, "params")
-
-
-def _action(
-    old: expansion.PlacedRole, new: expansion.PlacedRole, renamed: bool, catalogue: role.Catalogue
-) -> Action:
-    if old.server != new.server:
-        return Action.MOVE
-    if renamed or any(getattr(old, field) != getattr(new, field) for field in _NEEDS_RESTART):
-        return Action.RESTART
-    if old.running_params == new.running_params or _reloads_in_place(old, new, catalogue):
-        return Action.HOT
-    return Action.RESTART
 
 
 def _reloads_in_place(
@@ -276,7 +315,7 @@ def _nodes(old: Spots, new: Spots) -> Iterator[NodeChange]:
 def _items(old: Mapping[Any, model.Struct], new: Mapping[Any, model.Struct]) -> tuple[ItemChange, ...]:
     return tuple(
         change
-        for name in sorted(old.keys() | new.keys())
+        for name in sorted(_differing(old, new))
         if (change := _item(name, old.get(name), new.get(name)))
     )
 
@@ -285,8 +324,8 @@ def _servers(old: model.Document, new: model.Document) -> tuple[ItemChange, ...]
     """Return the changed servers. A server that only moves to another site also counts as changed."""
     result = {item.name: item for item in _items(old.servers, new.servers)}
     before, after = topology.places(old), topology.places(new)
-    for name in old.servers.keys() & new.servers.keys():
-        if before.get(name) != after.get(name):
+    for name in _differing(before, after):
+        if name in old.servers and name in new.servers:
             site_change = Change("site", before.get(name), after.get(name))
             existing = result.get(name)
             result[name] = ItemChange(name, "changed", (site_change, *(existing.changes if existing else ())))

@@ -59,10 +59,10 @@ def holding(older: bytes, active: bytes, target: bytes, wanted: Iterable[Place])
     A multi-line text counts as reset if `target` restores the lines from `older`, even if other lines have been
     edited since.
     """
-    bodies = tuple(_SECTIONS.decode(body) for body in (older, active, target))
+    documents = tuple(map(_Values, (older, active, target)))
     paths = set[Place]()
     for place in wanted:
-        before, present, new = (_at(body, place) for body in bodies)
+        before, present, new = (document.at(place) for document in documents)
         if before == new or _reverts_lines([before, present, present, new]):
             paths.add(place)
     return frozenset(paths)
@@ -70,18 +70,31 @@ def holding(older: bytes, active: bytes, target: bytes, wanted: Iterable[Place])
 
 def touches(before: bytes, after: bytes, wanted: Iterable[Place]) -> bool:
     """Return whether the change from `before` to `after` affects one of the paths in `wanted`."""
-    bodies = tuple(_SECTIONS.decode(body) for body in (before, after))
-    return any(_at(bodies[0], place) != _at(bodies[1], place) for place in wanted)
+    old, new = _Values(before), _Values(after)
+    return any(old.at(place) != new.at(place) for place in wanted)
 
 
-def _at(sections: Mapping[str, msgspec.Raw], place: Place) -> object:
-    """Return the value at a path, or None if there is none."""
-    value: Any = sections.get(place[0])
-    for index, key in enumerate(place[1:], 1):
-        if isinstance(value, msgspec.Raw):  # large maps are read entry by entry
-            value = _SECTIONS.decode(value) if index == 1 and bytes(value).startswith(b"{") else _plain(value)
-        value = value.get(key) if isinstance(value, dict) else None
-    return _plain(value) if isinstance(value, msgspec.Raw) else value
+class _Values:
+    """Looks up values in an encoded document. Each section is split into its entries only once."""
+
+    def __init__(self, body: bytes) -> None:
+        self._body = body
+        self._sections: Mapping[str, msgspec.Raw] = {}
+        self._entries: dict[str, Mapping[str, msgspec.Raw]] = {}
+
+    def at(self, place: Place) -> object:
+        """Return the value at a path, or None if there is none."""
+        self._sections = self._sections or _SECTIONS.decode(self._body)
+        section = self._sections.get(place[0])
+        if len(place) == 1:
+            return _plain(section)
+        if place[0] not in self._entries:
+            is_map = section is not None and bytes(section).startswith(b"{")
+            self._entries[place[0]] = _SECTIONS.decode(section) if section and is_map else {}
+        value = _plain(self._entries[place[0]].get(place[1]))
+        for key in place[2:]:
+            value = value.get(key) if isinstance(value, dict) else None
+        return value
 
 
 _Bodies = tuple[Mapping[str, Any], ...]
@@ -93,10 +106,9 @@ def _names(bodies: _Bodies) -> list[str]:
     new document.
     """
     before, after, active, target = bodies
-    keys = before.keys() | after.keys()
-    return sorted(
-        key for key in keys if before.get(key) != after.get(key) and active.get(key) != target.get(key)
-    )
+    changed = [key for key, value in after.items() if before.get(key) != value]
+    changed += [key for key in before.keys() - after.keys() if before[key] is not None]
+    return sorted(key for key in changed if active.get(key) != target.get(key))
 
 
 def _in_section(name: str, bodies: _Bodies) -> Iterator[tuple[Place, bool]]:

@@ -41,7 +41,7 @@ def master_domain(judged: rule_input.Scope, collector: findings.Findings) -> Non
 
 def names_of_things(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that all names are valid as file names and host names (rule S03)."""
-    for path, name in _named(judged.document):
+    for path, name in _named(judged):
         if not _NAME.fullmatch(name):
             collector.error(
                 "S03",
@@ -59,21 +59,22 @@ def names_of_things(judged: rule_input.Scope, collector: findings.Findings) -> N
             )
 
 
-def _named(document: model.Document) -> Iterator[tuple[findings.Path, str]]:
+def _named(scope: rule_input.Scope) -> Iterator[tuple[findings.Path, str]]:
+    document, roles = scope.document, rule_input.definitions(scope)
     maps: dict[str, Mapping[Any, object]] = {
         "domains": document.domains,
         "templates": document.templates,
         "sites": document.sites,
-        "servers": document.servers,
-        "roles": document.roles,
+        "servers": scope.servers,
+        "roles": roles,
     }
     yield from (((section, name), name) for section, things in maps.items() for name in things)
     yield from ((("aliases", "paths", name), name) for name in document.aliases.paths)
-    for host, server in document.servers.items():
+    for host, server in scope.servers.items():
         yield from ((("servers", host, "interfaces", alias), alias) for alias in server.interfaces)
         yield from ((("servers", host, "paths", alias), alias) for alias in server.paths)
     shared: dict[str, Mapping[Any, model.Role | model.Template]]
-    shared = {"roles": document.roles, "templates": document.templates}
+    shared = {"roles": roles, "templates": document.templates}
     for section, things in shared.items():
         for name, thing in things.items():
             if thing.group is not None:
@@ -195,8 +196,9 @@ def bounds(judged: rule_input.Scope, collector: findings.Findings) -> None:
             collector.error(
                 "S19", (section,), f"the document has too many {section}: {count:,} (limit {limit:,})"
             )
+    to_check = {"roles": rule_input.definitions(judged), "servers": judged.servers}
     for section in model.Document.__struct_fields__:
-        value = getattr(document, section)
+        value = to_check.get(section, getattr(document, section))
         if isinstance(value, Mapping):
             for name, thing in value.items():
                 _measure(thing, (section, name), collector)

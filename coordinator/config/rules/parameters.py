@@ -115,7 +115,7 @@ def nothing(judged: rule_input.Scope, collector: findings.Findings) -> None:
     templates = judged.document.templates
     for name, shared in templates.items():
         _warn_of_null_values(("templates", name, "params"), shared.params, {}, collector)
-    for name, definition in judged.document.roles.items():
+    for name, definition in rule_input.definitions(judged).items():
         template = templates.get(definition.like or "")
         base = {} if template is None else template.params
         _warn_of_null_values(("roles", name, "params"), definition.params, base, collector)
@@ -167,7 +167,7 @@ def params(judged: rule_input.Scope, collector: findings.Findings) -> None:
     port (rule S15).
     """
     port_owners: dict[tuple[str, int], str] = {
-        (server, limits.PORT_SHELL): "the server agent" for server in judged.document.servers
+        (server, limits.PORT_SHELL): "the server agent" for server in judged.servers
     }
     checks: dict[tuple[str, int], _Check] = {}  # the roles of a template share their parameters
     for placed in rule_input.enabled(judged):

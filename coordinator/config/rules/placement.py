@@ -1,17 +1,21 @@
 """Static rules about sites, servers and the placement of roles: S04, S07, S09, S10, S11, S12, S14, S16, S17."""
 
+import functools
 import ipaddress
 from collections.abc import Collection, Iterator, Mapping
 
 import msgspec
 
-from coordinator import names
+from coordinator import limits, names
 from coordinator.config import core_params, findings, model, networks
 from coordinator.config.rules import rule_input
 from coordinator.support import wording
 
 _MIC_COUNTS = (1, 3, 5)
 _Address = ipaddress.IPv4Address | ipaddress.IPv6Address
+_parsed_address = functools.lru_cache(limits.SERVERS)(
+    ipaddress.ip_address
+)  # most stay from one revision to the next
 
 
 def masters(document: model.Document) -> list[names.SiteName]:
@@ -41,7 +45,7 @@ def one_master(judged: rule_input.Scope, collector: findings.Findings) -> None:
 
 def interfaces(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that each interface that the document refers to exists on its server (rule S07)."""
-    for name, server in judged.document.servers.items():
+    for name, server in judged.servers.items():
         interface_names = ", ".join(sorted(server.interfaces))
         if not server.interfaces:
             collector.error("S07", ("servers", name, "interfaces"), f"the server {name} has no interface")
@@ -220,7 +224,7 @@ def _addresses(
 
 def _address(text: str, path: findings.Path, collector: findings.Findings) -> _Address | None:
     try:
-        return ipaddress.ip_address(text)
+        return _parsed_address(text)
     except ValueError:
         collector.error(
             "S14",
@@ -287,11 +291,13 @@ def _upwards(fqdn: str) -> Iterator[str]:
 
 def requirements(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that each communication site has the role types that the document requires (rule S17)."""
+    required = judged.document.requirements.every_communication_site
+    present = {(kind, placed.site) for kind in required for placed in judged.expanded.by_type.get(kind, ())}
     for name, site in judged.document.sites.items():
-        for kind in judged.document.requirements.every_communication_site:
+        for kind in required:
             if site.type == "master" or name in judged.doubt.sites:
                 continue
-            if not rule_input.of_type(judged, kind, name):
+            if (kind, name) not in present:
                 collector.error(
                     "S17",
                     ("sites", name),

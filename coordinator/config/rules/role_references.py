@@ -15,8 +15,8 @@ def resolve(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Warn about every reference to a role that does not resolve (rule S08)."""
     if not references.in_body(judged.body) or judged.doubt.names_of("roles"):
         return
-    for placed in rule_input.enabled(judged):
-        if placed.type not in references.PROGRAMS:
+    for placed in expansion.with_unresolved_references(judged.document):
+        if not placed.enabled:
             continue
         for below, text in references.texts(placed.params):
             for reference in references.found(text):

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from coordinator import names, role
-from coordinator.config import expansion, findings, model, references, topology, unknown_parts
+from coordinator.config import expansion, findings, model, topology, unknown_parts
 
 
 class Scope(msgspec.Struct, frozen=True):
@@ -24,30 +24,57 @@ class Scope(msgspec.Struct, frozen=True):
     """The parts that are unknown because of other errors. Document-wide rules do not report errors that result
     from these parts.
     """
+    roles: Mapping[names.RoleName, expansion.PlacedRole]
+    """The roles to check. A rule that looks up other roles uses `expanded`."""
+    servers: Mapping[names.ServerName, model.Server]
+    """The servers to check."""
 
 
-def of(document: model.Document, catalogue: role.Catalogue, lost: Sequence[findings.Path] = ()) -> Scope:
+def of(
+    document: model.Document,
+    catalogue: role.Catalogue,
+    lost: Sequence[findings.Path] = (),
+    earlier: model.Document | None = None,
+) -> Scope:
     """Build the input for the static rules. The document's keys are sorted first, so that their order in the source
-    does not affect the errors and warnings.
+    does not affect the errors and warnings. The result shares its unchanged parts with `earlier`.
     """
-    body = model.canonical(document)
-    ordered = model.decode(body)
-    expanded = expansion.expand(
-        ordered, aliased=expansion.ALIAS_MARK.encode() in body, referring=references.in_body(body)
-    )
+    ordered = model.normalised(document, earlier)
+    expanded = expansion.expand(ordered, earlier=earlier)
     return Scope(
         ordered,
         expanded,
         topology.places(ordered),
         catalogue,
-        body,
+        model.canonical(ordered),
         unknown_parts.of(expanded, catalogue, lost),
+        expanded.roles,
+        ordered.servers,
     )
+
+
+def of_changed_sites(scope: Scope, earlier: model.Document) -> Scope:
+    """Narrow the roles and servers to check to those of the sites that differ from `earlier`. Everything without a
+    site counts as one more site.
+    """
+    before, places = expansion.expand(earlier).roles, scope.places
+    sites = {placed.site for name, placed in scope.roles.items() if before.get(name) is not placed}
+    sites |= {places.get(name) for name, one in scope.servers.items() if earlier.servers.get(name) is not one}
+    return msgspec.structs.replace(
+        scope,
+        roles={name: placed for name, placed in scope.roles.items() if placed.site in sites},
+        servers={name: server for name, server in scope.servers.items() if places.get(name) in sites},
+    )
+
+
+def definitions(scope: Scope) -> Mapping[names.RoleName, model.Role]:
+    """Return the definitions of the roles to check."""
+    return {name: scope.document.roles[name] for name in scope.roles}
 
 
 def enabled(scope: Scope) -> Iterator[expansion.PlacedRole]:
     """Yield the roles to validate. A disabled role is neither validated nor started."""
-    return (placed for placed in scope.expanded.roles.values() if placed.enabled)
+    return (placed for placed in scope.roles.values() if placed.enabled)
 
 
 def of_type(scope: Scope, kind: names.RoleTypeName, site: names.SiteName) -> int:
