@@ -105,6 +105,9 @@ IN_DOCUMENTS: Final = (
     # Secrets and artifacts
     *parameters(4, "process", "secrets", readers=_SERVED | Reader.RELAY),
     *parameters(4, "job", "secrets", readers=_SERVED | Reader.RELAY),
+    # No server receives `generate`, because `secret_references.pinned` removes it.
+    *parameters(5, "process", "secrets.*.generate", readers=Reader.COORDINATOR),
+    *parameters(5, "job", "secrets.*.generate", readers=Reader.COORDINATOR),
     *parameters(4, "process", "artifacts", readers=_SERVED),
     *parameters(5, "process", "files", "environment", readers=_RUN, matching=_ENCODED_SECRET),
     *parameters(5, "job", "files", "environment", readers=_RUN, matching=_ENCODED_SECRET),

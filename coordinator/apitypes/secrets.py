@@ -6,13 +6,9 @@ from coordinator.apitypes import base
 from coordinator.apitypes import stages as apitypes_stages
 
 
-class Put(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Sets a new value for a secret. If roles use the secret, the new value is rolled out to them, and the request
-    accepts the same rollout options as an apply request.
-    """
+class _Change(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """The rollout options of a request that changes secrets."""
 
-    name: str
-    value: bytes
     message: str = ""
     dry_run: bool = False
     stages: tuple[str, ...] = ()
@@ -29,6 +25,15 @@ class Put(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True)
     urgent: bool = False
     skip_frozen: bool = False
 
+
+class Put(_Change, frozen=True, kw_only=True):
+    """Sets a new value for a secret. If roles use the secret, the new value is rolled out to them, and the request
+    accepts the same rollout options as an apply request.
+    """
+
+    name: str
+    value: bytes
+
     def __repr__(self) -> str:
         return f"Put(name={self.name!r})"
 
@@ -44,6 +49,26 @@ class Stored(msgspec.Struct, frozen=True):
     """The revision that rolls out the new version of the secret, or None if no role uses the secret."""
     previous: int = 0
     """The version of the secret that was in use before this request, or 0 if there was none."""
+
+
+class Rotate(_Change, frozen=True, kw_only=True):
+    """Gives secrets new generated values, and rolls the values out as one revision."""
+
+    patterns: tuple[str, ...]
+    """The names of the secrets, or shell patterns such as `db/*`."""
+
+
+class NewVersion(msgspec.Struct, frozen=True):
+    name: str
+    version: int
+    in_use: bool
+    """Whether a role of the active revision uses the secret."""
+
+
+class Rotated(msgspec.Struct, frozen=True):
+    secrets: tuple[NewVersion, ...]
+    applied: base.Applied | None = None
+    """The revision that rolls out the new versions, or None if no role uses any of the secrets."""
 
 
 class Remove(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

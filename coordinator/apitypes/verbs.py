@@ -105,6 +105,7 @@ class Verb(enum.StrEnum):
     SECRETS = "secrets.list"
     SECRET_STATUS = "secrets.status"  # noqa: S105 the name of a verb
     SECRET_PUT = "secrets.put"  # noqa: S105 the name of a verb
+    SECRET_ROTATE = "secrets.rotate"  # noqa: S105 the name of a verb
     SECRET_REMOVE = "secrets.remove"  # noqa: S105 the name of a verb
     SECRET_REVEAL = "secrets.reveal"  # noqa: S105 the name of a verb
     ADOPT = "cfg.adopt"

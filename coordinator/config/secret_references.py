@@ -5,7 +5,7 @@ document, so a rotation is an ordinary revision, and the signature of that revis
 """
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 import msgspec
@@ -13,7 +13,7 @@ import msgspec
 from coordinator import names, role
 from coordinator.config import expansion, model
 
-PARAMETER, SOURCE, PIN = "secrets", "from", "pin"
+PARAMETER, SOURCE, PIN, GENERATE = "secrets", "from", "pin", "generate"
 VALUE, IN_URL, IN_JSON = "secret_value", "secret_url", "secret_json"
 INSERTED = (VALUE, IN_URL, IN_JSON)
 """The placeholders that insert a secret's value: unchanged, percent-encoded, and escaped for a JSON string."""
@@ -69,6 +69,16 @@ def of_params(params: Mapping[str, Any]) -> frozenset[Reference]:
     return frozenset(Reference(name, pin) for _key, name, pin in entries(params) if pin)
 
 
+def to_generate(roles: Iterable[expansion.PlacedRole]) -> set[str]:
+    """Return the names of the secrets that these roles want to have generated if the secrets are missing."""
+    return {
+        name
+        for placed in roles
+        for key, name, _pin in entries(placed.params)
+        if placed.params[PARAMETER][key].get(GENERATE)
+    }
+
+
 def of_server(expanded: expansion.Expanded, server: names.ServerName) -> frozenset[Reference]:
     """Return the secrets that a server needs for its enabled roles. The server is not entitled to any other
     secret.
@@ -101,11 +111,15 @@ def pinned(
     """Return the document with each reference to a secret pinned to a version. `pins` maps each secret's name to
     its pin, which is the version and the digest of the value. Existing pins are replaced.
 
-    A pin is written next to the name of its secret, so the roles of a template share one pin.
+    A pin is written next to the name of its secret, so the roles of a template share one pin. Once every
+    secret with `generate` has a pin, that key is removed. Servers therefore never receive the key, and need no
+    particular version for it.
     """
     document = expanded.document
+    running = (one for one in expanded.roles.values() if one.running and are_taken(catalogue, one.type))
+    dropped = {PIN, GENERATE} if to_generate(running) <= pins.keys() else {PIN}
     templates = {
-        name: msgspec.structs.replace(template, params=_with_pins(template.params, pins))
+        name: msgspec.structs.replace(template, params=_with_pins(template.params, pins, dropped))
         for name, template in document.templates.items()
         if PARAMETER in template.params and are_taken(catalogue, template.type)
     }
@@ -116,7 +130,7 @@ def pinned(
         written = document.roles[name]
         template = templates.get(written.like or "") or document.templates.get(written.like or "")
         inherited = {key: pin for key, _name, pin in entries(template.params)} if template else {}
-        params = _with_pins(written.params, {})
+        params = _with_pins(written.params, {}, dropped)
         for key, secret, _pin in entries(placed.params):
             if pins.get(secret, "") not in {"", inherited.get(key)}:
                 declared = params.get(PARAMETER, {})
@@ -131,9 +145,11 @@ def pinned(
     )
 
 
-def _with_pins(params: Mapping[str, Any], pins: Mapping[str, str]) -> Mapping[str, Any]:
+def _with_pins(
+    params: Mapping[str, Any], pins: Mapping[str, str], dropped: Collection[str]
+) -> Mapping[str, Any]:
     """Return the parameters of one role or template with the pins (version and digest) of its secrets set from
-    `pins`. A secret that is not in `pins` loses its pin.
+    `pins`. A secret that is not in `pins` loses its pin. The fields in `dropped` are removed first.
     """
     declared = params.get(PARAMETER)
     if not isinstance(declared, dict):
@@ -143,7 +159,7 @@ def _with_pins(params: Mapping[str, Any], pins: Mapping[str, str]) -> Mapping[st
         result[key] = entry
         if isinstance(entry, dict):
             pin = pins.get(str(entry.get(SOURCE)))
-            result[key] = {field: value for field, value in entry.items() if field != PIN} | (
+            result[key] = {field: value for field, value in entry.items() if field not in dropped} | (
                 {PIN: pin} if pin else {}
             )
     return {**params, PARAMETER: result}

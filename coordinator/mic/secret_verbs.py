@@ -5,19 +5,16 @@ new value, and one transaction stores both the value and the revision. A rotatio
 other change.
 """
 
-import hmac
-
 import msgspec
 
 from coordinator import errors, limits
 from coordinator.apitypes import base, secrets, stages
 from coordinator.config import secret_references
-from coordinator.domains import accounts, sso
+from coordinator.domains import sso
 from coordinator.mic.backup import losses
-from coordinator.mic.config import secret_pins
 from coordinator.mic.request import context, idempotency
 from coordinator.mic.rollout import request, submit
-from coordinator.mic.secrets import access, records, revisions
+from coordinator.mic.secrets import access, records, revisions, versions
 from coordinator.mic.state import secret_index
 from coordinator.support import wording
 from coordinator.trust import secret_values
@@ -30,6 +27,7 @@ async def put(ctx: context.RequestContext, caller: context.Caller, arguments: se
     """
     name, options = arguments.name, msgspec.convert(arguments, stages.Options, from_attributes=True)
     _check(caller, arguments)
+    access.check_overrides(caller, options)
     request.check_options(request.ChangeRequest(source=base.Source(), options=options))
     async with ctx.component(records.Lock).writing:
         async with ctx.write_lock:
@@ -51,7 +49,7 @@ async def put(ctx: context.RequestContext, caller: context.Caller, arguments: se
             message=message,
             dry_run=arguments.dry_run,
             digest=idempotency.digest(caller, without_value),
-            rotation=rotation,
+            rotations=(rotation,),
         )
         applied = await submit.submit(ctx, caller, change)
     if applied.unchanged and rotation.operations and not arguments.dry_run:
@@ -72,9 +70,6 @@ def _check(caller: context.Caller, arguments: secrets.Put) -> None:
         raise errors.UsageError(
             "the secret's value is empty", hint="check the command or the file that provides the value"
         )
-    overrides = arguments.replace or arguments.at_once or arguments.window or arguments.urgent
-    if overrides and caller.person.rank < accounts.Rank.ADMINISTRATOR:
-        raise errors.NotAllowedError("only an administrator can use --replace, --now, --urgent or --window")
 
 
 async def _new_version(
@@ -82,33 +77,13 @@ async def _new_version(
     caller: context.Caller,
     arguments: secrets.Put,
     active: secret_references.Reference | None,
-) -> secret_pins.Rotation:
-    """Return the secret version for the requested value, and the writes that store that version.
-
-    If the current or the newest version already has the value, that version is reused. No version is therefore
-    added if a request is repeated, or if an aborted rotation is tried again.
-    """
+) -> versions.Rotation:
     stored = await records.load(ctx)
     secret = stored.get(arguments.name) or secret_index.Secret(arguments.name, 0, ())
-    current = secret.version(secret.current) if active is None else secret.pinned(active.pin)
-    for version in filter(None, (current, *secret.versions[-1:])):
-        payload = await records.payload(ctx, version.pin)
-        if payload is not None and hmac.compare_digest(secret_values.value_of(payload), arguments.value):
-            return secret_pins.Rotation(secret, version)
-    number = 1 + max([0 if active is None else active.version, *(one.number for one in secret.versions)])
-    key = ctx.deps.authority.secret_keys()[0]
-    payload = secret_values.derived_payload(key, secret.name, number, arguments.value)
-    version = _version(ctx, caller, number, payload)
-    in_use = {reference.pin for reference in await _live_references(ctx, secret.name)}
-    oldest = secret.versions[: max(0, len(secret.versions) + 1 - limits.SECRET_VERSIONS)]
-    dropped = [one for one in oldest if one != current and one.pin not in in_use]
-    versions = (*(one for one in secret.versions if one not in dropped), version)
-    stored[secret.name] = secret = secret_index.Secret(secret.name, number, versions)
-    _check_quota(stored)
-    operations = (*records.put_payload(ctx, version.pin, payload), *records.delete_versions(dropped))
-    return secret_pins.Rotation(
-        secret, version, operations if active is None else (*operations, records.put(secret))
-    )
+    in_use = {reference.pin for reference in await revisions.live_references(ctx)}
+    rotation = await versions.with_value(ctx, caller.name, secret, arguments.value, active, in_use)
+    versions.check_quota(stored, [rotation])
+    return rotation
 
 
 async def _restore_lost(
@@ -116,7 +91,7 @@ async def _restore_lost(
     caller: context.Caller,
     arguments: secrets.Put,
     active: secret_references.Reference,
-) -> secret_pins.Rotation | None:
+) -> versions.Rotation | None:
     """If the store has lost the active version and the request has exactly its value, store that version again and
     return it. The document then stays the same, so no role restarts.
     """
@@ -124,51 +99,29 @@ async def _restore_lost(
     secret = await records.get(ctx, name) or secret_index.Secret(name, 0, ())
     for key in () if secret.version(number) else ctx.deps.authority.secret_keys():
         payload = secret_values.derived_payload(key, name, number, arguments.value)
-        if (version := _version(ctx, caller, number, payload)).pin != active.pin:
+        if (version := versions.described(ctx, caller.name, number, payload)).pin != active.pin:
             continue
-        versions = sorted((*secret.versions, version), key=lambda one: one.number)
-        secret = secret_index.Secret(name, number, tuple(versions))
+        ordered = sorted((*secret.versions, version), key=lambda one: one.number)
+        secret = secret_index.Secret(name, number, tuple(ordered))
         if not arguments.dry_run:
             writes = (*records.put_payload(ctx, version.pin, payload), records.put(secret))
             detail = f"secret {name}: version {number} restored"
             await ctx.commit(context.Change(writes, ctx.state, caller=caller, detail=detail))
             ctx.component(losses.Losses).target = None
-        return secret_pins.Rotation(secret, version)
+        return versions.Rotation(secret, version)
     return None
-
-
-def _version(
-    ctx: context.RequestContext, caller: context.Caller, number: int, payload: bytes
-) -> secret_index.Version:
-    value, pin = secret_values.value_of(payload), secret_values.pin_of(number, payload)
-    fits_environment = b"\0" not in value and len(value) <= limits.SECRET_ENVIRONMENT_BYTES
-    return secret_index.Version(
-        number, pin, records.newest_key_id(ctx), len(payload), fits_environment, caller.name, ctx.clock.wall()
-    )
-
-
-def _check_quota(stored: dict[str, secret_index.Secret]) -> None:
-    hint = "remove unused secrets with `tiercast secret rm`"
-    if len(stored) > limits.SECRETS:
-        raise errors.NoSpaceError(f"too many secrets: {len(stored):,} (limit {limits.SECRETS:,})", hint=hint)
-    total = sum(version.stored_bytes for secret in stored.values() for version in secret.versions)
-    if total > limits.SECRETS_TOTAL_BYTES:
-        raise errors.NoSpaceError(
-            f"the total size of all stored secret versions is too large: {total:,} bytes (limit {limits.SECRETS_TOTAL_BYTES:,})",
-            hint=hint,
-        )
 
 
 async def _store_unused(
     ctx: context.RequestContext,
     caller: context.Caller,
     arguments: secrets.Put,
-    rotation: secret_pins.Rotation,
+    rotation: versions.Rotation,
 ) -> secrets.Stored:
     """Store a secret that the active revision does not use. `write_lock` must be held."""
     name, number = rotation.secret.name, rotation.version.number
     unchanged = not rotation.operations and rotation.secret.current == number
-    if not unchanged and await _live_references(ctx, name):
+    if not unchanged and await _users(ctx, name):
         raise errors.ConflictError(
             f"cannot change the secret {name}, because a prepared revision or a rollout in progress uses it",
             hint="wait until the new revision is active, or abort its rollout with `tiercast rollout abort`",
@@ -177,23 +130,15 @@ async def _store_unused(
         index = records.put(msgspec.structs.replace(rotation.secret, current=number))
         detail = f"secret {name}: version {number}"
         await ctx.commit(
-            context.Change((*rotation.operations, index), ctx.state, caller=caller, detail=detail)
+            context.Change(rotation.operations or (index,), ctx.state, caller=caller, detail=detail)
         )
     return secrets.Stored(name, number, unchanged)
 
 
-async def _live_references(
-    ctx: context.RequestContext, name: str
-) -> dict[secret_references.Reference, set[str]]:
-    """Return the versions of a secret that the active revision, a prepared revision or the rollout in progress
-    uses. Each version is mapped to the names of the roles that use it.
-    """
-    roles: dict[secret_references.Reference, set[str]] = {}
-    for document in await revisions.live(ctx):
-        for reference, placed in secret_references.users(document):
-            if reference.name == name:
-                roles.setdefault(reference, set()).add(placed.name)
-    return roles
+async def _users(ctx: context.RequestContext, name: str) -> set[str]:
+    """Return the roles that use a secret in the active revision, a prepared revision or the rollout in progress."""
+    live = await revisions.live_references(ctx)
+    return {role for reference, roles in live.items() if reference.name == name for role in roles}
 
 
 async def remove(
@@ -206,7 +151,7 @@ async def remove(
     access.check(caller, name)
     async with ctx.component(records.Lock).writing, ctx.write_lock:
         ctx.may_change()
-        if roles := sorted(set().union(*(await _live_references(ctx, name)).values())):
+        if roles := sorted(await _users(ctx, name)):
             raise errors.RefusedError(
                 f"the secret {name} is used by {wording.listing(roles)}",
                 hint="first apply a document in which no role uses the secret",

@@ -9,18 +9,20 @@ document sees the pin. Without the salt, however, nobody can use the pin to test
 import hashlib
 import hmac
 import os
+import string
 
 from cryptography import exceptions
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.ciphers import aead
 from cryptography.hazmat.primitives.kdf import hkdf
 
-from coordinator import errors
+from coordinator import errors, limits
 
 KEY_BYTES = 32
 SALT_BYTES = 32
 BLOCK_BYTES = 128
 OVERHEAD_BYTES = SALT_BYTES + BLOCK_BYTES
+_ALPHABET = string.ascii_letters + string.digits
 _NONCE_BYTES = 12
 _DIGEST_CHARACTERS = 32  # 128 bits; forging a value requires a second preimage, not a collision
 
@@ -39,6 +41,18 @@ def derived_payload(key: bytes, name: str, version: int, value: bytes) -> bytes:
     return new_payload(
         value, hmac.digest(salt_key, b"%s\0%d\0%s" % (name.encode(), version, value), "sha256")
     )
+
+
+def password(key: bytes, name: str, occasion: str) -> bytes:
+    """Return a password of letters and digits that only a holder of `key` can compute again. Each secret and each
+    `occasion` gives an unrelated password.
+    """
+    password_key = hkdf.HKDF(hashes.SHA256(), KEY_BYTES, None, b"tiercast/1 generated secrets").derive(key)
+    number = int.from_bytes(hmac.digest(password_key, f"{name}\0{occasion}".encode(), "sha512"))
+    base = len(_ALPHABET)
+    return "".join(
+        _ALPHABET[number // base**place % base] for place in range(limits.SECRET_GENERATED_CHARACTERS)
+    ).encode()
 
 
 def value_of(payload: bytes) -> bytes:

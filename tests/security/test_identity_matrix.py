@@ -127,6 +127,7 @@ EXPECTED: dict[Verb, Who] = {
     Verb.SECRETS: Who(V, True, False),
     Verb.SECRET_STATUS: Who(V, True, False),
     Verb.SECRET_PUT: Who(O, True, True),
+    Verb.SECRET_ROTATE: Who(O, True, True),
     Verb.SECRET_REMOVE: Who(O, True, True),
     Verb.SECRET_REVEAL: Who(A, True, True),
     Verb.ADOPT: Who(A, True, True),

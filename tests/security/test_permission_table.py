@@ -117,6 +117,7 @@ API_MATRIX: dict[tuple[str, str], routes.Permission] = {
     ("GET", "/api/admin/v1/secrets"): Permission.VIEWER,
     ("GET", "/api/admin/v1/secrets/status"): Permission.VIEWER,
     ("POST", "/api/admin/v1/secrets"): Permission.OPERATOR,
+    ("POST", "/api/admin/v1/secrets/rotate"): Permission.OPERATOR,
     ("POST", "/api/admin/v1/secrets/remove"): Permission.OPERATOR,
     ("POST", "/api/admin/v1/secrets/reveal"): Permission.ADMINISTRATOR,
     ("POST", "/api/admin/v1/cfg/recovery/adopt"): Permission.ADMINISTRATOR,

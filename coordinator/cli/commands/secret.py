@@ -17,7 +17,7 @@ import click
 import msgspec
 
 from coordinator import errors, limits
-from coordinator.apitypes import secrets
+from coordinator.apitypes import base, secrets
 from coordinator.cli import completion, exits, options, password_prompt, session, sources
 from coordinator.cli.commands.configuration import change, review, rollout_options
 from coordinator.cli.output import printing
@@ -26,7 +26,7 @@ from coordinator.host import command_group
 from coordinator.support import redaction, wording
 
 SECRETS = "/api/admin/v1/secrets"
-GENERATED_CHARACTERS = 32  # letters and digits, which need no quoting anywhere; about 190 bits
+GENERATED_CHARACTERS = limits.SECRET_GENERATED_CHARACTERS
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f]")
 _PREFIX = click.argument("prefix", default="", shell_complete=completion.secrets)
 
@@ -101,13 +101,71 @@ def put(
     console.message(
         f"{name} {verb} version {stored.version}" + ("" if stored.applied else "; no role uses it yet")
     )
-    if stored.applied is None:
+    return _follow(console, sender, answer, stored.applied, choice, is_urgent=bool(rollout.get("urgent")))
+
+
+@secret.command(
+    epilog=options.examples(
+        "tiercast secret rotate 'db/*' --dry-run",
+        "tiercast secret rotate 'db/*' --by site --stages 1,10%,rest",
+    )
+)
+@click.argument("patterns", nargs=-1, required=True, metavar="PATTERN...", shell_complete=completion.secrets)
+@rollout_options.given
+@options.wait
+@options.timeout
+@options.message
+@options.yes
+@options.dry_run
+@options.system
+@printing.output("table", "json", "yaml")
+def rotate(patterns: tuple[str, ...], **option_values: Any) -> int:  # noqa: ANN401 as in `put`
+    """Give each matching secret a new random password, and roll all of them out as one revision.
+
+    A PATTERN is the name of a secret or a shell pattern. On a terminal, the command lists the secrets and asks for
+    confirmation.
+    """
+    console, rollout = session.current(), rollout_options.fields(option_values)
+    choice = msgspec.convert({**option_values, "if_revision": None, "allow_removals": None}, review.Choice)
+    request = {"patterns": patterns, "message": choice.message, "dry_run": choice.dry_run, **rollout}
+    if console.terminal and not (choice.yes or choice.dry_run):
+        preview = _post(console, "rotate", {**request, "dry_run": True}).as_(secrets.Rotated)
+        if not console.confirmed(f"rotate {_listed(preview.secrets)}?"):
+            console.message("nothing was changed")
+            return exits.Exit.OK
+    sender = change.Change(
+        console, console.client(), msgspec.structs.replace(choice, yes=False), change.SINCE
+    )
+    sender.undo = "tiercast secret put NAME --urgent" if rollout.get("urgent") else change.ABORT
+    answer = sender.send(f"{SECRETS}/rotate", request, sources.Named())
+    rotated = answer.as_(secrets.Rotated)
+    console.message(f"{'would rotate' if choice.dry_run else 'new values for'} {_listed(rotated.secrets)}")
+    if unused := [row.name for row in rotated.secrets if not row.in_use]:
+        console.message(f"no role uses {wording.listing(unused)}")
+    return _follow(console, sender, answer, rotated.applied, choice, is_urgent=bool(rollout.get("urgent")))
+
+
+def _listed(rows: Sequence[secrets.NewVersion]) -> str:
+    return f"{wording.count(len(rows), 'secret')} ({wording.listing(row.name for row in rows)})"
+
+
+def _follow(
+    console: session.Session,
+    sender: change.Change,
+    answer: api_client.Answer,
+    applied: base.Applied | None,
+    choice: review.Choice,
+    *,
+    is_urgent: bool,
+) -> int:
+    """Wait for the rollout of new values, if there is one, and return the exit code."""
+    if applied is None:
         _print_structured(console, choice.form, answer)
         return exits.Exit.OK
-    if rollout.get("urgent") and stored.applied.plan_text and not choice.dry_run:
-        console.message(stored.applied.plan_text.rstrip())  # the servers may take waiting changes along
+    if is_urgent and applied.plan_text and not choice.dry_run:
+        console.message(applied.plan_text.rstrip())  # the servers may take waiting changes along
     try:
-        return sender.follow(answer, stored.applied)
+        return sender.follow(answer, applied)
     except api_client.ProblemError as problem:
         if api_client.code_of(problem) != errors.NotAllowedError.code:
             raise

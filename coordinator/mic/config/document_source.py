@@ -23,6 +23,7 @@ from coordinator.config.changes import rendering
 from coordinator.host import compatibility
 from coordinator.mic.config import compiling, kept_source, recompiled
 from coordinator.mic.request import context, rollout
+from coordinator.mic.secrets import versions
 from coordinator.mic.state import chunks, keys, records
 from coordinator.support import wording
 
@@ -57,6 +58,8 @@ class Prepared(msgspec.Struct, frozen=True):
     """Whether the uploaded files differ from the stored `tiercast/2` source, although they describe the same
     document as the active revision. Such files still need a new revision.
     """
+    generated: tuple[versions.Rotation, ...] = ()
+    """The secrets that were generated for the document. They are stored by the transaction that commits it."""
 
 
 def faults(

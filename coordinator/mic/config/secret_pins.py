@@ -18,21 +18,11 @@ from coordinator.config.changes import transition
 from coordinator.config.compiler import parameters
 from coordinator.mic.config import document_source, kept_source
 from coordinator.mic.request import context
-from coordinator.mic.secrets import records, revisions
+from coordinator.mic.secrets import records, revisions, versions
 from coordinator.mic.state import secret_index
-from coordinator.store import commands
 from coordinator.support import wording
 
 RULE, ROOT_RULE = "secrets", "root"
-
-
-class Rotation(msgspec.Struct, frozen=True):
-    """The version of a secret that a change rolls out."""
-
-    secret: secret_index.Secret
-    version: secret_index.Version
-    operations: tuple[commands.Operation, ...] = ()
-    """The writes that store the secret's version. They are committed together with the revision."""
 
 
 async def active_document(ctx: context.RequestContext) -> document_source.Prepared:
@@ -45,45 +35,58 @@ async def active_document(ctx: context.RequestContext) -> document_source.Prepar
 
 
 async def pinned(
-    ctx: context.RequestContext, ready: document_source.Prepared, rotation: Rotation | None
+    ctx: context.RequestContext,
+    ready: document_source.Prepared,
+    rotations: tuple[versions.Rotation, ...],
+    author: str = "",
 ) -> document_source.Prepared:
-    """Return the document with the current version of each secret filled in. Raises `InvalidError` if a secret is
-    missing or unsuitable.
+    """Return the document with the current version of each secret filled in. A missing secret with `generate` is
+    created in the name of `author`. Raises `InvalidError` if another secret is missing or unsuitable.
     """
     if not secret_references.may_be_in(ready.body):
         return ready
     stored = await records.load(ctx)
-    return await anyio.to_thread.run_sync(_pin_versions, ctx, ready, stored, rotation)
+    return await anyio.to_thread.run_sync(_pin_versions, ctx, ready, stored, rotations, author)
 
 
 def _pin_versions(
     ctx: context.RequestContext,
     ready: document_source.Prepared,
     stored: dict[str, secret_index.Secret],
-    rotation: Rotation | None,
+    rotations: tuple[versions.Rotation, ...],
+    author: str,
 ) -> document_source.Prepared:
     pins = {
         name: version.pin for name, secret in stored.items() if (version := secret.version(secret.current))
     }
     pins |= {name: reference.pin for name, reference in revisions.active_pins(ctx).items()}
-    if rotation is not None:
-        stored[rotation.secret.name], pins[rotation.secret.name] = rotation.secret, rotation.version.pin
     expanded = expansion.expand(ready.document)
     roles = [
         placed
         for placed in expanded.roles.values()
         if placed.running and secret_references.are_taken(ctx.catalogue, placed.type)
     ]
+    missing = sorted(
+        secret_references.to_generate(roles) - pins.keys() - {one.secret.name for one in rotations}
+    )
+    versions.check_count(len(missing), "add the roles in several changes")
+    generated = tuple(versions.generated(ctx, author, name) for name in missing)
+    versions.check_quota(stored, generated)
+    for rotation in (*rotations, *generated):
+        stored[rotation.secret.name], pins[rotation.secret.name] = rotation.secret, rotation.version.pin
     problems = tuple(_problems(roles, stored, pins))
     if errors := [problem for problem in problems if problem.severity == "error"]:
         message = wording.listing((error.message for error in errors), separator="; ")
         raise document_source.InvalidError(message, document_source.faults(errors), hint=errors[0].hint)
     document = secret_references.pinned(expanded, pins, ctx.catalogue)
     body = model.canonical(document)
-    problems += tuple(_newer_than_written(roles, pins, rotation))
+    problems += () if rotations else tuple(_newer_than_written(roles, pins))
+    if missing:
+        message = f"this change generates {wording.count(len(missing), 'missing secret')}: {wording.listing(missing)}"
+        problems += (findings.Finding(rule=RULE, severity="warning", path=(), message=message),)
     warnings: tuple[base.Fault, ...] = (*ready.warnings, *document_source.faults(problems))
     return msgspec.structs.replace(
-        ready, document=document, body=body, digest=model.digest(body), warnings=warnings
+        ready, document=document, body=body, digest=model.digest(body), warnings=warnings, generated=generated
     )
 
 
@@ -126,13 +129,13 @@ def _problems(
 
 
 def _newer_than_written(
-    roles: list[expansion.PlacedRole], pins: Mapping[str, str], rotation: Rotation | None
+    roles: list[expansion.PlacedRole], pins: Mapping[str, str]
 ) -> Iterator[findings.Finding]:
     """Warn that restoring an earlier revision does not restore the earlier values of its secrets."""
     written = (reference for placed in roles for reference in secret_references.of_params(placed.params))
     current = set(pins.values())  # a role that names a new secret has inherited its template's pin so far
     changed = sorted({reference.name for reference in written if reference.pin not in current})
-    if changed and rotation is None:
+    if changed:
         message = f"restoring an earlier revision does not restore earlier secrets, so the current value stays for {wording.listing(changed)}"
         hint = "to restore a value, read it with `tiercast secret get --version` and set it again"
         yield findings.Finding(rule=RULE, severity="warning", path=(), message=message, hint=hint)

@@ -11,8 +11,9 @@ from coordinator.config import maintenance_windows, model, replica_sets, rollout
 from coordinator.config.changes import removal_guard, transition
 from coordinator.config.migration import steps
 from coordinator.host import durations
-from coordinator.mic.config import document_source, secret_pins
+from coordinator.mic.config import document_source
 from coordinator.mic.request import context
+from coordinator.mic.secrets import versions
 from coordinator.mic.state import migrations, rollout_record
 from coordinator.propagation.protocol import restarts
 from coordinator.support import wording
@@ -44,8 +45,8 @@ class ChangeRequest(msgspec.Struct, frozen=True, kw_only=True):
     prepare_only: bool = False
     digest: str = ""
     """The digest of the API request, which is used to recognise a retry."""
-    rotation: secret_pins.Rotation | None = None
-    """The secret version to roll out, if the change rotates a secret. The change then starts from the active
+    rotations: tuple[versions.Rotation, ...] = ()
+    """The secret versions to roll out, if the change rotates secrets. The change then starts from the active
     document and ignores `source`.
     """
     adopted: document_source.Prepared | None = None
@@ -195,7 +196,7 @@ def policy_of(request: ChangeRequest, document: document_source.Prepared) -> rol
         window=options.window or ("" if options.at_once else maintenance_windows.as_text(settings.window)),
         confirm_s=options.confirm_s,
         auto_revert=options.auto_revert or settings.auto_revert,
-        respects_windows=request.rotation is not None and not options.at_once,
+        respects_windows=bool(request.rotations) and not options.at_once,
         forced=options.at_once,
         from_document=bool(settings.window) and not (options.window or options.at_once),
         skip_frozen=options.skip_frozen,

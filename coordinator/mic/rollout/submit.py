@@ -110,7 +110,7 @@ async def _submit(
     if earlier := _earlier_response(ctx, caller, change):
         return idempotency.kept_response(ctx, caller) or earlier
     document = change.adopted
-    if not (document or change.is_rollback or change.rotation):
+    if not (document or change.is_rollback or change.rotations):
         document = await _resolve(ctx, change.source)
     async with ctx.write_lock:
         ctx.may_change()
@@ -120,9 +120,8 @@ async def _submit(
             return idempotency.kept_response(ctx, caller) or earlier
         txn = transaction.Transaction(ctx, caller, change.digest)
         record = ctx.state.latest_rollout.in_progress
-        if change.rotation is not None:
+        if change.rotations:
             document = await secret_pins.active_document(ctx)
-            txn.operations += change.rotation.operations
         if document is None and record is not None and record.migration and not change.options.replace:
             response = await _abort_migration(txn, record, change)
         else:
@@ -130,6 +129,8 @@ async def _submit(
                 change, document = await _resolve_rollback(ctx, change)
             proposal = await _propose(ctx, caller, change, document)
             guards.check(ctx, proposal)
+            for rotation in (*change.rotations, *proposal.requested.generated):
+                txn.operations += rotation.operations
             response = await _start(txn, proposal)
         if change.dry_run and not response.unchanged:  # nothing was started
             return msgspec.structs.replace(
@@ -265,7 +266,7 @@ def _policy(
         or requested.has_new_source
     ):
         policy = conditions.with_site_windows(ctx, policy, requested.document, difference)
-    if change.rotation is not None and not (
+    if change.rotations and not (
         policy.window
         or policy.forced
         or policy.kind
@@ -290,7 +291,7 @@ async def _propose(
     requested: document_source.Prepared,
 ) -> request.Proposal:
     # This is not a resolver: it applies to rollbacks too, and a rotation must not be committed after it.
-    requested = change.adopted or await secret_pins.pinned(ctx, requested, change.rotation)
+    requested = change.adopted or await secret_pins.pinned(ctx, requested, change.rotations, caller.name)
     record = ctx.state.latest_rollout.in_progress
     passes = urgent.passes(record, change)
     document, merged, staged = await _beside_running(ctx, change, requested, passes=passes)
@@ -343,7 +344,9 @@ async def _beside_running(
             merged, document = await merging.merged(ctx, requested)
             return document, merged, None
         if record is not None and passes and not record.activated and not requested.has_new_source:
-            document, staged = await urgent.separated(ctx, record, requested, change.rotation)
+            document, staged = await urgent.separated(
+                ctx, record, requested, (*change.rotations, *requested.generated)
+            )
             return document, None, staged
     except merging.OverlapError as overlap:
         assert record is not None

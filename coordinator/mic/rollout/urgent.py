@@ -17,6 +17,7 @@ from coordinator.mic.config import document_source, kept_source, plan, secret_pi
 from coordinator.mic.migration import merging
 from coordinator.mic.request import context
 from coordinator.mic.rollout import request
+from coordinator.mic.secrets import versions
 from coordinator.mic.state.rollout_record import Record
 from coordinator.support import wording
 
@@ -34,7 +35,10 @@ def passes(record: Record | None, change: request.ChangeRequest) -> bool:
 
 
 async def separated(
-    ctx: context.RequestContext, record: Record, requested: _Prepared, rotation: secret_pins.Rotation | None
+    ctx: context.RequestContext,
+    record: Record,
+    requested: _Prepared,
+    rotations: tuple[versions.Rotation, ...],
 ) -> tuple[_Prepared, _Prepared]:
     """Return the document to activate now, and the new document of the staged rollout. Raises `OverlapError` if the
     change and the rollout modify the same values.
@@ -51,8 +55,8 @@ async def separated(
         later = await _with_source(ctx, result.goal, requested, later)
     elif now is None or later is None:
         raise merging.OverlapError(f"both this change and the rollout modify {wording.listing(overlap)}")
-    now = msgspec.structs.replace(await secret_pins.pinned(ctx, now, rotation), warnings=requested.warnings)
-    return now, await plan.beside(later, _with_pins, ctx, later, (now, staged), rotation)
+    now = msgspec.structs.replace(await secret_pins.pinned(ctx, now, rotations), warnings=requested.warnings)
+    return now, await plan.beside(later, _with_pins, ctx, later, (now, staged), rotations)
 
 
 async def _from_sources(
@@ -85,7 +89,7 @@ def _with_pins(
     ctx: context.RequestContext,
     ready: _Prepared,
     origins: tuple[_Prepared, ...],
-    rotation: secret_pins.Rotation | None,
+    rotations: tuple[versions.Rotation, ...],
 ) -> _Prepared:
     """Pin each secret to its rotated version, or else to its version in the last of `origins` that uses the secret."""
     if not secret_references.may_be_in(ready.body):
@@ -95,7 +99,7 @@ def _with_pins(
         for origin in origins
         for name, reference in secret_references.newest(expansion.expand(origin.document)).items()
     }
-    pins |= {} if rotation is None else {rotation.secret.name: rotation.version.pin}
+    pins |= {rotation.secret.name: rotation.version.pin for rotation in rotations}
     document = secret_references.pinned(expansion.expand(ready.document), pins, ctx.catalogue)
     return document_source.of_document(document, ready.texts)
 

@@ -3,6 +3,7 @@
 import re
 
 from coordinator import errors, role
+from coordinator.apitypes import stages
 from coordinator.domains import accounts, scopes
 from coordinator.mic.request import context
 
@@ -25,3 +26,10 @@ def check(caller: context.Caller, name: str) -> None:
             f"this token has no scope for the secret {name}",
             hint=f"use a token with the scope {scopes.Scope(AREA, name[: name.rfind('/') + 1] or name)}",
         )
+
+
+def check_overrides(caller: context.Caller, options: stages.Options) -> None:
+    """Raise `NotAllowedError` if a caller who is not an administrator overrides the document's rollout settings."""
+    overrides = options.replace or options.at_once or options.window or options.urgent
+    if overrides and caller.person.rank < accounts.Rank.ADMINISTRATOR:
+        raise errors.NotAllowedError("only an administrator can use --replace, --now, --urgent or --window")

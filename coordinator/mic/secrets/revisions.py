@@ -64,3 +64,12 @@ async def live(ctx: context.RequestContext) -> tuple[expansion.Expanded, ...]:
     if latest.in_progress is not None and (base := await expanded(ctx, latest.in_progress.base.revision)):
         result.append(base)
     return tuple(result)
+
+
+async def live_references(ctx: context.RequestContext) -> dict[secret_references.Reference, set[str]]:
+    """Return the secret versions that the `live` documents use, each with the names of the roles that use it."""
+    roles: dict[secret_references.Reference, set[str]] = {}
+    for document in await live(ctx):
+        for reference, placed in secret_references.users(document):
+            roles.setdefault(reference, set()).add(placed.name)
+    return roles
