@@ -589,6 +589,15 @@ class Shown(msgspec.Struct, frozen=True):
     draft: DraftView | None = None
 
 
+class Basis(msgspec.Struct, frozen=True):
+    """The state of the system from which the defaults of a `tiercast/2` document are taken."""
+
+    document: str
+    """The flat document as JSON. During a migration, it is the migration's destination."""
+    absent: tuple[str, ...] = ()
+    """The servers of the document that have not joined or have been revoked."""
+
+
 class SchemaView(msgspec.Struct, frozen=True):
     """The JSON Schema of the document, including the parameters of every role type that the coordinator knows."""
 

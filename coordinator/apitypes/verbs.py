@@ -76,6 +76,7 @@ class Verb(enum.StrEnum):
     ARTIFACT_REMOVE = "artifacts.remove"
     WHOAMI = "people.whoami"
     SCHEMA = "cfg.schema"
+    BASIS = "cfg.basis"
     LOGIN = "people.login"
     CLAIM = "people.claim"
     LOGOUT = "people.logout"

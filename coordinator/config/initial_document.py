@@ -6,6 +6,11 @@ It has one master site with one server, which runs the coordinator, the domain c
 from coordinator import names
 from coordinator.config import core_params, model
 
+SITE = "central"
+DOMAIN = "main"
+TOP_LEVEL_DOMAIN = "example"
+"""The default master site and master domain, and the parent of that domain's default `fqdn`."""
+
 
 def basic_document(  # the smallest document needs all of them
     *,

@@ -41,6 +41,7 @@ EXPECTED: dict[Verb, Who] = {
     Verb.WITHDRAW: Who(A, True, True),
     Verb.PREPARED: Who(V, True, False),
     Verb.SCHEMA: Who(V, True, False),
+    Verb.BASIS: Who(V, True, False),
     Verb.MIGRATION: Who(V, True, False),
     Verb.MIGRATE: Who(A, True, True),
     Verb.STAGES: Who(V, True, False),

@@ -35,6 +35,7 @@ API_MATRIX: dict[tuple[str, str], routes.Permission] = {
     ("GET", "/api/admin/v1/cfg/revisions/{revision}"): Permission.VIEWER,
     ("GET", "/api/admin/v1/cfg/revisions/{revision}/document"): Permission.VIEWER,
     ("GET", "/api/admin/v1/cfg/schema"): Permission.VIEWER,
+    ("GET", "/api/admin/v1/cfg/basis"): Permission.VIEWER,
     ("GET", "/api/admin/v1/whoami"): Permission.VIEWER,
     ("GET", "/api/admin/v1/cfg/drafts"): Permission.VIEWER,
     ("GET", "/api/admin/v1/cfg/servers"): Permission.VIEWER,

@@ -183,6 +183,7 @@ GOOD: dict[str, Any] = {
     ),
     base.Verb.ACCEPT: servers.Seat("5e6f7a8b9c0d1e2f", "n9", "parked"),
     base.Verb.EXPEL: servers.Seat("5e6f7a8b9c0d1e2f", "n2", "expelled", "north"),
+    base.Verb.BASIS: base.Basis(""),
     base.Verb.SCHEMA: base.SchemaView(schema.json_schema(builders.CATALOGUE)),
     base.Verb.WHOAMI: base.Who("admin", "administrator", "cluster"),
     base.Verb.SECRETS: secrets.Listing((secrets.Listed("db/b001", 2, (1, 2), 3, "admin", 1_790_000_000.0),)),

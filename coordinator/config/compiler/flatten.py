@@ -26,11 +26,14 @@ from coordinator.config import (
     site_heartbeat,
 )
 from coordinator.config.compiler import (
+    defaults,
     layout,
     origins,
     parameters,
     placeholders,
+    running,
     source,
+    type_names,
     unused_variables,
     values,
 )
@@ -55,12 +58,17 @@ def compiled(
     collector: findings.Findings,
     catalogue: role_api.Catalogue,
     numbers: source.Numbers | None = None,
+    system: running.System | None = None,
 ) -> Compiled | None:
     """Compile a `tiercast/2` source document to a flat document, and report errors to `collector`. Return None if
-    the errors prevent a flat document from being built.
+    the errors prevent a flat document from being built. The defaults come from `system`.
     """
+    system = system or running.System(running.NONE)
+    document = type_names.resolved(document, catalogue, system)
     try:
-        generated = layout.of(document, collector)
+        generated = layout.of(document, collector, system)
+        if not findings.invalid(collector.result()):
+            document = defaults.completed(document, generated, system, collector)
         if findings.invalid(collector.result()):
             return None
         return _Flattener(values.Shared(document, generated, collector, numbers), catalogue).compiled()
@@ -126,7 +134,9 @@ class _Flattener:
         sections |= {
             "templates": templates,
             "sites": {name: self._site(site) for name, site in generated.sites.items()},
-            "servers": {name: self._server(server) for name, server in generated.servers.items()},
+            "servers": defaults.with_stand_in_address(
+                {name: self._server(server) for name, server in generated.servers.items()}, generated
+            ),
             "roles": {item.role.name: self._flat_role(item, templates) for item in filled},
             "structure": self._structure(),
         }
@@ -143,11 +153,16 @@ class _Flattener:
         A definition gets a template if it can generate many roles, has parameters, and does not already use a
         template (`like`).
         """
-        used = {role.definition for role in self._shared.layout.roles.values()}
+        used = collections.Counter(role.definition for role in self._shared.layout.roles.values())
+        repeated = {definition.layers[-1][0] for definition, count in used.items() if count > 1}
         bases = {d.layers[-1][0]: d.layers[-1][1] for d in used if d.field("like") is None}
         for path in sorted(bases):
             role = bases[path]
-            if role.params and role.type and (path[0] == "site_templates" or role.run_on is not None):
+            if (
+                role.params
+                and role.type
+                and (path[0] == "site_templates" or role.run_on is not None or path in repeated)
+            ):
                 name, number = str(path[-1]), 1
                 while name in self._templates:
                     number += 1
@@ -302,6 +317,8 @@ class _Flattener:
             and templates[role.like] is not self._templates[role.like]
         ):
             params = _drop_unneeded_nulls(params, templates[role.like].params)
+        if item.role.order is not None:
+            role = msgspec.structs.replace(role, order=item.role.order)
         if params is role.params and item.group is None:
             return role
         return msgspec.structs.replace(role, params=params, group=item.group or role.group)
@@ -312,9 +329,10 @@ class _Flattener:
         heartbeat = {site_heartbeat.LABEL: text} if (text := blueprint.field("heartbeat")) else {}
         periods = maintenance_windows.as_text(blueprint.field("window") or "")
         window = {maintenance_windows.LABEL: periods} if periods else {}
+        assert site.type is not None
         return model.Site(
-            type=blueprint.field("type"),
-            domains=blueprint.field("domains") or (),
+            type=site.type,
+            domains=site.domains or (),
             description=blueprint.field("description") or "",
             labels=site.labels | private | heartbeat | window,
             former=self._source.sites[names.SiteName(site.name)].former,

@@ -8,13 +8,13 @@ servers and roles are checked against the limits before anything is generated.
 import collections
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
 from coordinator import limits
-from coordinator.config import findings
-from coordinator.config.compiler import source
+from coordinator.config import findings, model
+from coordinator.config.compiler import running, source
 from coordinator.support import wording
 
 SERVER_PATTERN = "{site}-{server}"
@@ -24,6 +24,7 @@ INTERFACE = "lan"
 _WORD = re.compile(r"\{([^{}]*)\}")
 
 Path = findings.Path
+_Settings = TypeVar("_Settings", bound=source.SourceServer)
 Scopes = tuple[tuple[Path, source.Variables], ...]
 """The variable maps that are in scope, each with its source path, starting with the most specific map."""
 
@@ -96,6 +97,9 @@ class Site(msgspec.Struct, eq=False):
     """The servers by short name. A server from the top-level section is listed under its full name."""
     roles: "dict[str, Role]" = {}
     """The roles that the site defines without `run_on`, by short name."""
+    type: model.SiteType | None = None
+    domains: tuple[str, ...] | None = None
+    """The type and the domains are None until the module `defaults` has run, unless the document sets them."""
 
 
 class Server(msgspec.Struct, eq=False):
@@ -110,6 +114,10 @@ class Server(msgspec.Struct, eq=False):
     roles: "list[Role]" = []
     selected: "dict[str, Role]" = {}
     """The roles that a `run_on` selector places on this server, keyed by their name in the source document."""
+    listed_at: Path = ()
+    """The source path of the server's own `roles` list."""
+    is_stand_in: bool = False
+    """Whether the server only stands for a head office that is not known."""
 
 
 class Role(msgspec.Struct, eq=False):
@@ -123,6 +131,8 @@ class Role(msgspec.Struct, eq=False):
     """The place in the source that puts the role on its server."""
     of_site: bool = False
     """Whether a site or site template defines the role."""
+    order: int | None = None
+    """The default `order`, if the role gets one."""
 
 
 class Layout(msgspec.Struct, frozen=True):
@@ -131,6 +141,8 @@ class Layout(msgspec.Struct, frozen=True):
     sites: dict[str, Site] = {}
     servers: dict[str, Server] = {}
     roles: dict[str, Role] = {}
+    defaults: set[Path] = set()
+    """The source paths that stand for default values, and at which nothing is written."""
 
 
 class LimitError(Exception):
@@ -141,11 +153,13 @@ class LimitError(Exception):
         self.finding = findings.Finding("S19", "error", path, message, hint)
 
 
-def of(document: source.SourceDocument, collector: findings.Findings) -> Layout:
+def of(
+    document: source.SourceDocument, collector: findings.Findings, system: running.System | None = None
+) -> Layout:
     """Generate the sites, servers and roles of a source document, and report errors to `collector`. Raises
     `LimitError` if the document expands beyond a limit.
     """
-    return _Builder(document, collector).build()
+    return _Builder(document, collector, system or running.System(running.NONE)).build()
 
 
 def named(pattern: str, **words: str) -> str:
@@ -171,7 +185,8 @@ def scopes_of(role: Role, document: source.SourceDocument) -> Scopes:
     )
 
 
-def _check_count(things: str, number: int, limit: int, path: Path) -> None:
+def check_count(things: str, number: int, limit: int, path: Path) -> None:
+    """Raise `LimitError` if the document expands to more than `limit` things."""
     if number > limit:
         raise LimitError(
             path, f"the document expands to too many {things}: at least {number:,} (limit {limit:,})"
@@ -190,8 +205,11 @@ def _copied_bytes(layer: source.SiteTemplate) -> int:
 class _Builder:
     """Generates the sites, servers and roles of one source document."""
 
-    def __init__(self, document: source.SourceDocument, collector: findings.Findings) -> None:
+    def __init__(
+        self, document: source.SourceDocument, collector: findings.Findings, system: running.System
+    ) -> None:
         self._document = document
+        self._system = system
         self._collector = collector
         self._layout = Layout()
         self._blueprints: dict[str, Blueprint | None] = {}
@@ -199,12 +217,12 @@ class _Builder:
 
     def build(self) -> Layout:
         document = self._document
-        _check_count("sites", len(document.sites), limits.SITES, ("sites",))
+        check_count("sites", len(document.sites), limits.SITES, ("sites",))
         blueprints = self._site_blueprints()
         for server_name, settings in document.servers.items():
             path = ("servers", server_name)
             self._layout.servers[server_name] = Server(
-                server_name, settings, (path,), _scopes([(path, settings)])
+                server_name, self._with_interface(path, settings), (path,), _scopes([(path, settings)])
             )
         definitions = [Definition(name, ((("roles", name), role),)) for name, role in document.roles.items()]
         for definition in definitions:
@@ -228,11 +246,11 @@ class _Builder:
                 result[name] = blueprint
                 roles += len(blueprint.roles)
                 servers += len({key for _path, layer in blueprint.layers for key in layer.servers})
-                _check_count("roles", roles, limits.ROLES, ("sites", name))
-                _check_count("servers", servers, limits.SERVERS, ("sites", name))
+                check_count("roles", roles, limits.ROLES, ("sites", name))
+                check_count("servers", servers, limits.SERVERS, ("sites", name))
                 sizes |= {path: _copied_bytes(layer) for path, layer in blueprint.layers if path not in sizes}
                 size += sum(sizes[path] for path, _layer in blueprint.layers)
-                _check_count("bytes", size, limits.DOCUMENT_BYTES, ("sites", name))
+                check_count("bytes", size, limits.DOCUMENT_BYTES, ("sites", name))
         return result
 
     def _warn_of_unused_templates(self) -> None:
@@ -279,7 +297,7 @@ class _Builder:
         if not layer.roles and not layer.structure:
             return Blueprint(layers, base.roles, base.places)
         self._inherited += len(base.roles) if chain else 0
-        _check_count("roles", self._inherited, limits.ROLES, path)
+        check_count("roles", self._inherited, limits.ROLES, path)
         roles = self._roles(path, layer, base)
         places = {key: place for key, place in base.places.items() if key in roles}
         return Blueprint(layers, roles, places | dict(self._places(path, layer, roles)))
@@ -350,14 +368,7 @@ class _Builder:
             key: text for _path, layer in reversed(blueprint.layers) for key, text in layer.labels.items()
         }
         site = self._layout.sites[name] = Site(name, blueprint, labels, _scopes(blueprint.layers))
-        if blueprint.field("type") is None:
-            message, hint = (
-                "the site has no type",
-                "set `type: communication`, or use `like` with a site template",
-            )
-            self._collector.error(
-                "S00", blueprint.layers[-1][0], message, hint, subject=findings.Subject(name)
-            )
+        site.type, site.domains = blueprint.field("type"), blueprint.field("domains")
         entries = {
             key: entry for _path, layer in reversed(blueprint.layers) for key, entry in layer.servers.items()
         }
@@ -415,18 +426,50 @@ class _Builder:
             if entry is None:  # the layers below it were removed
                 break
             layers.append(
-                (path, source.SiteServer(interfaces={INTERFACE: entry}) if isinstance(entry, str) else entry)
+                (
+                    path,
+                    source.SiteServer(interfaces={INTERFACE: entry})
+                    if isinstance(entry, str)
+                    else self._with_interface(path, entry),
+                )
             )
         patterns = ((layer.name, (*path, "name")) for path, layer in layers if layer.name is not None)
         pattern = next(patterns, None) or site.blueprint.pattern("server", SERVER_PATTERN)
-        name = self._name(pattern, site=site.name, server=key)
         settings = layers[0][1] if len(layers) == 1 else _merged_server([layer for _path, layer in layers])
+        is_plain = not pattern[1] and self._has_plain_name(site, key, settings)
+        name = self._name(("{server}", ()) if is_plain else pattern, site=site.name, server=key)
         server = site.servers[key] = Server(
             name, settings, tuple(path for path, _ in layers), _scopes(layers), site
         )
+        server.listed_at = next(((*path, "roles") for path, layer in layers if layer.roles is not None), ())
         other = self._layout.servers.setdefault(name, server)
         if other is not server:
             self._collision("server", name, (pattern[1] or server.paths[0], other.paths[0]), site)
+
+    def _with_interface(self, path: Path, settings: _Settings) -> _Settings:
+        """Turn a server's `address` into an interface."""
+        if settings.address is None:
+            return settings
+        if INTERFACE in settings.interfaces:
+            message = f"the server has both `address` and the interface {INTERFACE}, which mean the same"
+            self._collector.error("S07", (*path, "address"), message, "remove one of the two")
+        return msgspec.structs.replace(
+            settings, interfaces={**settings.interfaces, INTERFACE: settings.address}
+        )
+
+    def _has_plain_name(self, site: Site, key: str, settings: source.SiteServer) -> bool:
+        """Return whether a server without a naming pattern is named `key` instead of `{site}-{key}`.
+
+        That is the default on a site without `type` and `like`. A server of the running system keeps its name, except
+        in a document that uses no short form.
+        """
+        if site.type and self._document.general and settings.address is None and settings.roles is None:
+            return False
+        if named(SERVER_PATTERN, site=site.name, server=key) in self._system.site_of:
+            return False
+        return self._system.site_of.get(key) == site.name or (
+            not site.type and len(site.blueprint.layers) == 1
+        )
 
     def _name(self, pattern: tuple[str, Path], **words: str) -> str:
         name = named(pattern[0], **words)
@@ -490,7 +533,7 @@ class _Builder:
         for definition in selecting:
             selected = index.select(definition.field("run_on"))
             total += len(selected)
-            _check_count("roles", total, limits.ROLES, definition.path("run_on"))
+            check_count("roles", total, limits.ROLES, definition.path("run_on"))
             selections.append((definition, selected))
             if not selected and not of_site:
                 message = f"`run_on` of the role {definition.key} selects no server"

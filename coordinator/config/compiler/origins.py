@@ -33,6 +33,10 @@ class Origins:
             return (*self.templates[name], *below)
         return self._of_structure(path) if section == ("structure",) else path
 
+    def is_default(self, path: Path) -> bool:
+        """Return whether a source path stands for a default value, which is not written anywhere."""
+        return any(path[:length] in self._layout.defaults for length in range(2, len(path) + 1))
+
     def of_role(self, role: layout.Role, below: Path) -> Path:
         """Return the path in the source document at which one of a role's values is written. `below` is the value's
         path within the role.
@@ -54,12 +58,11 @@ class Origins:
         """
         below = ("public",) if below == ("labels", public_addresses.LABEL) else below
         for path in server.paths:
-            if (
-                below[:1] == ("interfaces",)
-                and below[1:] in {(), (layout.INTERFACE,)}
-                and isinstance(self._at(path), str)
-            ):
-                return path
+            if below[:1] == ("interfaces",) and below[1:] in {(), (layout.INTERFACE,)}:
+                if isinstance(self._at(path), str):
+                    return path
+                if self._at((*path, "address")) is not None:
+                    return (*path, "address")
             if self._depth((*path, *below)) == len(path) + len(below):
                 return (*path, *below)
         return (*server.paths[0], *below)

@@ -84,6 +84,13 @@ class PublicAddress(_Struct, frozen=True):
 class SourceServer(model.Server, frozen=True):
     """A server in the top-level `servers` section of a `tiercast/2` document."""
 
+    interfaces: Annotated[
+        Mapping[str, str],
+        described("The server's IP addresses, by interface name. The addresses may contain variables."),
+    ] = {}
+    address: Annotated[
+        str | None, described("The server's IP address. It is short for `interfaces: {lan: ADDRESS}`.")
+    ] = None
     public: Annotated[
         str | PublicAddress | None,
         described(
@@ -96,11 +103,13 @@ class SourceServer(model.Server, frozen=True):
 class SiteServer(SourceServer, frozen=True):
     """A server of a site or site template. An address alone is short for `{interfaces: {lan: ADDRESS}}`."""
 
-    interfaces: Annotated[
-        Mapping[str, str],
-        described("The server's IP addresses, by interface name. The addresses may contain variables."),
-    ] = {}
     name: Annotated[str | None, described("The pattern for the generated name of this server.")] = None
+    roles: Annotated[
+        tuple[str, ...] | None,
+        described(
+            "The roles that run on the server: roles of the site, top-level roles, or `coordinator`, `relay` and `web`. The list replaces an inherited list."
+        ),
+    ] = None
 
 
 class SiteTemplate(_Struct, frozen=True):
@@ -110,7 +119,7 @@ class SiteTemplate(_Struct, frozen=True):
     type: Annotated[
         model.SiteType | None,
         described(
-            "The type of the site. The type is required unless the site inherits it from a site template."
+            "The type of the site. By default, the site of the coordinator is the master site, and every other site is a `communication` site."
         ),
     ] = None
     domains: Annotated[tuple[str, ...] | None, described("The domains that the site serves.")] = None
@@ -184,9 +193,25 @@ class SourceSite(SiteTemplate, frozen=True):
     ] = ()
 
 
+class SourceDomain(model.Domain, frozen=True):
+    """A domain in a `tiercast/2` document."""
+
+    fqdn: Annotated[
+        str | None,
+        described("The fully qualified domain name. The default is a subdomain of the master domain."),
+    ] = None  # type: ignore[assignment]  # compiled to the base's type
+
+
 class SourceDocument(model.Document, frozen=True):
     """A `tiercast/2` document as its author wrote it."""
 
+    general: Annotated[
+        model.General | None,
+        described(
+            "Settings that identify the system. The default is the master domain of the running system."
+        ),
+    ] = None  # type: ignore[assignment]  # compiled to the base's type
+    domains: Annotated[Mapping[str, SourceDomain], described("The administrative domains, by name.")] = {}
     sites: Annotated[Mapping[names.SiteName, SourceSite], described("The sites, by name.")] = {}  # type: ignore[assignment]  # compiled to the base's type
     servers: Annotated[Mapping[names.ServerName, SourceServer], described("The servers, by name.")] = {}
     roles: Annotated[Mapping[names.RoleName, SourceRole], described("The roles, by name.")] = {}

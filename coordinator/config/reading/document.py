@@ -15,7 +15,7 @@ import msgspec
 
 from coordinator import limits, role
 from coordinator.config import findings, model, notation, rollout_settings, shape, shape_hints, validation
-from coordinator.config.compiler import flatten, source
+from coordinator.config.compiler import flatten, running, source
 from coordinator.config.reading import document_stream, merge, positions, repair, scalars, variable_numbers
 from coordinator.support import decoding
 
@@ -43,6 +43,8 @@ class Reading(msgspec.Struct, frozen=True):
     findings: tuple[_Finding, ...]
     texts: dict[str, str]
     """The decoded text of each source file, including comments, by file name."""
+    uses_defaults: bool = False
+    """Whether the result depends on the running system."""
 
     @property
     def valid(self) -> bool:
@@ -74,22 +76,27 @@ class Traced(msgspec.Struct, frozen=True):
         return _part_with(self.parts, path).place(path)
 
 
-def read(sources: Sequence[Source]) -> Reading:
+def read(sources: Sequence[Source], basis: running.Running = running.NONE) -> Reading:
     """Parse and compile the document in these files, without checking the static rules."""
-    return traced(sources).reading
+    return traced(sources, None, basis).reading
 
 
-def check(sources: Sequence[Source], catalogue: role.Catalogue) -> Reading:
+def check(
+    sources: Sequence[Source], catalogue: role.Catalogue, basis: running.Running = running.NONE
+) -> Reading:
     """Parse and compile the document in these files, and check all static rules. Every error and warning has a
     file, line and column.
     """
-    return traced(sources, catalogue).reading
+    return traced(sources, catalogue, basis).reading
 
 
-def traced(sources: Sequence[Source], catalogue: role.Catalogue | None = None) -> Traced:
+def traced(
+    sources: Sequence[Source], catalogue: role.Catalogue | None = None, basis: running.Running = running.NONE
+) -> Traced:
     """Parse and compile a document, and keep the mapping from its values to their source positions. The static
-    rules are checked only if `catalogue` is given.
+    rules are checked only if `catalogue` is given. `basis` is the system from which the defaults come.
     """
+    system = running.System(basis)
     collector, lost = findings.Findings(), document_stream.Lost([], [])
     with _without_collections():
         texts = _texts(sources, collector)
@@ -103,10 +110,15 @@ def traced(sources: Sequence[Source], catalogue: role.Catalogue | None = None) -
         if len(texts) < len(sources) or len(parts) < len(parsed):
             lost.parts.append(())
         written, compiled, document = (
-            _checked(parts, catalogue, collector, lost) if parts else (None, None, None)
+            _checked(parts, catalogue, collector, lost, system) if parts else (None, None, None)
         )
         document = None if document is None else rollout_settings.portable(document)
-        return Traced(Reading(document, _by_place(collector.result()), texts), parts, written, compiled)
+        return Traced(
+            Reading(document, _by_place(collector.result()), texts, system.is_consulted),
+            parts,
+            written,
+            compiled,
+        )
 
 
 @contextlib.contextmanager
@@ -153,6 +165,7 @@ def _checked(
     catalogue: role.Catalogue | None,
     collector: findings.Findings,
     lost: document_stream.Lost,
+    system: running.System,
 ) -> tuple[model.Document | None, flatten.Compiled | None, model.Document | None]:
     """Merge, compile and validate the parsed files, and report all errors to `collector`. Return the document as
     written, the compiler's result and the flat document. Each of the three is None if it could not be built.
@@ -173,7 +186,7 @@ def _checked(
     faulty = [*missing, *(fault.path for fault in mended.faults if not fault.at_key and not fault.missing)]
     document, compiled = mended.document, None
     if isinstance(document, source.SourceDocument):
-        compiled, errors = _compiled(parts, document, numbers, catalogue, collector)
+        compiled, errors = _compiled(parts, document, numbers, catalogue, collector, system)
         if compiled is None:
             return mended.document, None, None
         document, broken, faulty = compiled.document, broken or bool(errors), [*faulty, *errors]
@@ -221,12 +234,13 @@ def _compiled(
     numbers: source.Numbers,
     catalogue: role.Catalogue | None,
     collector: findings.Findings,
+    system: running.System,
 ) -> tuple[flatten.Compiled | None, list[findings.Path]]:
     """Compile a `tiercast/2` source document. Return the compiler's result and the paths at which the compiler
     found errors.
     """
     of_compiler = findings.Findings()
-    compiled = flatten.compiled(document, of_compiler, catalogue or {}, numbers)
+    compiled = flatten.compiled(document, of_compiler, catalogue or {}, numbers, system)
     for finding in _unwritten_removals(parts, document):
         collector.add(_add_position(parts, finding, key=True))
     reported = of_compiler.result()

@@ -20,6 +20,7 @@ class Value(msgspec.Struct, frozen=True):
     name: str
     value: Any
     file: str
+    """The name of the file, or an empty string for a default value."""
     line: int
     path: str
     """The keys that lead to the value in the source."""
@@ -77,6 +78,8 @@ def _value(traced: reading.Traced, name: str, value: object, path: findings.Path
 
 
 def _written(traced: reading.Traced, name: str, value: object, path: findings.Path) -> Value:
+    if traced.compiled is not None and traced.compiled.origins.is_default(path):
+        return Value(name, value, "", 0, "")
     place = traced.place(path)
     return Value(name, value, place.file, place.line, findings.dotted(path))
 

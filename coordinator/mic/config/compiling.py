@@ -14,8 +14,10 @@ import anyio.to_process
 
 from coordinator import limits, role
 from coordinator.config import findings, reading
+from coordinator.config.compiler import running
 
 INLINE_BYTES = 64 * 1024  # about 50 ms of YAML; starting a child process takes longer
+_FLAT_PER_YAML = 16  # bytes of the running document that take as long to decode as one byte of YAML
 _JINJA_TAG = re.compile(rb"\{[%{#]|\\[xuU\r\n]")
 """Matches the start of a tag or comment, and the escape sequences with which YAML or JSON could spell one."""
 
@@ -28,21 +30,23 @@ def may_have_templates(files: Files) -> bool:
     return any(_JINJA_TAG.search(data) for _name, data in files)
 
 
-def judged(files: Files, catalogues: Catalogues) -> reading.Reading:
+def judged(files: Files, catalogues: Catalogues, basis: running.Running = running.NONE) -> reading.Reading:
     """Read and validate the files of a document. The function can run in this process or in a child process."""
-    return reading.check([reading.Source(name, data) for name, data in files], catalogues())
+    return reading.check([reading.Source(name, data) for name, data in files], catalogues(), basis)
 
 
-async def checked(files: Files, catalogues: Catalogues) -> reading.Reading:
+async def checked(
+    files: Files, catalogues: Catalogues, basis: running.Running = running.NONE
+) -> reading.Reading:
     """Read and validate the files of a document. If the work exceeds a limit, the result is a validation error."""
-    size_bytes = sum(len(data) for _name, data in files)
+    size_bytes = sum(len(data) for _name, data in files) + len(basis.body) // _FLAT_PER_YAML
     if size_bytes < INLINE_BYTES and not may_have_templates(files):
-        return judged(files, catalogues)
+        return judged(files, catalogues, basis)
     cpu_s = limits.COMPILE_CPU_S + size_bytes // limits.COMPILE_BYTES_PER_S
     memory_bytes = limits.COMPILE_MEMORY_BYTES + size_bytes * limits.COMPILE_MEMORY_PER_BYTE
     try:
         return await anyio.to_process.run_sync(
-            _limited, files, catalogues, cpu_s, memory_bytes, cancellable=True
+            _limited, files, catalogues, basis, cpu_s, memory_bytes, cancellable=True
         )
     except (anyio.BrokenWorkerProcess, MemoryError):
         message = (
@@ -53,7 +57,9 @@ async def checked(files: Files, catalogues: Catalogues) -> reading.Reading:
         return reading.Reading(None, (findings.Finding("S19", "error", (), message, hint),), {})
 
 
-def _limited(files: Files, catalogues: Catalogues, cpu_s: int, memory_bytes: int) -> reading.Reading:
+def _limited(
+    files: Files, catalogues: Catalogues, basis: running.Running, cpu_s: int, memory_bytes: int
+) -> reading.Reading:
     """Read a document in the child process. The process is reused, so the limit is added to the CPU time used so far."""
     usage = resource.getrusage(resource.RUSAGE_SELF)
     for kind, limit in (
@@ -63,4 +69,4 @@ def _limited(files: Files, catalogues: Catalogues, cpu_s: int, memory_bytes: int
     ):
         hard = resource.getrlimit(kind)[1]
         resource.setrlimit(kind, (limit if hard == resource.RLIM_INFINITY else min(limit, hard), hard))
-    return judged(files, catalogues)
+    return judged(files, catalogues, basis)

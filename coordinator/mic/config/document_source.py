@@ -21,7 +21,7 @@ from coordinator.config import (
 )
 from coordinator.config.changes import rendering
 from coordinator.host import compatibility
-from coordinator.mic.config import compiling, kept_source, recompiled
+from coordinator.mic.config import compiling, kept_source, recompiled, running_system
 from coordinator.mic.request import context, rollout
 from coordinator.mic.secrets import versions
 from coordinator.mic.state import chunks, keys, records
@@ -92,7 +92,7 @@ async def read(ctx: context.RequestContext, files: Sequence[base.File]) -> readi
     """
     _check_names([file.name for file in files])
     data = tuple((file.name, file.text.encode(errors="surrogatepass")) for file in files)
-    return await compiling.checked(data, ctx.deps.catalogues)
+    return await compiling.checked(data, ctx.deps.catalogues, await running_system.of(ctx))
 
 
 def _check_names(file_names: Sequence[str]) -> None:

@@ -41,7 +41,9 @@ async def upload(
                 _draft_id(ctx), model.digest(body), len(body), read.valid, caller.name, arguments.message,
                 ctx.clock.wall(), caller.request, request,
             )  # fmt: skip
-            await ctx.commit(_build_save_change(ctx, caller, draft, (texts, body)))
+            await ctx.commit(
+                _build_save_change(ctx, caller, draft, (texts, b"" if read.uses_defaults else body))
+            )
     return base.Uploaded(draft.id, draft.valid, draft.digest, draft.size_bytes, result)
 
 
@@ -76,7 +78,10 @@ def _build_save_change(
     draft: records.Draft,
     items: tuple[tuple[records.Text, ...], bytes],
 ) -> context.Change:
-    """Build the change that stores a draft. `items` holds the uploaded text and its canonical form."""
+    """Build the change that stores a draft. `items` holds the uploaded text and its canonical form.
+
+    The canonical form is empty if it depends on the running system, so that the draft is compiled again when it is used.
+    """
     texts, body = items
     drafts = {**ctx.state.drafts, draft.id: draft}
     oldest = sorted(ctx.state.drafts.values(), key=lambda item: item.saved)
@@ -84,7 +89,7 @@ def _build_save_change(
     operations: list[commands.Operation] = [
         commands.put(keys.draft(draft.id), records.encode(draft)),
         *chunks.split(keys.draft_text(draft.id), msgspec.msgpack.encode(texts)),
-        *(chunks.split(keys.draft_body(draft.id), body) if draft.valid else ()),
+        *(chunks.split(keys.draft_body(draft.id), body) if draft.valid and body else ()),
     ]
     for old in evicted_ids:
         operations += [

@@ -10,7 +10,7 @@ import anyio.to_thread
 
 from coordinator import names
 from coordinator.config import expansion, findings, model
-from coordinator.mic.config import compiling, kept_source
+from coordinator.mic.config import compiling, kept_source, running_system
 from coordinator.mic.request import context
 from coordinator.support import wording
 
@@ -52,7 +52,7 @@ async def _rendered_differently(ctx: context.RequestContext, active: expansion.E
     files = tuple((file.name, file.text.encode(errors="surrogatepass")) for file in texts)
     if not kept_source.is_source(texts) or not compiling.may_have_templates(files):
         return ()
-    document = (await compiling.checked(files, ctx.deps.catalogues)).document
+    document = (await compiling.checked(files, ctx.deps.catalogues, await running_system.of(ctx))).document
     return () if document is None else await anyio.to_thread.run_sync(_differing, active, document)
 
 

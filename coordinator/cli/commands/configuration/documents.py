@@ -1,4 +1,4 @@
-"""The commands that work on document files. `validate`, `compile`, `fmt` and `schema` run offline, and `upload`
+"""The commands that work on document files. `validate`, `compile`, `fmt` and `schema` need no system, and `upload`
 saves a draft on the coordinator.
 """
 
@@ -8,6 +8,7 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import base
 from coordinator.cli import exits, options, session, sources
+from coordinator.cli.commands.configuration import defaults
 from coordinator.cli.output import document_text, findings, printing
 from coordinator.client import api_client
 from coordinator.config import equivalence, model, reading, rollout_settings
@@ -39,6 +40,8 @@ def validate(files: tuple[str, ...], form: str) -> int:
     body = msgspec.json.encode(Verdict(result.valid, result.findings))
     structured = printing.structured(form, body)
     console.say(structured if structured is not None else _report(result))
+    if result.uses_defaults:
+        console.message(f"{defaults.ASSUMED}; `tiercast plan` checks it against your system")
     return exits.Exit.OK if result.valid else exits.Exit.INVALID
 
 
@@ -102,14 +105,15 @@ def _formatted(document: model.Document, form: str) -> str:
     "compile", epilog=options.examples("tiercast compile chain.yaml", "tiercast compile system/ -o json")
 )
 @FILES
+@options.system
 @printing.output("yaml", "json")
 def compile_(files: tuple[str, ...], form: str) -> int:
-    """Print the flat document that the servers receive, with site templates and variables expanded.
+    """Print the flat document that the servers receive, with site templates, variables and defaults expanded.
 
-    The command validates the document first and does not contact a server.
+    The command validates the document first. It contacts the system only to look up defaults, and also works without one.
     """
     console = session.current()
-    result = reading.check(sources.read(files), console.catalogue())
+    result = defaults.traced(console, sources.read(files), console.catalogue()).reading
     if result.document is None or not result.valid:
         raise findings.InvalidError(result.findings, result.texts)
     console.raw(_formatted(result.document, form))

@@ -7,6 +7,7 @@ import msgspec
 
 from coordinator.apitypes import base
 from coordinator.cli import completion, exits, options, session, sources
+from coordinator.cli.commands.configuration import defaults
 from coordinator.cli.output import findings, printing
 from coordinator.client import api_client
 from coordinator.config import notation, reading
@@ -31,7 +32,7 @@ def explain(role: str, files: tuple[str, ...], form: str) -> int:
     {files} and {address}, are shown as written.
     """
     console = session.current()
-    traced = reading.traced(sources.read(files) if files else _active_files(console))
+    traced = defaults.traced(console, sources.read(files) if files else _active_files(console), None)
     if traced.reading.document is None:
         raise findings.InvalidError(traced.reading.findings, traced.reading.texts)
     result = explanation.of_role(traced, role)
@@ -57,7 +58,8 @@ def _section(heading: str, values: Sequence[explanation.Value]) -> Iterator[str]
     for item in values:
         multiline = isinstance(item.value, str) and "\n" in item.value
         line = redaction.masked(f"  {item.name}: {'|' if multiline else _flow(item.value)}")
-        yield text_rendering.visible(f"{line.ljust(_COMMENT_COLUMN)}  # {item.file}:{item.line}")
+        origin = f"{item.file}:{item.line}" if item.file else "default"
+        yield text_rendering.visible(f"{line.ljust(_COMMENT_COLUMN)}  # {origin}")
         for text in item.value.removesuffix("\n").split("\n") if multiline else ():
             yield f"    {text_rendering.visible(redaction.masked(text))}"
 

@@ -12,6 +12,7 @@ from coordinator.cli import session, sources
 from coordinator.cli.output import findings, plan_text, printing
 from coordinator.config import equivalence, model, reading
 from coordinator.config.changes import excerpt, rendering, transition
+from coordinator.config.compiler import running
 from coordinator.config.migration import offline
 from coordinator.config.migration import rendering as way_rendering
 
@@ -29,7 +30,7 @@ def show(
     """
     catalogue, (base, source) = shown.catalogue(), documents
     old = _document(reading.read(sources.read(tuple(base))))
-    target = reading.check(sources.read(tuple(source)), catalogue)
+    target = reading.check(sources.read(tuple(source)), catalogue, running.Running(model.canonical(old)))
     new = equivalence.kept(old, _document(target), target.texts.values())
     today = dt.datetime.fromtimestamp(shown.clock.wall(), dt.UTC).date()
     change_plan = transition.plan([transition.Live(None, old)], new, catalogue, today=today)

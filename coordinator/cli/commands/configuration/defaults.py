@@ -1,0 +1,31 @@
+"""Compiles a document on this machine with the defaults that the coordinator would use."""
+
+from collections.abc import Sequence
+
+from coordinator import errors, role
+from coordinator.apitypes import base
+from coordinator.cli import session
+from coordinator.client import api_client
+from coordinator.config import reading
+from coordinator.config.compiler import running
+
+ASSUMED = "note: the defaults of this document depend on the running system; this result assumes a new system"
+
+
+def traced(
+    console: session.Session, files: Sequence[reading.Source], catalogue: role.Catalogue | None
+) -> reading.Traced:
+    """Compile a document. The system is contacted only if the document uses defaults. If the system does not respond,
+    the result has the defaults of a new system, and a note says so.
+    """
+    result = reading.traced(files, catalogue)
+    if not result.reading.uses_defaults:
+        return result
+    try:
+        basis = console.client().call(api_client.Ask(path=f"{api_client.CFG}/basis")).as_(base.Basis)
+    except errors.TiercastError as error:
+        if console.context or console.server:  # the user has asked for this system
+            raise
+        console.message(f"{ASSUMED} ({error.message})")
+        return result
+    return reading.traced(files, catalogue, running.Running(basis.document.encode(), frozenset(basis.absent)))

@@ -1,0 +1,117 @@
+"""Supplies what a source document leaves out: the master site, the site types, the domains and the core roles.
+
+Every default takes the place of a validation error, so no default changes a document that is valid without it. If
+the running system has a value, that value is the default. Compiling a document for the system that it produced gives
+the same system again.
+"""
+
+import ipaddress
+import itertools
+from collections.abc import Mapping
+
+import msgspec
+
+from coordinator import names
+from coordinator.config import core_params, findings, initial_document, model, rollout_settings
+from coordinator.config.compiler import core_roles, layout, listed_roles, running, source
+
+
+def completed(
+    document: source.SourceDocument,
+    generated: layout.Layout,
+    system: running.System,
+    collector: findings.Findings,
+) -> source.SourceDocument:
+    """Add the defaults to `generated`, and return the document with its master domain, domains and master site."""
+    listings = listed_roles.place(document, generated, system, collector)
+    roles = core_roles.CoreRoles(document, generated, system, listings, collector)
+    master = _master(generated, system, roles)
+    if master is not None and master.name not in document.sites:
+        document = msgspec.structs.replace(
+            document, sites={**document.sites, master.name: master.blueprint.layers[0][1]}
+        )
+    roles.complete(master)
+    for site in generated.sites.values():
+        site.type = site.type or (_master_type(site, system, roles) if site is master else "communication")
+    return _with_domains(document, generated, master, system)
+
+
+def _master(
+    generated: layout.Layout, system: running.System, roles: core_roles.CoreRoles
+) -> layout.Site | None:
+    """Return the master site, and add it if the document does not describe it. Return None if the document declares
+    the only candidate to be an ordinary site, which the static rules report.
+    """
+    sites = [site for _name, site in sorted(generated.sites.items())]
+    if declared := next((site for site in sites if site.type not in {None, "communication"}), None):
+        return declared
+    name = system.master or initial_document.SITE
+    candidates = itertools.chain(
+        (site for site in sites if roles.is_written(site, core_params.MIC)),
+        (site for site in sites if site.name == name),
+        (site for site in sites if site.type is None and roles.former_name(site) == name),
+    )
+    if site := next(candidates, None):
+        return None if site.type else site
+    flat = system.document.sites.get(names.SiteName(name), model.Site("master"))
+    labels = {key: text for key, text in flat.labels.items() if key != rollout_settings.ROLLOUT_LABEL}
+    written = source.SourceSite(description=flat.description)
+    site = generated.sites[name] = layout.Site(
+        name, layout.Blueprint(((("sites", name), written),)), labels, ()
+    )
+    generated.defaults.add(("sites", name))
+    return site
+
+
+def _master_type(site: layout.Site, system: running.System, roles: core_roles.CoreRoles) -> model.SiteType:
+    if roles.has_programs(site):
+        return "master_communication"
+    return system.document.sites[names.SiteName(system.master)].type if system.master else "master"
+
+
+def _with_domains(
+    document: source.SourceDocument,
+    generated: layout.Layout,
+    master: layout.Site | None,
+    system: running.System,
+) -> source.SourceDocument:
+    if document.general is not None:
+        master_domain = document.general.master_domain
+    else:
+        first = master.domains[0] if master is not None and master.domains else initial_document.DOMAIN
+        master_domain = system.document.general.master_domain or first
+    served = {name for site in generated.sites.values() for name in site.domains or ()}
+    written = dict(document.domains) or dict.fromkeys(sorted({master_domain, *served}), source.SourceDomain())
+    if document.general is None:
+        written.setdefault(master_domain, source.SourceDomain())
+    if master is not None and master.domains is None:
+        master.domains = (master_domain, *sorted(written.keys() - served - {master_domain}))
+
+    def fqdn(name: str, parent: str) -> str:
+        if (text := written.get(name, source.SourceDomain()).fqdn) is not None:
+            return text
+        known = system.document.domains.get(name)
+        return known.fqdn if known else f"{name.replace('_', '-').rstrip('-')}.{parent}"
+
+    root = fqdn(master_domain, initial_document.TOP_LEVEL_DOMAIN)
+    domains = {
+        name: model.Domain(root if name == master_domain else fqdn(name, root), domain.description)
+        for name, domain in written.items()
+    }
+    return msgspec.structs.replace(document, general=model.General(master_domain), domains=domains)
+
+
+def with_stand_in_address(
+    servers: Mapping[str, model.Server], generated: layout.Layout
+) -> Mapping[str, model.Server]:
+    """Give an address to the server that stands for the unknown head office, if the layout has one. The address is
+    unused, and is a loopback address if the other servers have such addresses (rule S14).
+    """
+    name = next((name for name, server in generated.servers.items() if server.is_stand_in), None)
+    if name is None:
+        return servers
+    used = {text for other, server in servers.items() if other != name for text in server.interfaces.values()}
+    is_local = any(text.startswith("127.") or text == "::1" for text in used)
+    first = ipaddress.ip_address("127.0.0.1" if is_local else core_roles.STAND_IN_ADDRESS)
+    address = next(text for step in itertools.count() if (text := str(first + step)) not in used)
+    return {**servers, name: model.Server({layout.INTERFACE: address})}

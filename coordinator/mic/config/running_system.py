@@ -1,0 +1,27 @@
+"""Describes the running system to the compiler, which takes the defaults of a document from it."""
+
+import anyio.to_thread
+
+from coordinator.apitypes import base, kv
+from coordinator.config import model
+from coordinator.config.compiler import running
+from coordinator.mic.request import context
+from coordinator.mic.state import membership
+
+
+async def of(ctx: context.RequestContext) -> running.Running:
+    """Return the active document. During a migration, return its destination, because the steps have temporary roles."""
+    state = ctx.state
+    document, body, latest = state.document, state.body, state.latest_rollout
+    if latest.in_progress is not None and latest.migration is not None and latest.documents is not None:
+        document = latest.documents.ends(latest.migration)[1]
+        body = await anyio.to_thread.run_sync(model.canonical, document)
+    members = membership.by_name(state.content)
+    joined = {name for name, admission in members.items() if membership.enrolled(admission.server_id)}
+    return running.Running(body, frozenset(document.servers.keys() - joined))
+
+
+async def show(ctx: context.RequestContext, _caller: context.Caller, _request: kv.Nothing) -> base.Basis:
+    """Return what a client needs to compile a document in the same way as the coordinator."""
+    system = await of(ctx)
+    return base.Basis(system.body.decode(), tuple(sorted(system.absent)))
