@@ -88,6 +88,8 @@ IN_DOCUMENTS: Final = (
     *parameters(4, "process", "ready.done"),
     *parameters(4, "job", "command", readers=_SERVED),
     *parameters(5, "job", "schedule", readers=_SERVED, matching=_RANGE_TO_SUNDAY),
+    *parameters(5, "job", "parameters", "follows", readers=_SERVED),
+    *parameters(5, "job", "retries", "retry_delay"),
 
     # Standby groups
     *parameters(2, "process", "lease", "promote", "standby", "standby_on", "synced"),

@@ -237,3 +237,10 @@ SECRETS_TOTAL_BYTES = 128 * 1024 * 1024  # of all versions; every store member h
 SECRETS_PER_CHANGE = 1_000  # each takes up to three operations of one transaction
 SECRET_GENERATED_CHARACTERS = 32  # letters and digits, which need no quoting anywhere; about 190 bits
 SECRETS_PER_ROLE = 64  # the role's output is searched for each of them
+
+# Jobs
+JOB_PARAMETERS = 16  # of one job; the values travel in the signed request and are kept with a queued run
+JOB_VALUE_CHARACTERS = 1024  # enough for a path or a query; larger input belongs in a file
+JOB_HISTORY_RUNS = 100  # per job at the coordinator: three months of a nightly job
+JOB_HISTORY_OUTPUTS = 10  # failed runs per job whose last lines are kept, at most 2,000 characters each
+JOB_HISTORY_ORPHAN_S = 30 * 86400.0  # after the last run of a removed job, which a rollback may bring back

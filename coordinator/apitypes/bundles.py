@@ -51,3 +51,5 @@ class ReceiptView(msgspec.Struct, frozen=True):
     servers: tuple[Acknowledged, ...]
     missing: tuple[str, ...] = ()
     """The servers of the site for which the receipt has no acknowledgement."""
+    failed_jobs: tuple[str, ...] = ()
+    """The jobs in the receipt whose last run did not succeed."""

@@ -30,6 +30,7 @@ class QueuedRun(msgspec.Struct, frozen=True):
     id: str
     author: str
     until: float
+    parameters: Mapping[str, str] = {}
 
 
 class JobRow(msgspec.Struct, frozen=True):
@@ -51,6 +52,8 @@ class JobRow(msgspec.Struct, frozen=True):
     queued_until: float = 0.0
     """If a requested run is waiting for an offline server, the time until which that run stays queued."""
     queued: tuple[QueuedRun, ...] = ()
+    parameters: Mapping[str, str | None] = {}
+    """The default of each parameter that the job declares, or null if a value is required."""
 
 
 class JobsView(msgspec.Struct, frozen=True):
@@ -58,6 +61,26 @@ class JobsView(msgspec.Struct, frozen=True):
     next: str = ""
     unmatched: tuple[str, ...] = ()
     """The site and server names in the request that match nothing, as in `site=nroth`."""
+
+
+class ReadHistory(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Requests the past runs of a job that the coordinator has stored."""
+
+    role: str
+
+
+class PastRun(job_messages.Run, frozen=True):
+    """One run in the history of a job."""
+
+    server: str = ""
+    last_lines: str = ""
+    """The end of the output of a recent failed run. The field is empty unless the caller may read logs."""
+
+
+class JobHistory(msgspec.Struct, frozen=True):
+    role: str
+    runs: tuple[PastRun, ...]
+    """The runs, newest first."""
 
 
 class StartRuns(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -68,6 +91,8 @@ class StartRuns(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     roles: Annotated[tuple[str, ...], msgspec.Meta(min_length=1, max_length=BATCH)]
     when_back_s: Annotated[float, msgspec.Meta(ge=0, le=WHEN_BACK_MAX_S)] = 0.0
     """How many seconds a run stays queued if its server is offline."""
+    parameters: Mapping[str, str] = {}
+    """The values of the parameters that the jobs declare."""
 
 
 class CancelRuns(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -95,7 +120,7 @@ class RunView(msgspec.Struct, frozen=True):
     id: str
     state: str
     """The state of the run: `waiting` for an earlier run, `running`, or one of the results `succeeded`, `failed`,
-    `timed-out` and `interrupted`. A run that has not started is `queued` (until its server reconnects), `offline`,
+    `timed-out`, `interrupted` and `skipped`. A run that has not started is `queued` (until its server reconnects), `offline`,
     `rejected` or `cancelled`. `unknown` means that the server did not respond, so the run may have started.
     """
     detail: str = ""
@@ -106,6 +131,7 @@ class RunView(msgspec.Struct, frozen=True):
     output_bytes: int = 0
     """The size of the run's complete output in bytes."""
     truncated: bool = False
+    attempts: int = 1
 
 
 class RunsView(msgspec.Struct, frozen=True):

@@ -79,7 +79,7 @@ class RoleDescribed(msgspec.Struct, frozen=True):
     job: jobs.JobRow | msgspec.UnsetType = msgspec.UNSET
     """If the role is a job, its schedule, its last run and its queued runs."""
     runs: tuple[job_messages.Run, ...] | msgspec.UnsetType = msgspec.UNSET
-    """If the role is a job, its recent runs, newest first. Only the last ones are known while its server is offline."""
+    """If the role is a job, its recent runs, newest first."""
 
 
 class ReadLog(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

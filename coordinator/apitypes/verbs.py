@@ -62,6 +62,7 @@ class Verb(enum.StrEnum):
     LOG = "programs.log"
     RESTART = "programs.restart"
     JOBS = "cfg.jobs"
+    JOB_HISTORY = "cfg.runs"
     JOB_START = "programs.run"
     JOB_RESULTS = "programs.results"
     JOB_CANCEL = "programs.cancel"

@@ -17,6 +17,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.config import leases, model, public_addresses, references
+from coordinator.support import role_copies
 
 ALIAS = re.compile(r"alias://paths/([A-Za-z0-9_-]+)")
 ALIAS_MARK = "alias://"
@@ -57,6 +58,10 @@ class PlacedRole(msgspec.Struct, frozen=True, gc=False):
     """Whether this is the role's second instance, which runs on the server given in `standby_on`."""
     contest: str = ""
     """The name of the standby set to which the role belongs, if the role has a `lease`; see the module `standby`."""
+    followed: str | msgspec.UnsetType | None = msgspec.UNSET
+    """For a job with `follows`, the instance of that standby set on the job's server, or an empty string if the server
+    has none. The value is None if the instance has no standbys, so that the job always runs.
+    """
 
     @property
     def running(self) -> bool:
@@ -69,6 +74,8 @@ class PlacedRole(msgspec.Struct, frozen=True, gc=False):
         added.
         """
         params = references.filled(self.params, self.references) if self.references else self.params
+        if self.followed is not msgspec.UNSET:
+            return {**params, "follows": self.followed}
         if self.lease:
             return {**params, "lease": self.lease}
         if "lease" in params and self.type == references.PROCESS:
@@ -196,6 +203,8 @@ def _indexed(
     spots: Mapping[names.RoleName, _Spot],
 ) -> tuple[Any, ...]:
     seconds = tuple(_second_instances(roles, document))
+    if document.schema != model.SCHEMA:
+        roles |= {placed.name: placed for placed in _following_jobs(roles, seconds)}
     by_server = {
         server: tuple(
             [roles[name] for name in dict.fromkeys(placed) if name in roles and spots[name] == (site, server)]
@@ -260,6 +269,38 @@ def _second_instances(
                 address=_listening_address(server, interface),
                 second=True,
             )
+
+
+def _following_jobs(
+    roles: Mapping[names.RoleName, PlacedRole], seconds: tuple[PlacedRole, ...]
+) -> Iterator[PlacedRole]:
+    """Yield each job that has `follows`, with the instance that it follows on its own server."""
+    jobs = [
+        one
+        for one in roles.values()
+        if one.type in references.JOBS and isinstance(one.params.get("follows"), str)
+    ]
+    instances: dict[names.ServerName | None, list[PlacedRole]] = {}
+    for one in (*roles.values(), *seconds) if jobs else ():
+        if one.type == references.PROCESS and one.running:
+            instances.setdefault(one.server, []).append(one)
+    for job in jobs:
+        name = job.params["follows"]
+        local = next((one for one in instances.get(job.server, ()) if belongs_to(one, name, roles)), None)
+        yield msgspec.structs.replace(
+            job, followed="" if local is None else local.name if local.lease else None
+        )
+
+
+def belongs_to(instance: PlacedRole, name: str, roles: Mapping[names.RoleName, PlacedRole]) -> bool:
+    """Return whether a program belongs to the standby set that a job's `follows` names. The name is that of the group,
+    with or without its site, or that of any role in the set.
+    """
+    named = roles.get(names.RoleName(name))
+    if instance.name == name or (named is not None and named.contest and named.contest == instance.contest):
+        return True
+    group = instance.group or ""
+    return group == name or role_copies.is_copy(name, group, "", instance.site or "")
 
 
 def programs(expanded: Expanded) -> Iterator[PlacedRole]:

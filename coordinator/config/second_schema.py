@@ -12,7 +12,9 @@ SECTIONS: tuple[str, ...] = ("keys",)
 """The fields of `model.Document` that require `tiercast/2`. The compiler copies these fields unchanged."""
 PARAMETERS: Mapping[str, tuple[str, ...]] = {
     "ic": ("etcd_port", "etcd_tokens", "etcd_scopes"),
-    **dict.fromkeys(references.PROGRAMS, ("keys", "artifacts", "secrets")),
+    **dict.fromkeys(
+        references.JOBS, ("keys", "artifacts", "secrets", "parameters", "retries", "retry_delay", "follows")
+    ),
     references.PROCESS: ("keys", "artifacts", "secrets", "restart_when"),
 }
 """The role parameters that require `tiercast/2`, by role type. The compiler fills in their variables and
@@ -20,15 +22,16 @@ PARAMETERS: Mapping[str, tuple[str, ...]] = {
 """
 
 
-def features(document: model.Document) -> Iterator[findings.Path]:
-    """Yield the path of every section and parameter in the document that requires `schema: tiercast/2`."""
+def features(document: model.Document, *, has_own_job_type: bool = False) -> Iterator[findings.Path]:
+    """Yield the path of every section and parameter in the document that requires `schema: tiercast/2`. If the
+    user's own package has a role type `job`, the parameters of that type are the user's own.
+    """
+    by_type = {**PARAMETERS, references.JOB: ()} if has_own_job_type else PARAMETERS
     yield from ((section,) for section in SECTIONS if getattr(document, section))
-    if not PARAMETERS:
-        return
     for name, template in document.templates.items():
-        keys = PARAMETERS.get(template.type, ())
+        keys = by_type.get(template.type, ())
         yield from (("templates", name, "params", key) for key in keys if key in template.params)
     for role_name, role in document.roles.items():
         like = document.templates.get(role.like or "")
-        keys = PARAMETERS.get(role.type or (like.type if like else ""), ())
+        keys = by_type.get(role.type or (like.type if like else ""), ())
         yield from (("roles", role_name, "params", key) for key in keys if key in role.params)

@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from coordinator import limits, role
 from coordinator.config import findings, model
 from coordinator.config.rules import (
+    following_jobs,
     naming,
     parameters,
     placement,
@@ -41,6 +42,7 @@ _RULES: tuple[_Rule, ...] = (
     role_references.resolve,
     parameters.nested_references,
     start_order.possible,
+    following_jobs.placed_with_instances,
     standbys.second_servers,
     placement.mics,
     placement.ics,

@@ -7,6 +7,8 @@ The server agent and the site relay each have one `Courier`. The couriers use th
 - `bundle/current` is the last bundle that the server agent has accepted.
 - `bundle/acks-NAME` contains the acks that the server agent or the relay has collected. The receipt for the import
   is built from these files.
+- `bundle/jobs-NAME` contains the job reports of the same servers. `tiercast server import` requests new reports by
+  deleting these files.
 
 Each courier verifies the current bundle itself. If there is no current bundle, the courier does nothing.
 """
@@ -24,11 +26,15 @@ from coordinator.propagation import bundles
 from coordinator.propagation.child import intake
 from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import join_messages, messages
-from coordinator.support import redaction
+from coordinator.support import job_messages, redaction
 from coordinator.trust import secret_transfer
 
 INCOMING, CURRENT, ACKS = "bundle/incoming", "bundle/current", "bundle/acks-"
+JOBS = "bundle/jobs-"
+JOBS_S = 5.0  # a server on the same network that takes longer is left out
 IDLE_S, BUSY_S = 2.0, 0.25
+
+JobReports = dict[names.ServerId, job_messages.Report]
 
 _LOG = logs.Log("bundle")
 
@@ -42,6 +48,8 @@ class Receiver(msgspec.Struct, frozen=True):
     perform: Callable[[list[intake.Output]], None]
     rows: Callable[[], Iterable[messages.Row]]
     adopt_keys: Callable[[bytes, float], Awaitable[bool]]
+    job_report: Callable[[names.ServerId], Awaitable[job_messages.Report | None]]
+    """Returns the job report of one of the servers in `rows`, or None if the server does not provide one."""
 
 
 class Courier:
@@ -142,6 +150,22 @@ class Courier:
             await anyio.to_thread.run_sync(
                 files.write, ACKS + self._receiver.name, msgspec.msgpack.encode(rows)
             )
+        if not (self._root / (JOBS + self._receiver.name)).exists():
+            await self._save_job_reports(row.server for row in rows)
+
+    async def _save_job_reports(self, servers: Iterable[names.ServerId]) -> None:
+        reports: JobReports = {}
+
+        async def fetch(server: names.ServerId) -> None:
+            if (report := await self._receiver.job_report(server)) is not None and report.jobs:
+                reports[server] = report
+
+        with anyio.move_on_after(JOBS_S):
+            async with anyio.create_task_group() as tasks:
+                for server in servers:
+                    tasks.start_soon(fetch, server)
+        files, name = disk.DirectoryDisk(self._root), JOBS + self._receiver.name
+        await anyio.to_thread.run_sync(files.write, name, msgspec.msgpack.encode(reports))
 
 
 def newest_acks(server_directory: pathlib.Path) -> dict[names.ServerId, messages.AckState]:

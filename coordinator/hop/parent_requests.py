@@ -35,11 +35,17 @@ class Upward:
 
         `on_done` is called when the request has finished, even if the caller has stopped waiting.
         """
+        return await self.ask_through(self._send, verb, data, on_done)
+
+    async def ask_through(
+        self, send: Send, verb: str, data: bytes, on_done: Callable[[], None] = lambda: None
+    ) -> tuple[str, bytes]:
+        """Like `ask`, for a request that `send` passes to the same state machine with another destination."""
         self._numbers += 1
         number = self._numbers
         answer: asyncio.Future[tuple[str, bytes]] = asyncio.get_running_loop().create_future()
         self._waiting[number] = answer, on_done
-        self._send(number, verb, data)
+        send(number, verb, data)
         return await answer
 
     def answered(self, number: int, code: str, data: bytes) -> None:

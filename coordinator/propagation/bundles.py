@@ -11,6 +11,7 @@ from coordinator import errors, names
 from coordinator.propagation import mirror
 from coordinator.propagation.child import intake
 from coordinator.propagation.protocol import events, messages
+from coordinator.support import job_messages
 from coordinator.trust import signing
 
 KIND = "bundle"
@@ -59,9 +60,12 @@ class Signed(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Receipt(msgspec.Struct, frozen=True):
-    """The content of the receipt that a site returns after importing a bundle: the acks of the site's servers."""
+    """The content of the receipt that a site returns after importing a bundle: the acks of the site's servers, and the
+    results of their jobs.
+    """
 
     rows: tuple[messages.Row, ...]
+    jobs: dict[names.ServerId, job_messages.Report] = {}
 
 
 def sign(signer: signing.Signer, trust: bytes, bundle: Bundle) -> bytes:

@@ -89,6 +89,8 @@ class Operation(Generic[Request, Response]):
     def decode_request(self, data: bytes) -> Request:
         """Decode a request that is not signed. Raises `UsageError` if the request cannot be read."""
         assert not self.signed
+        if not data and not self.binary and issubclass(self.request, msgspec.Struct):
+            data = b"{}"  # from an older release, in which the request had no fields
         return self._decode(data, self.request, errors.UsageError)
 
     def encode_response(self, response: Response) -> bytes:
@@ -138,7 +140,7 @@ RESTART = Operation("restart", orders.Order, _Empty, _PARENT + _LOCAL, 3, signed
                     action="restart a role on request")
 STORE = Operation("store", orders.StoreOrder, bytes, _PARENT, 3, signed=orders.STORE_KIND)
 ACTIVITY = Operation("activity", activity.Decisions, activity.Answer, _PARENT, 3, signed=activity.KIND, binary=True)
-JOBS = Operation("jobs", _Empty, job_messages.Report, _PARENT, 4)
+JOBS = Operation("jobs", job_messages.ReportRequest, job_messages.Report, _PARENT, 4)
 JOB_START = Operation("job-start", orders.JobOrder, _Empty, _PARENT, 4, signed=orders.JOB_KIND, action="run jobs")
 JOB_RESULT = Operation("job-result", job_messages.ResultRequest, job_messages.Result, _PARENT, 4)
 

@@ -260,6 +260,14 @@ class Relay:
         owner = requests.Owner(None, number)
         return tuple(self._process(self.asks.ask(owner, self.subscriber.link, verb, "", data, now), now))
 
+    def ask_server(
+        self, server: names.ServerId, number: int, verb: str, data: bytes, now: float
+    ) -> tuple[Output, ...]:
+        """Send the relay's own request to one of its servers. The result arrives as `Answered(number, ...)`."""
+        child, owner = self.publisher.by_peer(server, messages.ChildKind.SHELL), requests.Owner(None, number)
+        down = None if child is None else child.link
+        return tuple(self._process(self.asks.ask(owner, down, verb, server, data, now), now))
+
     def drained(self, link: names.LinkId, now: float) -> tuple[Output, ...]:
         """Note that the connection's write buffer is empty, so that another chunk can be sent."""
         return tuple(self._process(self.publisher.drained(link, now), now))

@@ -16,11 +16,12 @@ from coordinator.hop import courier
 from coordinator.host import disk, settings
 from coordinator.propagation import bundles, operations
 from coordinator.propagation.protocol import messages, restarts
-from coordinator.support import bundle_file, redaction
+from coordinator.support import bundle_file, redaction, wording
 from coordinator.trust import authority, statements
 from nodeagent.main import control_client
 
 POLL_S = 0.2
+CONTENT_BYTES = bundle_file.RECEIPT_BYTES - 4096  # the signature and the public key need less than that
 FAILED, TIMED_OUT = 5, 6
 _WINDOW, _TURN = "waits for its window", "waits for its turn"
 Acks = Mapping[names.ServerId, messages.AckState]
@@ -57,7 +58,9 @@ def run(
             err=True,
         )
     rows = tuple(messages.Row(server, False, acks[server]) for server in bundle.servers if server in acks)
-    signed = statements.sign(identity, bundle_file.RECEIPT, msgspec.msgpack.encode(bundles.Receipt(rows)))
+    signed = statements.sign(
+        identity, bundle_file.RECEIPT, _fitting(bundles.Receipt(rows, _job_reports(layout)))
+    )
     try:
         receipt.write_bytes(bundle_file.RECEIPT_MAGIC + signed)
     except OSError as error:
@@ -69,6 +72,37 @@ def run(
     if {"failed", "refused"} & set(states.values()):
         return FAILED
     return 0 if set(states.values()) == {"ready"} else TIMED_OUT
+
+
+def _job_reports(layout: settings.Layout) -> courier.JobReports:
+    """Ask the server agent and the site relay for the current results of their servers' jobs."""
+    files, reports = disk.DirectoryDisk(layout.root), courier.JobReports()
+    expected = {courier.JOBS + name.removeprefix(courier.ACKS) for name in files.names(courier.ACKS)}
+    for name in files.names(courier.JOBS):
+        files.remove(name)
+    deadline = time.monotonic() + courier.JOBS_S + courier.IDLE_S
+    while not expected.issubset(files.names(courier.JOBS)) and time.monotonic() < deadline:
+        time.sleep(POLL_S)
+    for name in files.names(courier.JOBS):
+        reports |= msgspec.msgpack.decode(files.read(name) or b"\x80", type=courier.JobReports)
+    return reports
+
+
+def _fitting(receipt: bundles.Receipt) -> bytes:
+    """Encode a receipt. If it is too large, leave out the job reports of some servers, the largest first."""
+    sizes = {server: len(msgspec.msgpack.encode(report)) for server, report in receipt.jobs.items()}
+    excess_bytes = len(msgspec.msgpack.encode(receipt)) - CONTENT_BYTES
+    included = dict(receipt.jobs)
+    for server in sorted(sizes, key=sizes.__getitem__, reverse=True):
+        if excess_bytes > 0:
+            del included[server]
+            excess_bytes -= sizes[server]
+    if omitted := len(receipt.jobs) - len(included):
+        click.echo(
+            f"warning: the receipt is too small for the job results of {wording.count(omitted, 'server')}",
+            err=True,
+        )
+    return msgspec.msgpack.encode(bundles.Receipt(receipt.rows, included))
 
 
 def _hand_over(layout: settings.Layout, identity: authority.Identity, path: pathlib.Path) -> bundles.Bundle:

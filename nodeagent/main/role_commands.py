@@ -7,6 +7,7 @@ import functools
 import os
 import pathlib
 import time
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 import click
@@ -14,7 +15,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.config import findings, references
-from coordinator.host import clock, durations, settings, yes_option
+from coordinator.host import clock, durations, set_option, settings, yes_option
 from coordinator.support import job_messages, program_messages, redaction, role_copies, units, wording
 
 if TYPE_CHECKING:
@@ -172,8 +173,9 @@ def restart(directory: str | None, role: str, timeout: float) -> int:
 @click.command("run-job")
 @_DIR
 @click.argument("role")
+@set_option.parameters
 @yes_option.accepted
-def run_job(directory: str | None, role: str) -> int:
+def run_job(directory: str | None, role: str, parameters: Mapping[str, str] | None = None) -> int:
     """Run a job on this server now, and print its output. If the job is already running, the new run starts after
     the current run has ended.
     """
@@ -186,7 +188,7 @@ def run_job(directory: str | None, role: str) -> int:
         raise errors.RefusedError(f"{role} is a role of type {state.type}, and only jobs can be run")
     folder = job_folder.Folder(server.layout.root, role)
     request = job_folder.Request(
-        clock.SystemClock().wall(), clock.SystemRandom().token(8), job_messages.LOCAL
+        clock.SystemClock().wall(), clock.SystemRandom().token(8), job_messages.LOCAL, parameters or {}
     )
     try:
         code = folder.submit(request)

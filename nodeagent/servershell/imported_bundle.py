@@ -5,11 +5,12 @@
 import pathlib
 from collections.abc import Awaitable, Callable
 
-from coordinator import effects
+from coordinator import effects, names
 from coordinator.hop import courier, driver
 from coordinator.propagation.child import intake
 from coordinator.propagation.protocol import messages
-from nodeagent.servershell import core
+from coordinator.support import job_messages
+from nodeagent.servershell import core, job_requests
 
 NAME = "server.agent"  # no role can have this name
 
@@ -27,8 +28,15 @@ class Imported:
         ask_parent: Callable[[str, bytes], Awaitable[tuple[str, bytes]]],
     ) -> None:
         self._shell, self._links, self._clock, self._ask_parent = shell, links, clock, ask_parent
+        self._jobs = job_requests.JobRequests(directory, shell, clock)
         receiver = courier.Receiver(
-            NAME, shell.me.server_id, lambda: shell.intake, self._perform, self._rows, adopt_keys
+            NAME,
+            shell.me.server_id,
+            lambda: shell.intake,
+            self._perform,
+            self._rows,
+            adopt_keys,
+            self._job_report,
         )
         self.courier = courier.Courier(directory, receiver)
 
@@ -39,6 +47,9 @@ class Imported:
         code, response = await self._ask_parent(verb, request)
         bundled = self.courier.answer(verb, request) if code else None
         return (code, response) if bundled is None else ("", bundled)
+
+    async def _job_report(self, _server: names.ServerId) -> job_messages.Report:
+        return await self._jobs.report(job_messages.ReportRequest())
 
     def _perform(self, outputs: list[intake.Output]) -> None:
         self._links.act(self._shell.imported(outputs, self._clock.monotonic()))

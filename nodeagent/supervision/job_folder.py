@@ -13,7 +13,7 @@ import contextlib
 import errno
 import os
 import pathlib
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 import msgspec
 
@@ -39,12 +39,13 @@ class Record(msgspec.Struct, frozen=True):
     """The ids of the latest requests that were started."""
 
 
-class Request(msgspec.Struct, frozen=True, order=True):
+class Request(msgspec.Struct, frozen=True):
     """A request for a run that has not started yet."""
 
     accepted: float
     id: str
     trigger: str
+    parameters: Mapping[str, str] = {}
 
 
 class Folder:
@@ -78,7 +79,7 @@ class Folder:
         for path in (self._path / _REQUESTS).glob("*.json"):
             with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError):
                 requests.append(msgspec.json.decode(self._read(_REQUESTS + path.name), type=Request))
-        return sorted(requests)
+        return sorted(requests, key=lambda request: (request.accepted, request.id))
 
     # --- for the worker process ------------------------------------------------------------------------------------
 
@@ -154,7 +155,11 @@ class Folder:
         run = next((run for run in self.status().runs if run.id == run_id), None)
         if run is None:
             return job_messages.Result() if is_waiting else None
-        return job_messages.Result(run, self._read(_OUTPUT + run_id).decode(errors="replace"))
+        return job_messages.Result(run, self.output(run_id))
+
+    def output(self, run_id: str) -> str:
+        """Return the stored output of a finished run."""
+        return self._read(_OUTPUT + run_id).decode(errors="replace")
 
 
 def interrupted(status: job_messages.Status) -> job_messages.Status:

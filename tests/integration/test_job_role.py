@@ -7,7 +7,7 @@ import pytest
 
 from coordinator.support import job_messages
 from nodeagent.roles import job_type
-from nodeagent.supervision import job_folder
+from nodeagent.supervision import active_state, job_folder
 from tests.integration import nodes, processes
 from tests.integration.test_process_role import asynchronous
 
@@ -19,8 +19,8 @@ def job(script, **more):
     return ("backup", "job", {"command": ["sh", "-c", script], **more})
 
 
-def submit(folder, number):
-    assert folder.submit(job_folder.Request(number, f"{number:016x}", job_messages.REQUEST)) == ""
+def submit(folder, number, **parameters):
+    assert folder.submit(job_folder.Request(number, f"{number:016x}", job_messages.REQUEST, parameters)) == ""
 
 
 async def result_of(folder, number):
@@ -89,8 +89,58 @@ async def test_a_missed_run_is_caught_up_and_stopping_the_role_interrupts_it(tmp
         ({"spread": "5m"}, "requires a schedule"),
         ({"timeout": "0s"}, "more than 0s"),
         ({"ready": {"tcp": 80}}, "does not apply"),
+        ({"parameters": ["path"]}, "variable PATH"),
+        ({"parameters": ["a-b", "a_b"]}, "set twice"),
+        ({"parameters": ["a"], "environment": {"A": "1"}}, "set twice"),
+        ({"parameters": ["tiercast_role"]}, "TIERCAST_"),
+        ({"parameters": ["a=b"]}, "invalid parameter name"),
+        ({"parameters": ["a"], "schedule": "@daily"}, "must have a default"),
+        ({"retries": -1}, ">= 0"),
     ],
 )
 def test_invalid_parameters_are_rejected_with_their_cause(params, cause):
     with pytest.raises(msgspec.ValidationError, match=cause):
         job_type.TYPE.read({"command": ["true"], **params})
+
+
+@asynchronous
+async def test_a_run_is_retried_with_its_parameters_until_it_succeeds_or_has_no_retries_left(tmp_path):
+    folder = job_folder.Folder(tmp_path, "backup")
+    script = 'echo "$RECEIPT $N" | tee -a attempts; test $(wc -l < attempts) = 2'
+    parameters = {"receipt": {}, "copies": {"default": 1, "environment": "N"}}
+    async with nodes.Node(tmp_path, CATALOGUE).life() as node:
+        node.take(job(script, parameters=parameters, retries=2, retry_delay="1ms"))
+        await node.reaches("ready")
+        submit(folder, 1, receipt="{state} $(x)")
+        submit(folder, 2, receipt="", copies="3")
+        submit(folder, 3)
+        results = [await result_of(folder, number) for number in (1, 2, 3)]
+    assert [(one.run.result, one.run.attempts, one.output) for one in results] == [
+        ("succeeded", 2, "{state} $(x) 1\n"),
+        ("failed", 3, " 3\n"),
+        ("failed", 1, ""),
+    ]
+
+
+@asynchronous
+async def test_a_job_that_follows_a_group_runs_only_while_its_instance_is_active(tmp_path):
+    folder = job_folder.Folder(tmp_path, "backup")
+
+    def become(mode):
+        worker = tmp_path / "nodes" / "db1"
+        worker.mkdir(parents=True, exist_ok=True)
+        active_state.write_grant(worker, "db1", active_state.Grant(mode))
+        active_state.write_state(worker, "db1", active_state.State(mode, active_state.own_process()))
+
+    async with nodes.Node(tmp_path, CATALOGUE).life() as node:
+        node.take(job("touch began; exec sleep 1000", follows="db1", retries=1))
+        await node.reaches("ready")
+        become(active_state.Mode.STANDBY)
+        submit(folder, 1)
+        assert (await result_of(folder, 1)).run.result == "skipped"
+        become(active_state.Mode.ACTIVE)
+        submit(folder, 2)
+        await processes.eventually((node.state_of("backup") / "began").exists)
+        become(active_state.Mode.STANDBY)
+        run = (await result_of(folder, 2)).run
+        assert (run.result, run.attempts) == ("interrupted", 1)

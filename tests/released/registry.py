@@ -26,7 +26,7 @@ from coordinator.config import model, standby
 from coordinator.config.changes import change_summary, removal_guard
 from coordinator.config.compiler import source
 from coordinator.domains import accounts, login_limits, sso
-from coordinator.hop import ledger
+from coordinator.hop import courier, ledger
 from coordinator.host import backup_archive, contexts, settings
 from coordinator.mic.artifacts import catalogue
 from coordinator.mic.servers import ws_certificate
@@ -34,6 +34,7 @@ from coordinator.mic.sso import provider, tickets
 from coordinator.mic.state import (
     bootstrap,
     high_water_mark,
+    job_history,
     job_table,
     join_tokens,
     moves,
@@ -167,6 +168,7 @@ _MSGPACK: dict[str, Any] = {
     "receipt": bundles.Receipt,
     "job order": orders.JobOrder,
     "value job reports": job_table.Jobs,
+    "value job history": job_history.Runs,
     "value queued runs": job_table.Queued,
     "store copy said": copies.Said,
     "artifact manifest": manifest.Manifest,
@@ -226,6 +228,8 @@ _MSGPACK: dict[str, Any] = {
 _JSON: dict[str, Any] = {
     "job record": job_folder.Record,
     "job request": job_folder.Request,
+    "request for a report of jobs": job_messages.ReportRequest,
+    "job reports for a receipt": courier.JobReports,
     "report of jobs": job_messages.Report,
     "request for a run": job_messages.ResultRequest,
     "result of a run": job_messages.Result,

@@ -74,6 +74,7 @@ EXPECTED: dict[Verb, Who] = {
     Verb.LOG: Who(O, True, False),
     Verb.RESTART: Who(O, True, True),
     Verb.JOBS: Who(V, False, False),
+    Verb.JOB_HISTORY: Who(V, False, False),
     Verb.JOB_START: Who(O, True, True),
     Verb.JOB_CANCEL: Who(O, True, True),
     Verb.JOB_RESULTS: Who(O, True, False),

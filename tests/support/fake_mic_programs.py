@@ -37,6 +37,10 @@ GOOD: dict[str, Any] = {
     base.Verb.LOG: programs.LogView("web1", "n1", LINES, "7.90", more=False, lost=False),
     base.Verb.RESTART: programs.Restarted("web1", "n1"),
     base.Verb.JOBS: jobs.JobsView((jobs.JobRow("backup", "n1", "north", "0 2 * * *", online=True),)),
+    base.Verb.JOB_HISTORY: jobs.JobHistory(
+        "backup",
+        (jobs.PastRun("0" * 16, "schedule", 1e9, "failed", 2.0, 1, server="n1", last_lines="disk full"),),
+    ),
     base.Verb.JOB_START: jobs.RunsView((jobs.RunView("backup", "n1", "north", "0" * 16, "waiting"),)),
     base.Verb.JOB_CANCEL: jobs.RunsView((jobs.RunView("backup", "n1", "north", "0" * 16, jobs.CANCELLED),)),
     base.Verb.JOB_RESULTS: jobs.RunsView(

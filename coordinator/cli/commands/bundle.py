@@ -118,6 +118,10 @@ def receipt(file: pathlib.Path, form: str) -> int:
     ] + [(server, "unknown", "-", "not in the receipt") for server in view.missing]
     table = printing.table(("SERVER", "STATE", "REVISION", "DETAIL"), rows)
     console.say(printing.structured(form, answer.body) or "\n".join(table))
+    if view.failed_jobs:
+        console.message(
+            f"failed jobs: {wording.listing(view.failed_jobs)}; see `tiercast jobs NAME --history`"
+        )
     states = {one.state for one in view.servers if not one.outdated}
     if states & {"failed", "refused"}:
         return exits.Exit.FAILED

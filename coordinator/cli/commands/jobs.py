@@ -9,7 +9,7 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import jobs as api
 from coordinator.cli import completion, empty_list, exits, fleet, options, session
-from coordinator.cli.commands import queued_runs
+from coordinator.cli.commands import job_history, queued_runs
 from coordinator.cli.output import printing
 from coordinator.client import api_client
 from coordinator.config import findings, selection
@@ -23,12 +23,18 @@ HEAD = ("JOB", "RESULT", "SERVER", "LAST RUN", "DURATION", "NEXT RUN", "DETAIL")
     epilog=options.examples(
         "tiercast jobs",
         "tiercast jobs 'backup*' --failed",
+        "tiercast jobs backup --site b002 --history",
         "tiercast jobs --queued",
         "tiercast jobs --site b001 --cancel",
     )
 )
 @click.argument("names", nargs=-1, metavar="[JOB]...", shell_complete=completion.roles)
 @click.option("--failed", is_flag=True, help="Show only the jobs whose last run did not succeed.")
+@click.option(
+    "--history",
+    is_flag=True,
+    help="List the past runs of the selected jobs, with the last lines of failed runs.",
+)
 @click.option(
     "--queued", is_flag=True, help="List the runs that wait for offline servers, instead of the jobs."
 )
@@ -37,15 +43,24 @@ HEAD = ("JOB", "RESULT", "SERVER", "LAST RUN", "DURATION", "NEXT RUN", "DETAIL")
 @printing.output("table", "json", "yaml", "name")
 @fleet.selectors
 @yes_option.accepted
-def jobs(
-    names: Sequence[str], selector: selection.Selector, form: str, *, failed: bool, queued: bool, cancel: bool
+def jobs(  # noqa: PLR0913 one parameter per option
+    names: Sequence[str],
+    selector: selection.Selector,
+    form: str,
+    *,
+    failed: bool,
+    queued: bool,
+    cancel: bool,
+    history: bool = False,
 ) -> int:
     """List jobs with the result and duration of their last run, and the time of their next run.
 
     If a job's server is offline, the list shows the last known result. Newer results arrive when the server
     reconnects.
     """
-    if cancel and not names and selector == selection.Selector():
+    if history and (queued or cancel):
+        raise errors.UsageError("--history cannot be combined with --queued or --cancel")
+    if (cancel or history) and not names and selector == selection.Selector():
         raise errors.UsageError(
             "no job was specified", hint="name a job or a pattern, such as '*' for all jobs"
         )
@@ -55,6 +70,8 @@ def jobs(
         fleet.require_known_names(client, selector)
     rows = select(client, names, selector)
     empty_list.explain(console, client, selector, is_empty=not rows)
+    if history:
+        return job_history.show(console, rows, form, failed=failed)
     offline = sorted({row.server for row in rows if not row.online})
     rows = [row for row in rows if not failed or _has_failed(row)]
     if queued or cancel:

@@ -5,18 +5,18 @@ reported as unknown.
 """
 
 import collections
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 import click
 import msgspec
 
 from coordinator import errors
-from coordinator.apitypes import jobs
+from coordinator.apitypes import jobs, sparse
 from coordinator.cli import completion, exits, fleet, options, session
 from coordinator.cli.output import printing
 from coordinator.client import api_client
 from coordinator.config import references, selection
-from coordinator.host import durations, yes_option
+from coordinator.host import durations, set_option, yes_option
 from coordinator.support import job_messages, units, wording
 
 RUNS = f"{api_client.CFG}/jobs/runs"
@@ -32,10 +32,12 @@ _IN_PROGRESS = frozenset({job_messages.WAITING, job_messages.RUNNING, jobs.UNKNO
     epilog=options.examples(
         "tiercast run 'disk-use*' --site b001",
         "tiercast run --like backup --at-once 10 --when-back 24h",
+        "tiercast run reprint --site b002 --set receipt=4711",
         "tiercast run 'disk-use*' -o json",
     )
 )
 @click.argument("names", nargs=-1, metavar="[JOB]...", shell_complete=completion.roles)
+@set_option.parameters
 @click.option("--at-once", type=click.IntRange(min=1), metavar="N",
               help="Run at most this many jobs at a time [default: all].")  # fmt: skip
 @click.option("--when-back", type=options.Duration(), metavar="DURATION",
@@ -56,6 +58,7 @@ def run(  # noqa: PLR0913 one parameter per option
     timeout: float | None,
     form: str,
     dry_run: bool,
+    parameters: Mapping[str, str] | None = None,
 ) -> int:
     """Run jobs now, and print the output and exit code from each server.
 
@@ -83,7 +86,8 @@ def run(  # noqa: PLR0913 one parameter per option
         console.say(listed or "\n".join(printing.table(("JOB", "SERVER", "SITE"), rows)))
         offline.report(console)
         return exits.Exit.OK
-    runs, interrupted = Runs(console, client, selected, when_back or 0.0, quiet=form == "json"), False
+    runs = Runs(console, client, selected, when_back or 0.0, quiet=form == "json", parameters=parameters)
+    interrupted = False
     try:
         runs.perform(reachable, at_once or len(selected), timeout)
     except KeyboardInterrupt:
@@ -108,11 +112,13 @@ class Runs:
         when_back_s: float,
         *,
         quiet: bool,
+        parameters: Mapping[str, str] | None = None,
     ) -> None:
         self._console = console
         self._client = client
         self._when_back_s = when_back_s
         self._quiet = quiet
+        self._parameters = parameters or {}
         self.views = {
             job.role: jobs.RunView(job.role, job.server, job.site, "", NOT_STARTED) for job in selected
         }
@@ -142,7 +148,9 @@ class Runs:
     def _start(self, roles: Sequence[str]) -> None:
         for first in range(0, len(roles), jobs.BATCH):
             request = jobs.StartRuns(
-                roles=tuple(roles[first : first + jobs.BATCH]), when_back_s=self._when_back_s
+                roles=tuple(roles[first : first + jobs.BATCH]),
+                when_back_s=self._when_back_s,
+                parameters=self._parameters,
             )
             before = {role: self.views[role] for role in request.roles}
             self.views |= {
@@ -179,7 +187,7 @@ class Runs:
         return len(self._active) < len(roles)
 
     def _post(self, path: str, request: msgspec.Struct) -> tuple[jobs.RunView, ...]:
-        ask = api_client.post(path, msgspec.json.encode(request), self._console.random.token(16))
+        ask = api_client.post(path, sparse.encode(request), self._console.random.token(16))
         return self._client.call(ask).as_(jobs.RunsView).runs
 
     def _record(self, view: jobs.RunView) -> None:
@@ -215,7 +223,7 @@ class Runs:
             offline_code = exits.Exit.ABSENT
         else:
             offline_code = offline.finish(self._console, total)
-        if states & {*job_messages.FAILURES, jobs.REJECTED}:
+        if states & {*job_messages.FAILURES, jobs.REJECTED} or states == {job_messages.SKIPPED}:
             return exits.Exit.FAILED
         return exits.Exit.TIMED_OUT if states & {*_IN_PROGRESS, NOT_STARTED} else offline_code
 
@@ -224,6 +232,8 @@ def describe(view: jobs.RunView) -> str:
     """Format a finished job run as a line with the result, followed by the job's output, indented."""
     duration = f" after {durations.written(view.duration_s)}" if view.duration_s else ""
     cause = f"exit code {view.exit_code}" if view.exit_code is not None else view.detail
+    if view.attempts > 1:
+        cause = ", ".join(filter(None, (cause, f"{view.attempts} attempts")))
     lines = [f"{view.role} on {view.server}: {view.state}{duration}" + (f" ({cause})" if cause else "")]
     if view.truncated:
         printed_size, total_size = (

@@ -14,7 +14,7 @@ from coordinator.config.compiler import placeholders
 
 PROGRAM_TYPES = frozenset(references.PROGRAMS)
 """The role types for which the server fills in the placeholders in commands, environment values and files."""
-ROLE_NAMES, SERVER_NAME = "start_after", "standby_on"
+ROLE_NAMES, ROLE_NAME, SERVER_NAME = "start_after", "follows", "standby_on"
 """The parameters of a program that may refer to roles or a server by short name. The compiler replaces each short
 name with the full name.
 """
@@ -154,13 +154,13 @@ class Scanner:
 
         - values with placeholders
         - file templates
-        - a program's `start_after` and `standby_on`
+        - a program's `start_after`, `follows` and `standby_on`
         """
         return tuple(
             Leaf(keys, value, filler, inherited=contains(own, keys) < len(keys))
             for keys, value, filler in fillers(kind, expansion.merged(template, own))
             if self.varies(value, filler)
-            or (kind in PROGRAM_TYPES and keys in {(ROLE_NAMES,), (SERVER_NAME,)})
+            or (kind in PROGRAM_TYPES and keys in {(ROLE_NAMES,), (ROLE_NAME,), (SERVER_NAME,)})
         )
 
     def varies(self, value: object, filler: placeholders.Filler) -> bool:

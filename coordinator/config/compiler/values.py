@@ -213,12 +213,14 @@ class Context:
         )
 
     def full_names(self, key: str, value: Any) -> Any:  # noqa: ANN401 the static rules report other types
-        """Replace the short role names in `start_after`, or the short server name in `standby_on`, with the full
-        generated names.
+        """Replace the short role names in `start_after` and `follows`, or the short server name in `standby_on`, with
+        the full generated names.
         """
         if key == parameters.ROLE_NAMES and isinstance(value, list):
             roles = [self.find_role(name) if isinstance(name, str) else None for name in value]
             return [role.name if role else name for role, name in zip(roles, value, strict=True)]
+        if key == parameters.ROLE_NAME and isinstance(value, str) and (role := self.find_role(value)):
+            return role.name
         site = self.role.site
         if key == parameters.SERVER_NAME and isinstance(value, str) and site and value in site.servers:
             return site.servers[value].name

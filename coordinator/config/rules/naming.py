@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from coordinator import limits
-from coordinator.config import findings, model, second_schema, shape_hints
+from coordinator.config import findings, model, references, second_schema, shape_hints
 from coordinator.config.rules import rule_input
 
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]*")
@@ -22,7 +22,8 @@ def schema(judged: rule_input.Scope, collector: findings.Findings) -> None:
     """Check that the schema is known and allows everything that the document uses (rule S01)."""
     written = judged.document.schema
     if written == model.SCHEMA:
-        for path in second_schema.features(judged.document):
+        has_own_job_type = references.BUILTIN_JOB in judged.catalogue
+        for path in second_schema.features(judged.document, has_own_job_type=has_own_job_type):
             collector.error(
                 "S01", path, f"`{path[-1]}` requires `schema: {model.SOURCE_SCHEMA}`", shape_hints.UPGRADE
             )

@@ -6,18 +6,22 @@ minutes. If the document has no jobs, no server is polled.
 """
 
 import itertools
+from collections.abc import Mapping
 
 import anyio
 import anyio.abc
 import msgspec
 
-from coordinator.mic.jobs import job_events, run_queue, servers
+from coordinator import names
+from coordinator.mic.jobs import history, job_events, run_queue, servers
 from coordinator.mic.request import context
 from coordinator.mic.state import job_table
 from coordinator.store import commands
+from coordinator.support import job_messages
 
 TICK_S = 1.0
 SAVE_S = 10.0  # reports without an event are stored together
+ORPHANS_S = 24 * 3600.0  # between two searches for the histories of removed jobs
 SAVED_AT_ONCE = 100  # servers, and events, in one transaction
 ASKED_AT_ONCE = 200  # servers in one tick
 
@@ -27,6 +31,7 @@ class _Progress:
 
     def __init__(self) -> None:
         self.saved_at = 0.0
+        self.orphans_due = 0.0
 
 
 async def reconcile(ctx: context.RequestContext) -> float | None:
@@ -39,6 +44,36 @@ async def reconcile(ctx: context.RequestContext) -> float | None:
         collector.ask(tasks)
     await collector.save()
     return TICK_S if servers.placed(ctx) or servers.known(ctx).queue else None
+
+
+async def take_reports(
+    ctx: context.RequestContext, reports: Mapping[names.ServerName, job_messages.Report]
+) -> tuple[str, ...]:
+    """Record the job reports in the receipt of a bundle, and return the jobs whose last run did not succeed.
+
+    A receipt may be submitted after a newer one, so a job's state is replaced only by a report with a later run.
+    """
+    table = await servers.table(ctx)
+    for server, report in reports.items():
+        jobs = {role: _newer(table.status(server, role), status) for role, status in report.jobs.items()}
+        servers.take(ctx, server, msgspec.structs.replace(report, jobs=jobs))
+    await history.save(ctx)
+    return tuple(
+        sorted(
+            role
+            for server in reports
+            for role, status in table.reports.get(server, {}).items()
+            if status.has_failed
+        )
+    )
+
+
+def _newer(known: job_messages.Status | None, reported: job_messages.Status) -> job_messages.Status:
+    def progress(status: job_messages.Status) -> tuple[float, bool, float]:
+        last = status.runs[-1] if status.runs else job_messages.Run("", "", 0.0)
+        return last.started, last.result != job_messages.RUNNING, status.next_run
+
+    return known if known is not None and progress(known) > progress(reported) else reported
 
 
 class _Collector:
@@ -68,8 +103,12 @@ class _Collector:
         ctx = self._ctx
         table, now = servers.known(ctx), ctx.clock.monotonic()
         await run_queue.settle(ctx)
+        await history.save(ctx)
         if table.news or (table.unsaved and now >= self._progress.saved_at + SAVE_S):
             await self._save_reports()
+        if table.reports and now >= self._progress.orphans_due:
+            await history.remove_orphans(ctx)
+            self._progress.orphans_due = now + ORPHANS_S
 
     async def _save_reports(self) -> None:
         """Store the servers' job reports in the same transaction as the events that the reports cause, so that the

@@ -4,9 +4,10 @@ from collections.abc import Iterator
 
 import msgspec
 
+from coordinator import names
 from coordinator.apitypes import jobs, programs
-from coordinator.config import selection
-from coordinator.mic.jobs import servers
+from coordinator.config import job_parameters, selection
+from coordinator.mic.jobs import history, servers
 from coordinator.mic.programs import describe, places
 from coordinator.mic.request import context, visibility
 from coordinator.mic.state import job_table
@@ -50,14 +51,14 @@ async def described(
     view = await describe.describe(ctx, caller, request)
     for job in servers.placed(ctx, (placed,)):
         table = await servers.table(ctx)
-        reports = await servers.refresh(ctx, (job,), REFRESH_S)
-        status = reports.get(job.server, {}).get(job.role) or table.status(job.server, job.role)
+        await servers.refresh(ctx, (job,), REFRESH_S)
+        runs = await history.newest_first(ctx, job.role, job.server)
         failed_run = table.failed_run(job.server, job.role)
         view = msgspec.structs.replace(
             view,
             state=view.state and msgspec.structs.replace(view.state, failed_run=failed_run),
             job=_row(ctx, job, tuple(_queued(table).get(job.role, ()))),
-            runs=() if status is None else status.runs[::-1],
+            runs=history.without_output(runs[: job_messages.RUNS_KEPT]),
         )
     return view
 
@@ -66,7 +67,7 @@ def _queued(table: job_table.Table) -> dict[str, list[jobs.QueuedRun]]:
     queued: dict[str, list[jobs.QueuedRun]] = {}
     for run in sorted(table.queue.values(), key=lambda waiting: waiting.until):
         for role in run.servers:
-            queued.setdefault(role, []).append(jobs.QueuedRun(run.run, run.author, run.until))
+            queued.setdefault(role, []).append(jobs.QueuedRun(run.run, run.author, run.until, run.parameters))
     return queued
 
 
@@ -77,6 +78,7 @@ def _cursor(job: servers.Job) -> str:
 def _row(ctx: context.RequestContext, job: servers.Job, queued: tuple[jobs.QueuedRun, ...]) -> jobs.JobRow:
     reported = servers.known(ctx).status(job.server, job.role)
     status = reported or job_messages.Status()
+    declared = job_parameters.by_name(job_parameters.of_role(ctx.state.expanded.roles[job.role].params))
     return jobs.JobRow(
         job.role,
         job.server,
@@ -90,18 +92,42 @@ def _row(ctx: context.RequestContext, job: servers.Job, queued: tuple[jobs.Queue
         skipped=status.skipped,
         queued_until=queued[-1].until if queued else 0.0,
         queued=queued,
+        parameters={
+            name: None if one.default is None else str(one.default) for name, one in declared.items()
+        },
     )
+
+
+def _task(ctx: context.RequestContext, job: servers.Job) -> object:
+    """Return a key that is equal for the copies of a job that follow one standby group. Only one of the copies runs,
+    so its success counts for all of them.
+    """
+    roles = ctx.state.expanded.roles
+    placed = roles[job.role]
+    if not placed.followed:
+        return job.role
+    return roles[names.RoleName(placed.followed)].contest, job.schedule, repr(placed.params["command"])
 
 
 def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     """Yield the metrics of the scheduled jobs that their servers have reported."""
-    known = [
-        ({"site": str(job.site), "role": str(job.role)}, status)
+    reported = {
+        job: status
         for job in servers.placed(ctx)
         if job.schedule and (status := servers.known(ctx).status(job.server, job.role)) is not None
-    ]
-    if not known:
+    }
+    if not reported:
         return
+    successes: dict[object, float] = {}
+    for job, status in reported.items():
+        successes[_task(ctx, job)] = max(successes.get(_task(ctx, job), 0.0), status.last_success)
+    known = [
+        (
+            {"site": str(job.site), "role": str(job.role)},
+            msgspec.structs.replace(status, last_success=successes[_task(ctx, job)]),
+        )
+        for job, status in reported.items()
+    ]
     yield measurements.labelled(
         "job_last_success_timestamp_seconds",
         "When a scheduled job last succeeded; 0 if it never has",

@@ -18,7 +18,7 @@ from coordinator.mic.request import context, permissions, visibility
 from coordinator.mic.state import job_table
 from coordinator.propagation.protocol import messages
 from coordinator.store import commands
-from coordinator.support import wording
+from coordinator.support import job_messages, wording
 
 EXPIRED = "expired"
 
@@ -30,24 +30,32 @@ class _Deliveries:
         self.next_attempt: dict[tuple[str, str], float] = {}
         self.sent: set[tuple[str, str]] = set()
         self.confirmed: set[tuple[str, str]] = set()
-        self.denied: set[tuple[str, str]] = set()
+        self.denied: dict[tuple[str, str], str] = {}
+        """The runs that must not start, each with the reason."""
 
     def forget(self, key: tuple[str, str]) -> None:
         self.next_attempt.pop(key, None)
-        for keys in (self.sent, self.confirmed, self.denied):
+        self.denied.pop(key, None)
+        for keys in (self.sent, self.confirmed):
             keys.discard(key)
 
 
 async def add(
-    ctx: context.RequestContext, caller: context.Caller, run: str, missed: Sequence[servers.Job], for_s: float
+    ctx: context.RequestContext,
+    caller: context.Caller,
+    run: str,
+    missed: Sequence[servers.Job],
+    request: jobs.StartRuns,
 ) -> None:
-    """Queue a run of the jobs in `missed` for `for_s` seconds."""
+    """Queue a run of the jobs in `missed` for the time that the request gives."""
     if not missed:
         return
     wall = ctx.clock.wall()
     requester = await requesters.remember(ctx.store, caller.person, wall)
     placed = {job.role: job.server for job in missed}
-    queued = job_table.Queued(run, caller.name, wall + for_s, placed, requester)
+    queued = job_table.Queued(
+        run, caller.name, wall + request.when_back_s, placed, requester, dict(request.parameters)
+    )
     async with ctx.write_lock:
         await ctx.commit(context.Change((_put(queued),), ctx.state))
         servers.known(ctx).queue[run] = queued
@@ -82,10 +90,16 @@ def _deliver_run(
             job for job in due if keys[job] in deliveries.next_attempt
         ]  # not cancelled in the meantime
         allowed = [job for job in waiting if sites is None or job.site in sites]
-        deliveries.denied.update(keys[job] for job in waiting if job not in allowed)
+        reason = f"{queued.author} may no longer start it"
+        deliveries.denied |= {keys[job]: reason for job in waiting if job not in allowed}
         deliveries.sent.update(keys[job] for job in allowed)
-        failures = await servers.start(ctx, allowed, queued.run, job_table.RETRY_S)
+        failures = await servers.start(ctx, allowed, queued.run, queued.parameters, job_table.RETRY_S)
         deliveries.confirmed.update(keys[job] for job in allowed if failures[job] is None)
+        deliveries.denied |= {
+            keys[job]: f"the server rejected its parameters: {failure.detail}"
+            for job, failure in failures.items()
+            if failure is not None and failure.code == job_messages.BAD_PARAMETERS
+        }
 
     deliveries.next_attempt |= {(queued.run, job.role): now + job_table.RETRY_S for job in due}
     if due:
@@ -120,7 +134,7 @@ async def _allowed_sites(
 async def settle(ctx: context.RequestContext) -> None:
     """Remove the runs that were confirmed or denied, or that have expired."""
     deliveries, queue = ctx.component(_Deliveries), servers.known(ctx).queue
-    finished = {run for run, _role in deliveries.confirmed | deliveries.denied}
+    finished = {run for run, _role in deliveries.confirmed | deliveries.denied.keys()}
     for run in [run for run in queue if run in finished or ctx.clock.wall() >= queue[run].until]:
         async with ctx.write_lock:
             if run in queue:
@@ -136,7 +150,7 @@ def _outcomes(ctx: context.RequestContext, queued: job_table.Queued) -> dict[nam
         if (queued.run, role) in deliveries.confirmed:
             outcomes[role] = "", ""
         elif (queued.run, role) in deliveries.denied:
-            outcomes[role] = jobs.CANCELLED, f"was cancelled, because {queued.author} may no longer start it"
+            outcomes[role] = jobs.CANCELLED, f"was cancelled, because {deliveries.denied[queued.run, role]}"
         elif ctx.clock.wall() >= queued.until:
             outcomes[role] = EXPIRED, "was not confirmed by the server in time"
     return outcomes

@@ -9,17 +9,17 @@ Invariants:
 
 import collections
 import hashlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from coordinator import errors
 from coordinator.apitypes import jobs
-from coordinator.config import references
+from coordinator.config import job_parameters, references
 from coordinator.mic.jobs import run_queue, servers
 from coordinator.mic.programs import places
 from coordinator.mic.request import context, server_requests
 from coordinator.propagation import operations
 from coordinator.propagation.parent import requests
-from coordinator.support import job_messages, wording
+from coordinator.support import job_messages, redaction, wording
 
 WITHIN_S = 15.0  # a request to the coordinator times out after 30 s
 WAIT_S = 2.0
@@ -44,21 +44,33 @@ async def start(
     ctx: context.RequestContext, caller: context.Caller, request: jobs.StartRuns
 ) -> jobs.RunsView:
     """Tell the servers to run each job once. Raises `NotFoundError` for an unknown role, and `RefusedError` if a
-    role is not a job that can run. In both cases, no job is started.
+    role is not a job that can run or the parameters do not fit a job. In both cases, no job is started.
     """
     selected = _jobs(ctx, caller, request.roles)
+    for job in selected:
+        _check_parameters(ctx, job, request.parameters)
     key = caller.request or ctx.deps.random.token(16)
     run = hashlib.sha256(f"{caller.name}\0{key}".encode()).hexdigest()[:16]
-    await _record(ctx, caller, run, selected, request.when_back_s)
-    failures = await servers.start(ctx, selected, run, WITHIN_S)
+    await _record(ctx, caller, run, selected, request)
+    failures = await servers.start(ctx, selected, run, request.parameters, WITHIN_S)
     states = {job.role: _state(failure) for job, failure in failures.items()}
     if request.when_back_s:
         missed = [job for job, failure in failures.items() if failure is not None and failure.is_temporary]
-        await run_queue.add(ctx, caller, run, missed, request.when_back_s)
+        await run_queue.add(ctx, caller, run, missed, request)
         states |= {job.role: (jobs.QUEUED, "") for job in missed}
     return jobs.RunsView(
         tuple(jobs.RunView(job.role, job.server, job.site, run, *states[job.role]) for job in selected)
     )
+
+
+def _check_parameters(ctx: context.RequestContext, job: servers.Job, values: Mapping[str, str]) -> None:
+    try:
+        job_parameters.environment(job_parameters.of_role(ctx.state.expanded.roles[job.role].params), values)
+    except ValueError as error:
+        raise errors.RefusedError(
+            f"cannot run {job.role}: {redaction.reason(error)}",
+            hint="pass each of the job's parameters with --set NAME=VALUE",
+        ) from error
 
 
 def _state(failure: server_requests.Failure | None) -> tuple[str, str]:
@@ -69,6 +81,8 @@ def _state(failure: server_requests.Failure | None) -> tuple[str, str]:
         return jobs.OFFLINE, ""
     if failure.is_unconfirmed:
         return jobs.UNKNOWN, "the server did not confirm the request"
+    if failure.code == job_messages.BAD_PARAMETERS:
+        return jobs.REJECTED, f"the server rejected the parameters: {failure.detail}"
     return jobs.REJECTED, _REJECTIONS.get(failure.code, f"the server rejected the request ({failure.code})")
 
 
@@ -95,12 +109,12 @@ async def _record(
     caller: context.Caller,
     run: str,
     selected: Sequence[servers.Job],
-    when_back_s: float,
+    request: jobs.StartRuns,
 ) -> None:
     """Record in the audit log that the caller asked to run jobs. Raises `RefusedError` if `when_back_s` is set and
     the queue for offline servers is full.
     """
-    table = await servers.table(ctx)
+    table, when_back_s = await servers.table(ctx), request.when_back_s
     if when_back_s and len(table.queue) >= QUEUED_MAX:
         raise errors.RefusedError(
             f"too many requests are queued for offline servers: {len(table.queue)} (limit {QUEUED_MAX})",
@@ -108,6 +122,9 @@ async def _record(
         )
     waiting = f", waiting up to {when_back_s:.0f} s for offline servers" if when_back_s else ""
     detail = f"run {run} of {wording.count(len(selected), 'job')}{waiting}: {wording.listing((job.role for job in selected), 12)}"
+    if request.parameters:
+        values = job_messages.shortened(request.parameters)
+        detail += f", with {', '.join(f'{name}={value!r}' for name, value in values.items())}"
     async with ctx.write_lock:
         await ctx.commit(context.Change((), ctx.state, caller=caller, detail=detail))
 
@@ -152,4 +169,5 @@ def _view(
         result.output,
         run.output_bytes,
         truncated,
+        run.attempts,
     )

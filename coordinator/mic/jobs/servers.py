@@ -1,7 +1,7 @@
 """Sends requests about jobs to their servers."""
 
 import functools
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
 
@@ -12,6 +12,9 @@ from coordinator.mic.state import job_table
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import messages, orders
 from coordinator.support import job_messages
+
+PARAMETERS_SINCE = 5
+_NO_PARAMETERS = "its version of Tiercast has no job parameters"
 
 
 class Job(msgspec.Struct, frozen=True):
@@ -61,37 +64,43 @@ async def table(ctx: context.RequestContext) -> job_table.Table:
     return jobs
 
 
-async def refresh(
-    ctx: context.RequestContext, jobs: Iterable[Job], within_s: float
-) -> dict[names.ServerName, job_table.Jobs]:
-    """Ask the servers of these jobs for the state of all their jobs, and return their complete reports. If a server
-    does not respond, the last known state is kept.
+async def refresh(ctx: context.RequestContext, jobs: Iterable[Job], within_s: float) -> None:
+    """Ask the servers of these jobs for the state of all their jobs. If a server does not respond, the last known
+    state is kept.
     """
-    reports: dict[names.ServerName, job_table.Jobs] = {}
     targets = {
-        job.server: (job.server_id, None)
+        job.server: (job.server_id, known(ctx).request_for(job.server))
         for job in jobs
         if (state := ack(ctx, job)) is not None and state.speaks >= operations.JOBS.since
     }
     for server, report in (await ctx.servers.call_each(operations.JOBS, targets, within_s)).items():
         if not isinstance(report, server_requests.Failure):
-            declared = {role.name for role in ctx.state.expanded.by_server.get(server, ())}
-            statuses = {role: status for role, status in report.jobs.items() if role in declared}
-            known(ctx).take(server, job_messages.Report(report.now, statuses), ctx.clock.monotonic())
-            reports[server] = statuses
-    return reports
+            take(ctx, server, report)
+
+
+def take(ctx: context.RequestContext, server: names.ServerName, report: job_messages.Report) -> None:
+    """Record a server's report. A server may report only the jobs that the document places on it."""
+    declared = {role.name for role in ctx.state.expanded.by_server.get(server, ())}
+    statuses = {role: status for role, status in report.jobs.items() if role in declared}
+    known(ctx).take(server, msgspec.structs.replace(report, jobs=statuses), ctx.clock.monotonic())
 
 
 async def start(
-    ctx: context.RequestContext, jobs: Sequence[Job], run: str, within_s: float
+    ctx: context.RequestContext, jobs: Sequence[Job], run: str, parameters: Mapping[str, str], within_s: float
 ) -> dict[Job, server_requests.Failure | None]:
     """Send each job's server a signed instruction to run the job, and return the failures. `run` is the id of the
     run; sending the same id again does not run a job twice.
     """
+    too_old = {  # such a server would ignore the parameters
+        job: server_requests.Failure(operations.JOB_START, job_messages.BAD_PARAMETERS, _NO_PARAMETERS)
+        for job in jobs
+        if parameters and (state := ctx.servers.ack(job.server_id)) and state.speaks < PARAMETERS_SINCE
+    }
+    order = functools.partial(orders.JobOrder, run=run, parameters=dict(parameters))
     targets = {
-        job: (job.server_id, functools.partial(orders.JobOrder, role=job.role, run=run)) for job in jobs
+        job: (job.server_id, functools.partial(order, role=job.role)) for job in jobs if job not in too_old
     }
     failures = await ctx.servers.call_each(operations.JOB_START, targets, within_s)
     for job in jobs:
         known(ctx).expect(job.server, ctx.clock.monotonic())
-    return failures
+    return {**failures, **too_old}

@@ -108,7 +108,7 @@ AT_SITES = frozenset(
     {
         *(_V.STATUS, _V.DESCRIBE, _V.ROLE, _V.SERVERS, _V.NODES, _V.ROLES, _V.LOG, _V.RESTART),
         *(_V.JOBS, _V.JOB_START, _V.JOB_RESULTS, _V.WHOAMI, _V.LOGOUT, _V.PERSON_PASSWORD, _V.TOKEN_RENEW),
-        *(_V.JOB_CANCEL, _V.KV_GET, _V.KV_WATCH),
+        *(_V.JOB_CANCEL, _V.JOB_HISTORY, _V.KV_GET, _V.KV_WATCH),
     }
 )
 """The operations that an account may use if it is limited to sites. Their handlers apply `visibility.sites`."""

@@ -12,6 +12,7 @@ import msgspec
 from coordinator import errors, limits, names
 from coordinator.apitypes import bundles as api
 from coordinator.config import artifact_references, core_params, findings
+from coordinator.mic.jobs import collector
 from coordinator.mic.request import context
 from coordinator.mic.restarts import outlook
 from coordinator.mic.servers import bundle_secrets
@@ -137,14 +138,14 @@ async def take_receipt(
     """
     statement, author = _verify_receipt(ctx, request.receipt)
     try:
-        rows = msgspec.msgpack.decode(statement.payload, type=bundles.Receipt).rows
+        receipt = msgspec.msgpack.decode(statement.payload, type=bundles.Receipt)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise errors.RefusedError("the content of the receipt cannot be read") from error
     members, roles = _members(ctx, author.site), ctx.state.expanded.by_server.get(author.name, ())
     is_relay = any(role.type == core_params.IC and role.enabled for role in roles)
     acks = {
         row.server: row.ack
-        for row in ack_bounds.fitting_rows(rows)
+        for row in ack_bounds.fitting_rows(receipt.rows)
         if row.ack is not None and row.server in members and (is_relay or row.server == author.server_id)
     }
     async with ctx.write_lock:
@@ -157,10 +158,14 @@ async def take_receipt(
         (_record(ctx, server, members[server], ack) for server, ack in acks.items()),
         key=lambda one: one.server,
     )
+    current = {one.server for one in servers if not one.outdated}
+    reports = {
+        members[one]: receipt.jobs[one] for one in acks if one in receipt.jobs and members[one] in current
+    }
+    failed_jobs = await collector.take_reports(ctx, reports)
     ctx.notifier.notify()
-    return api.ReceiptView(
-        author.site, tuple(servers), tuple(sorted(members[one] for one in members.keys() - acks))
-    )
+    missing = tuple(sorted(members[one] for one in members.keys() - acks))
+    return api.ReceiptView(author.site, tuple(servers), missing, failed_jobs)
 
 
 def _verify_receipt(

@@ -10,8 +10,10 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 import msgspec
 
 from coordinator import names
+from coordinator.apitypes import jobs as api
 from coordinator.config import expansion, references
 from coordinator.domains import requesters
+from coordinator.mic.state import job_history
 from coordinator.support import job_messages
 
 REPORTS = b"/private/jobs/reports/"
@@ -36,6 +38,7 @@ class Queued(msgspec.Struct, frozen=True):
     requested.
     """
     requester: requesters.Requester | None = None
+    parameters: dict[str, str] = {}
 
 
 Jobs = Mapping[str, job_messages.Status]
@@ -52,6 +55,10 @@ class Table:
         """The job runs for which an event still has to be stored, each with its server and role."""
         self.queue: dict[str, Queued] = {}
         """The number of instructions to run a job that this leader has sent."""
+        self.new_runs: dict[str, tuple[api.PastRun, ...]] = {}
+        """The finished runs that still have to be added to the stored history of each job."""
+        self._complete: set[names.ServerName] = set()
+        """The servers whose runs have all been passed on to the history since this coordinator became the leader."""
         self._due: dict[names.ServerName, tuple[float, object]] = {}
 
     def load(self, reports: Mapping[bytes, bytes], queue: Iterable[bytes]) -> None:
@@ -103,12 +110,23 @@ class Table:
         if server in self._due:
             self._due[server] = (now + RUNNING_POLL_S[0], self._due[server][1])
 
+    def request_for(self, server: names.ServerName) -> job_messages.ReportRequest:
+        """Return the request for a server's next report, which omits the runs that are known."""
+        jobs = self.reports.get(server, {}) if server in self._complete else {}
+        return job_messages.ReportRequest(
+            {role: run.id for role, status in jobs.items() if (run := status.last_finished)}
+        )
+
     def take(self, server: names.ServerName, report: job_messages.Report, now: float) -> None:
         """Record a server's job report, queue the events that it causes, and schedule the server's next poll."""
-        before = self.reports.get(server, {})
+        before, known = self.reports.get(server, {}), self.request_for(server).known
+        self._complete.add(server)
         for role, status in report.jobs.items():
             self.news += ((server, role, run) for run in _runs_needing_event(before.get(role), status))
-        jobs = {role: _brief(status) for role, status in report.jobs.items()}
+            if status.last_finished is not None and status.last_finished.id != known.get(role):
+                runs = job_history.from_report(server, status, report.last_lines.get(role, {}))
+                self.new_runs[role] = job_history.merged(self.new_runs.get(role, ()), runs)
+        jobs = {role: _brief(status, before.get(role)) for role, status in report.jobs.items()}
         if jobs != before:
             self.reports[server] = jobs
             self.unsaved.add(server)
@@ -116,8 +134,12 @@ class Table:
         self._due[server] = (now + pause_s, self._due.get(server, (now, None))[1])
 
 
-def _brief(status: job_messages.Status) -> job_messages.Status:
-    """Return a job's status, reduced to only the last finished run and the current run."""
+def _brief(status: job_messages.Status, before: job_messages.Status | None) -> job_messages.Status:
+    """Return a job's status, reduced to only the last finished run and the current run. A replaced server does not
+    know the job's last success, so that time is taken from the earlier status.
+    """
+    if before is not None and not status.last_success:
+        status = msgspec.structs.replace(status, last_success=before.last_success)
     latest_runs = (status.last_finished, *status.runs[-1:])
     return msgspec.structs.replace(status, runs=tuple(run for run in status.runs[-2:] if run in latest_runs))
 
@@ -140,13 +162,17 @@ def _runs_needing_event(
     finished = [run for run in after.runs if run.result != job_messages.RUNNING]
     ids = [run.id for run in finished]
     for run in finished[ids.index(previous.id) + 1 if previous and previous.id in ids else 0 :]:
-        if run.result != (previous.result if previous else job_messages.SUCCEEDED) or (
+        if _outcome(run) != _outcome(previous) or (
             previous is not None
             and run.result in job_messages.FAILURES
             and run.started // REPEATED_FAILURE_S != previous.started // REPEATED_FAILURE_S
         ):
             yield run
         previous = run
+
+
+def _outcome(run: job_messages.Run | None) -> str:
+    return run.result if run is not None and run.result in job_messages.FAILURES else ""
 
 
 def describe(role: str, run: job_messages.Run) -> str:

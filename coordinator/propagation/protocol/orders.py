@@ -72,6 +72,7 @@ class JobOrder(msgspec.Struct, frozen=True, array_like=True):
     role: names.RoleName
     run: str
     """The id of the job run. If several commands have the same id, the job runs only once."""
+    parameters: dict[str, str] = {}
 
 
 class _Signed(Protocol):

@@ -34,7 +34,7 @@ from coordinator.propagation.transfer import encoding
 from coordinator.runtime import credentials, server_state
 from coordinator.runtime import former_addresses as runtime_former
 from coordinator.runtime.roles import artifact_services, relay_etcd, relay_keys
-from coordinator.support import redaction
+from coordinator.support import job_messages, redaction
 from coordinator.trust import signing
 
 LISTEN_RETRY_S = 2.0
@@ -91,7 +91,7 @@ class IcRole:
         )
         receiver = courier.Receiver(
             context.role, self._home.identity.server_id, lambda: self._machine.intake, self._on_import,
-            self._rows, self._keys.follower.adopt,
+            self._rows, self._keys.follower.adopt, self._job_report,
         )  # fmt: skip
         self._courier = courier.Courier(settings.Layout(context.server_directory).root, receiver)
         await self._begin()
@@ -143,6 +143,22 @@ class IcRole:
 
     def _rows(self) -> list[messages.Row]:
         return list(self._machine.table.rows.values())
+
+    async def _job_report(self, server: names.ServerId) -> job_messages.Report | None:
+        def send(number: int, verb: str, data: bytes) -> None:
+            assert self._driver is not None
+            self._driver.act(
+                self._machine.ask_server(server, number, verb, data, self._context.clock.monotonic())
+            )
+
+        if self._without is not None:
+            return None
+        request = operations.JOBS.encode_request(job_messages.ReportRequest())
+        code, response = await self._upward.ask_through(send, operations.JOBS.name, request)
+        try:
+            return None if code else operations.JOBS.decode_response(response)
+        except errors.ProtocolError:
+            return None
 
     def _on_import(self, outputs: list[intake.Output]) -> None:
         assert self._driver is not None

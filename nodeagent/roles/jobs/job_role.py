@@ -116,7 +116,11 @@ class JobRole:
             self._unknown_zone = ""
             return None
         context = self._context
-        offset_s = schedule.offset_s(context.server, context.role, units.seconds(params.spread))
+        # The copies of a job that follows a standby group must be due together, or a failover could skip or repeat a run.
+        place, job = (
+            (context.server, context.role) if params.follows is None else (context.site, params.schedule)
+        )
+        offset_s = schedule.offset_s(place, job, units.seconds(params.spread))
         name = _zone_name(view.body, context.site)
         zone = rollout_settings.zone_named(name)
         self._unknown_zone = name[:64] if zone is None else ""
@@ -144,17 +148,19 @@ class JobRole:
         if self._stopping:
             return False
         clock = self._context.clock
-        run = self._planner.start_next(clock.wall(), self._folder.requests(), self._context.random.token(8))
+        requests = self._folder.requests()
+        run = self._planner.start_next(clock.wall(), requests, self._context.random.token(8))
         if run is None:
             await self._save()
             return False
-        self._execution = execution.Execution(self._program, self._params.timeout)
+        self._execution = execution.Execution(self._program, self._params)
         await self._save()
         if self._cannot_save and run.trigger in {job_messages.REQUEST, job_messages.LOCAL}:
             # Without a record, the request could run again after a restart. A scheduled clean-up may free the disk.
             run = msgspec.structs.replace(run, result=job_messages.FAILED, detail=self._cannot_save)
         else:
-            run, printed = await self._execution.perform(run)
+            values = next((request.parameters for request in requests if request.id == run.id), {})
+            run, printed = await self._execution.perform(run, values, self._note_retry)
             with contextlib.suppress(OSError):  # the log has the output too
                 await anyio.to_thread.run_sync(self._folder.save_output, run.id, printed)
         self._execution = None
@@ -162,6 +168,11 @@ class JobRole:
         self._planner.finish(run, clock.wall())
         await self._save()
         return True
+
+    async def _note_retry(self, run: job_messages.Run) -> None:
+        self._planner.note(run)
+        with anyio.CancelScope(shield=True):
+            await self._save()
 
     async def _save(self) -> None:
         record = self._planner.record

@@ -5,12 +5,14 @@ from typing import Annotated
 import msgspec
 
 from coordinator import role
+from coordinator.config import job_parameters
 from coordinator.support import units
 from nodeagent.roles import process_params
 from nodeagent.roles.jobs import schedule as schedules
 
 SPREAD_MAX_S = 24 * 3600.0
 TIMEOUT_MAX_S = 30 * 24 * 3600.0
+RETRIES_MAX = 100
 SERVICE_ONLY = (
     *("reload", "applied", "ready", "health", "restart", "restart_when", "drift"),
     *("standby", "synced", "promote", "standby_on", "lease", "voters"),
@@ -47,6 +49,27 @@ class JobParams(process_params.ProcessParams, frozen=True, forbid_unknown_fields
             description="If true, and scheduled runs were missed while the machine was off, the job runs once at start-up."
         ),
     ] = False
+    parameters: Annotated[
+        job_parameters.Declared,
+        msgspec.Meta(
+            description="The values that a user can pass with `tiercast run --set`. Each value reaches the program as an environment variable."
+        ),
+    ] = ()
+    retries: Annotated[
+        int,
+        msgspec.Meta(
+            ge=0, le=RETRIES_MAX, description="How often a run is repeated if it fails or times out."
+        ),
+    ] = 0
+    retry_delay: Annotated[
+        process_params.Duration, msgspec.Meta(description="The pause before each retry.")
+    ] = "30s"
+    follows: Annotated[
+        str | None,
+        msgspec.Meta(
+            description="A standby group, or one of its roles. The job runs only on the server of the group's active instance."
+        ),
+    ] = None
 
     def __post_init__(self) -> None:
         """Raise `ValueError` if the parameters are invalid."""
@@ -66,6 +89,10 @@ class JobParams(process_params.ProcessParams, frozen=True, forbid_unknown_fields
             raise ValueError(f"the job's spread is too long: {self.spread} (limit 24h)")
         if not 0 < units.seconds(self.timeout) <= TIMEOUT_MAX_S:
             raise ValueError(f"timeout must be more than 0s and at most 30d, but it is {self.timeout}")
+        if units.seconds(self.retry_delay) > SPREAD_MAX_S:
+            raise ValueError(f"retry_delay is too long: {self.retry_delay} (limit 24h)")
+        variables = {*self.environment, *(secret.environment or "" for secret in self.secrets.values())}
+        job_parameters.check(self.parameters, variables, is_scheduled=self.schedule is not None)
 
 
 def doubts(params: role.Params) -> tuple[role.Doubt, ...]:

@@ -57,24 +57,32 @@ class Planner:
         `fresh_id` becomes the id of a scheduled run. Keep calling this method while a run is in progress, so that
         the planner skips the scheduled times during that run.
         """
-        trigger, run_id = self._due(now), fresh_id
+        trigger, run_id, parameters = self._due(now), fresh_id, {}
         if self.is_running:
             return None
         if not trigger:
             request = next((request for request in requests if request.id not in self.record.handled), None)
             if request is None:
                 return None
-            trigger, run_id = request.trigger, request.id
+            trigger, run_id, parameters = (
+                request.trigger,
+                request.id,
+                job_messages.shortened(request.parameters),
+            )
             handled = (*self.record.handled, run_id)[-job_folder.REQUESTS_REMEMBERED :]
             self.record = _replace(self.record, handled=handled)
-        run = job_messages.Run(run_id, trigger, now)
+        run = job_messages.Run(run_id, trigger, now, parameters=parameters)
         self._update(runs=(*self.record.status.runs, run)[-job_messages.RUNS_KEPT :])
         return run
+
+    def note(self, run: job_messages.Run) -> None:
+        """Record the new state of the current run."""
+        self._update(runs=(*self.record.status.runs[:-1], run))
 
     def finish(self, run: job_messages.Run, now: float) -> None:
         """Record the result of the current run."""
         self._due(now)
-        self._update(runs=(*self.record.status.runs[:-1], run))
+        self.note(run)
         if run.result == job_messages.SUCCEEDED:
             self._update(last_success=now)
 

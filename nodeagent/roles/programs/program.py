@@ -34,6 +34,8 @@ class Program:
         self.context = context
         self.notify_address = notify_address
         """The socket on which the program may report its state, as in sd_notify(3)."""
+        self.run_variables: Mapping[str, str] = {}
+        """The parameters of a job's current run. Their values are never searched for placeholders."""
         self.state = pathlib.Path(context.state_directory)
         node = pathlib.Path(context.node_directory)
         shares_node_folder = (
@@ -109,6 +111,7 @@ class Program:
             "TIERCAST_STATE": str(self.state),
             **({"PYTHONDONTWRITEBYTECODE": "1"} if self._writable_releases() else {}),
             **own,
+            **self.run_variables,
             **notify,
             "TIERCAST_SOCKET": self._socket(),
             **orphans.mark(pathlib.Path(context.node_directory), context.role),

@@ -24,11 +24,15 @@ class System:
         self.world = people_world.World()
         self.mic, self.tree = await self.world.open()
         self.n1 = await self.world.enroll(self.mic, "n1")
-        document = msgspec.to_builtins(builders.document())
+        document = msgspec.to_builtins(builders.document()) | {"schema": "tiercast/2"}
         for site, server in (("central", "c1"), ("north", "n1")):
             document["roles"][f"backup-{server}"] = {
                 "type": "job",
-                "params": {"command": ["x"], "schedule": "@daily"},
+                "params": {
+                    "command": ["x"],
+                    "schedule": "@daily",
+                    "parameters": {"day": {"default": "today"}},
+                },
             }
             document["structure"][site][server] = [*document["structure"][site][server], f"backup-{server}"]
             document["sites"][site]["labels"] = {"region": site}
@@ -40,12 +44,15 @@ class System:
         await self.mic.ctx.office.release()
         self.mic, self.tree = await self.world.open()
 
-    def connect(self, *results):
+    def connect(self, *results, first=0):
         runs = tuple(
             job_messages.Run(f"{number}", "schedule", 60.0 * number, result)
-            for number, result in enumerate(results)
+            for number, result in enumerate(results, first)
         )
-        report = job_messages.Report(0.0, {"backup-n1": job_messages.Status(runs, last_success=7.0)})
+        lines = {run.id: f"error {run.id}" for run in runs if run.result == "failed"}
+        report = job_messages.Report(
+            0.0, {"backup-n1": job_messages.Status(runs, last_success=7.0)}, {"backup-n1": lines}
+        )
         self.tree.answers = {
             operations.JOBS.name: ("", msgspec.json.encode(report)),
             operations.JOB_START.name: ("", b""),
@@ -109,6 +116,55 @@ async def test_a_queued_run_survives_a_new_leader_and_is_sent_once_unless_it_has
         system.world.clock.now += 1
     assert [(order.role, order.run) for order in system.orders()] == [("backup-n1", run["id"])]
     assert await system.events() == [("n1", "expired")]
+
+
+async def test_the_history_outlives_a_leader_and_a_server_within_its_limits_and_hides_output_from_viewers():
+    system = await System().begin()
+    for first in (0, 10, *range(30, 120, 20)):  # two reports overlap, and the others come from new machines
+        system.connect(*["failed"] * 20, first=first)
+        await system.ask(Verb.JOBS)
+        await system.collect()
+    await system.change_leader()
+    request = jobs.ReadHistory(role="backup-n1")
+    runs = (await system.ask(Verb.JOB_HISTORY, request))["runs"]
+    assert [run["id"] for run in runs] == [str(number) for number in range(129, 29, -1)]
+    assert [run["last_lines"] for run in runs[9:11]] == ["error 120", ""]
+    await system.world.add(system.mic, "reader", "viewer")
+    token = (await system.world.login(system.mic, "reader"))[1]["token"]
+    runs = (await system.ask(Verb.JOB_HISTORY, request, token=token))["runs"]
+    assert (len(runs), {run["last_lines"] for run in runs}) == (100, {""})
+
+
+async def test_parameters_are_checked_before_any_run_and_stay_with_a_queued_run():
+    system = await System().begin()
+    for values in ({"dya": "1"}, {"day": "x" * 1025}, {"day": "\0"}):
+        assert (
+            await system.ask(Verb.JOB_START, jobs.StartRuns(roles=("backup-n1",), parameters=values))
+            == "refused"
+        )
+    await system.ask(
+        Verb.JOB_START, jobs.StartRuns(roles=("backup-n1",), when_back_s=3600, parameters={"day": "3"})
+    )
+    await system.change_leader()
+    system.connect()
+    await system.collect()
+    assert [order.parameters for order in system.orders()] == [{"day": "3"}]
+
+
+async def test_an_older_receipt_does_not_replace_the_result_in_a_newer_one():
+    system = await System().begin()
+    runs = (
+        job_messages.Run("a", "schedule", 60.0, "succeeded"),
+        job_messages.Run("b", "schedule", 120.0, "failed"),
+    )
+    for count in (2, 1):
+        report = job_messages.Report(
+            0.0, dict.fromkeys(("backup-n1", "backup-c1"), job_messages.Status(runs[:count]))
+        )
+        assert await collector.take_reports(system.mic.ctx, {"n1": report}) == ("backup-n1",)
+    history = await system.ask(Verb.JOB_HISTORY, jobs.ReadHistory(role="backup-n1"))
+    assert [run["id"] for run in history["runs"]] == ["b", "a"]
+    assert (await system.ask(Verb.JOB_HISTORY, jobs.ReadHistory(role="backup-c1")))["runs"] == []
 
 
 async def queued_by_an_operator():
@@ -199,6 +255,7 @@ async def test_a_limited_operator_acts_at_its_sites_and_nowhere_else(limit):
     for verb, request in (
         (Verb.JOB_START, jobs.StartRuns(roles=("backup-c1",))),
         (Verb.JOB_RESULTS, jobs.ReadRuns(runs={"backup-c1": "0" * 16})),
+        (Verb.JOB_HISTORY, jobs.ReadHistory(role="backup-c1")),
         (Verb.RESTART, programs.Restart("backup-c1")),
         (Verb.LOG, programs.ReadLog(role="backup-n1", on="c1")),
         (Verb.DESCRIBE, base.Describe("c1")),
