@@ -401,6 +401,7 @@ ATTRIBUTES: dict[str, str] = {
     "coordinator.mic.keyspace.transactions:BusyError": "coordinator.errors:BusyError",
     "coordinator.api.requests.bodies:BusyError": "coordinator.errors:BusyError",
     "coordinator.hop.voter_links:Connection": "coordinator.hop.streams:Stream",
+    "coordinator.mic.servers.bundles:take_receipt": "coordinator.mic.jobs.receipts:take_receipt",
     "coordinator.mic.config.document_source:judged": "coordinator.mic.config.compiling:judged",
     "coordinator.mic.config.document_source:INLINE_BYTES": "coordinator.mic.config.compiling:INLINE_BYTES",
     "coordinator.config.compiler.sandbox:Value": "coordinator.config.compiler.template_values:Value",

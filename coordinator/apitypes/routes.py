@@ -347,7 +347,7 @@ ROUTES = (
           "Create a signed bundle of the active revision and its encrypted secrets, for a site that receives its configuration as a file.",
           mutates=True, body=Body.SMALL, codes=("not_found", "refused")),
     Route(_V.RECEIPT, "POST", CFG + "/bundles/receipts", _OPERATOR,
-          bundles.SubmitReceipt, bundles.ReceiptView, "servers.bundles:take_receipt",
+          bundles.SubmitReceipt, bundles.ReceiptView, "jobs.receipts:take_receipt",
           "Submit the receipt of an imported bundle, so that the coordinator records the acknowledgements of the site's servers.",
           mutates=True, body=Body.VALUES, codes=("refused",)),
     Route(_V.SWITCHOVER, "POST", CFG + "/groups/{group}/switchover", _OPERATOR,

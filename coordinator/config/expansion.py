@@ -167,6 +167,8 @@ def _expanded(
     resolved = {name: _resolved(unresolved, name, listed, document) for name, listed in found.items()}
     roles = unresolved | resolved
     resolved |= {placed.name: placed for placed in _rivals(roles)}
+    if document.schema != model.SCHEMA:
+        resolved |= {placed.name: placed for placed in _following_jobs(roles | resolved, document)}
     for name, placed in resolved.items():
         old = before.fields[0][name] if before and name in same else None
         roles[name] = old if old == placed else placed
@@ -203,8 +205,6 @@ def _indexed(
     spots: Mapping[names.RoleName, _Spot],
 ) -> tuple[Any, ...]:
     seconds = tuple(_second_instances(roles, document))
-    if document.schema != model.SCHEMA:
-        roles |= {placed.name: placed for placed in _following_jobs(roles, seconds)}
     by_server = {
         server: tuple(
             [roles[name] for name in dict.fromkeys(placed) if name in roles and spots[name] == (site, server)]
@@ -272,7 +272,7 @@ def _second_instances(
 
 
 def _following_jobs(
-    roles: Mapping[names.RoleName, PlacedRole], seconds: tuple[PlacedRole, ...]
+    roles: Mapping[names.RoleName, PlacedRole], document: model.Document
 ) -> Iterator[PlacedRole]:
     """Yield each job that has `follows`, with the instance that it follows on its own server."""
     jobs = [
@@ -281,7 +281,7 @@ def _following_jobs(
         if one.type in references.JOBS and isinstance(one.params.get("follows"), str)
     ]
     instances: dict[names.ServerName | None, list[PlacedRole]] = {}
-    for one in (*roles.values(), *seconds) if jobs else ():
+    for one in (*roles.values(), *_second_instances(roles, document)) if jobs else ():
         if one.type == references.PROCESS and one.running:
             instances.setdefault(one.server, []).append(one)
     for job in jobs:

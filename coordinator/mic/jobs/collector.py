@@ -6,18 +6,15 @@ minutes. If the document has no jobs, no server is polled.
 """
 
 import itertools
-from collections.abc import Mapping
 
 import anyio
 import anyio.abc
 import msgspec
 
-from coordinator import names
 from coordinator.mic.jobs import history, job_events, run_queue, servers
 from coordinator.mic.request import context
 from coordinator.mic.state import job_table
 from coordinator.store import commands
-from coordinator.support import job_messages
 
 TICK_S = 1.0
 SAVE_S = 10.0  # reports without an event are stored together
@@ -44,36 +41,6 @@ async def reconcile(ctx: context.RequestContext) -> float | None:
         collector.ask(tasks)
     await collector.save()
     return TICK_S if servers.placed(ctx) or servers.known(ctx).queue else None
-
-
-async def take_reports(
-    ctx: context.RequestContext, reports: Mapping[names.ServerName, job_messages.Report]
-) -> tuple[str, ...]:
-    """Record the job reports in the receipt of a bundle, and return the jobs whose last run did not succeed.
-
-    A receipt may be submitted after a newer one, so a job's state is replaced only by a report with a later run.
-    """
-    table = await servers.table(ctx)
-    for server, report in reports.items():
-        jobs = {role: _newer(table.status(server, role), status) for role, status in report.jobs.items()}
-        servers.take(ctx, server, msgspec.structs.replace(report, jobs=jobs))
-    await history.save(ctx)
-    return tuple(
-        sorted(
-            role
-            for server in reports
-            for role, status in table.reports.get(server, {}).items()
-            if status.has_failed
-        )
-    )
-
-
-def _newer(known: job_messages.Status | None, reported: job_messages.Status) -> job_messages.Status:
-    def progress(status: job_messages.Status) -> tuple[float, bool, float]:
-        last = status.runs[-1] if status.runs else job_messages.Run("", "", 0.0)
-        return last.started, last.result != job_messages.RUNNING, status.next_run
-
-    return known if known is not None and progress(known) > progress(reported) else reported
 
 
 class _Collector:

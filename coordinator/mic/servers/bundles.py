@@ -12,7 +12,6 @@ import msgspec
 from coordinator import errors, limits, names
 from coordinator.apitypes import bundles as api
 from coordinator.config import artifact_references, core_params, findings
-from coordinator.mic.jobs import collector
 from coordinator.mic.request import context
 from coordinator.mic.restarts import outlook
 from coordinator.mic.servers import bundle_secrets
@@ -21,7 +20,7 @@ from coordinator.propagation import bundles
 from coordinator.propagation.protocol import ack_bounds, messages, objects
 from coordinator.propagation.transfer import encoding
 from coordinator.store import commands
-from coordinator.support import bundle_file, units, wording
+from coordinator.support import bundle_file, job_messages, units, wording
 from coordinator.trust import statements
 
 SIGNED_BYTES = limits.ASK_BYTES * 2 // 3  # the response has it in base64
@@ -130,11 +129,12 @@ def _chunk(body: bytes) -> messages.Chunk:
     return messages.Chunk(encoding.digest_of(body), "", 0, len(data), len(body), data)
 
 
-async def take_receipt(
+async def take_acks(
     ctx: context.RequestContext, caller: context.Caller, request: api.SubmitReceipt
-) -> api.ReceiptView:
-    """Record the acks that an offline site reports in the receipt of a bundle import. Raises `RefusedError` unless
-    a current server of this system has signed the receipt.
+) -> tuple[api.ReceiptView, dict[names.ServerName, job_messages.Report]]:
+    """Record the acks that an offline site reports in the receipt of a bundle import. Return the result, and
+    the job reports that the receipt may speak for. Raises `RefusedError` unless a current server of this system has
+    signed the receipt.
     """
     statement, author = _verify_receipt(ctx, request.receipt)
     try:
@@ -162,10 +162,9 @@ async def take_receipt(
     reports = {
         members[one]: receipt.jobs[one] for one in acks if one in receipt.jobs and members[one] in current
     }
-    failed_jobs = await collector.take_reports(ctx, reports)
     ctx.notifier.notify()
     missing = tuple(sorted(members[one] for one in members.keys() - acks))
-    return api.ReceiptView(author.site, tuple(servers), missing, failed_jobs)
+    return api.ReceiptView(author.site, tuple(servers), missing), reports
 
 
 def _verify_receipt(
