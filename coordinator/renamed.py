@@ -404,6 +404,7 @@ ATTRIBUTES: dict[str, str] = {
     "coordinator.mic.servers.bundles:take_receipt": "coordinator.mic.jobs.receipts:take_receipt",
     "coordinator.mic.config.document_source:judged": "coordinator.mic.config.compiling:judged",
     "coordinator.mic.config.document_source:INLINE_BYTES": "coordinator.mic.config.compiling:INLINE_BYTES",
+    "coordinator.propagation.parent.authorization:unreadable": "coordinator.propagation.site_reader:unreadable",
     "coordinator.config.compiler.sandbox:Value": "coordinator.config.compiler.template_values:Value",
     "coordinator.runtime.store.recovery:adopt": "coordinator.runtime.store.adoption:adopt",
     "coordinator.runtime.store.recovery:summary": "coordinator.runtime.store.recovery_summary:summary",

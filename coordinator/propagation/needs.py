@@ -68,11 +68,6 @@ def revisions(target: objects.Target, running: names.Digest) -> frozenset[names.
     )
 
 
-def may_be_in(body: bytes) -> bool:
-    """Check quickly whether an encoded document may use artifacts or secrets."""
-    return artifact_references.may_be_in(body) or secret_references.may_be_in(body)
-
-
 def items(document: expansion.Expanded, server: names.ServerName) -> Items:
     return Items(
         artifact_references.on_server(document, server), secret_references.of_server(document, server)

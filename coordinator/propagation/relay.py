@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 import msgspec
 
 from coordinator import errors, limits, names
-from coordinator.propagation import expected, holdings, mirror, operations
+from coordinator.propagation import expected, holdings, mirror, operations, site_reader
 from coordinator.propagation.child import intake, subscriber
 from coordinator.propagation.parent import (
     ack_table,
@@ -473,9 +473,9 @@ class Relay:
             wanted = operations.PERMIT.decode_request(request.data)
         except errors.UsageError:
             return errors.ProtocolError.code, b""
-        expanded = authorization.Reader().read(wanted.digest, self.intake.shelf.get(wanted.digest))
-        if expanded is None:
+        if (body := self.intake.shelf.get(wanted.digest)) is None:
             return errors.NotFoundError.code, b""
+        expanded = site_reader.read(body, child.admit.server)
 
         def row(name: names.ServerName) -> messages.Row | None:
             return self.table.row(ids[name]) if name in ids else None

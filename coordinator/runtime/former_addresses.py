@@ -4,8 +4,7 @@ import msgspec
 
 from coordinator import role
 from coordinator.config import expansion
-from coordinator.propagation.parent import authorization
-from coordinator.propagation.transfer import encoding
+from coordinator.propagation import site_reader
 
 
 def of(context: role.Context, body: bytes) -> tuple[str, ...]:
@@ -15,10 +14,10 @@ def of(context: role.Context, body: bytes) -> tuple[str, ...]:
     if not body:
         return ()
     try:
-        expanded = authorization.Reader().read(encoding.digest_of(body), body)
+        expanded = site_reader.read(body, context.server)
     except (msgspec.MsgspecError, ValueError):
         return ()
-    placed = None if expanded is None else expanded.roles.get(context.role)
-    if expanded is None or placed is None or placed.server != context.server:
+    placed = expanded.roles.get(context.role)
+    if placed is None or placed.server != context.server:
         return ()
     return expansion.listens(expanded.document.servers[context.server], placed.interface)[1:]

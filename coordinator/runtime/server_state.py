@@ -14,9 +14,9 @@ from coordinator import effects, errors, names, role
 from coordinator.config import topology
 from coordinator.hop import credentials, driver, ledger
 from coordinator.host import disk, logs, settings
-from coordinator.propagation import mirror
+from coordinator.propagation import mirror, site_reader
 from coordinator.propagation.child import intake, subscriber
-from coordinator.propagation.parent import authorization, publisher
+from coordinator.propagation.parent import publisher
 from coordinator.propagation.protocol import events, messages
 from coordinator.propagation.transfer import encoding
 from coordinator.trust import authority, signing
@@ -133,9 +133,8 @@ def coordinators(home: Home, body: bytes) -> tuple[events.Parent, ...]:
     """
     own = home.content.admissions.get(home.identity.server_id)
     if body:
-        expanded = authorization.Reader().read(encoding.digest_of(body), body)
-        assert expanded is not None
-        result = topology.coordinators_of(expanded, own.content.name if own else names.ServerName(""))
+        server = own.content.name if own else site_reader.NO_SERVER
+        result = topology.coordinators_of(site_reader.read(body, server), server)
         if result:
             return tuple(events.Parent(parent.server, parent.address, parent.port) for parent in result)
     parents = () if own is None else own.content.parents
@@ -147,7 +146,7 @@ def coordinators(home: Home, body: bytes) -> tuple[events.Parent, ...]:
 
 def check(body: bytes) -> intake.Refusal | None:
     """Return why this version cannot read the document, or None if it can."""
-    return authorization.unreadable(body)
+    return site_reader.unreadable(body)
 
 
 def shelf_of(digest: names.Digest, body: bytes | None) -> encoding.BodyCache:

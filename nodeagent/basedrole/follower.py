@@ -1,9 +1,10 @@
 """The worker process's end of its connection to the server agent. This pure state machine receives the
 configuration and extracts the roles of this worker process.
 
-The follower verifies signatures itself, with the same `Subscriber` that every other connection uses. Roles are
-therefore configured only from a document that the coordinator has signed and the server has accepted. The follower
-stores nothing on disk, because the server agent's configuration cache is on the same machine.
+The follower verifies the signed target itself, with the same `Subscriber` that every other connection uses. Instead
+of the document, it normally gets an excerpt from the server agent. It pulls the whole document only if it has no
+excerpt, or if one of its role types reads the document. The follower stores nothing on disk, because the server
+agent's configuration cache is on the same machine.
 """
 
 from collections.abc import Callable, Iterable
@@ -11,10 +12,10 @@ from collections.abc import Callable, Iterable
 import msgspec
 
 from coordinator import names, program, role
-from coordinator.config import active_references, expansion, topology
-from coordinator.propagation import mirror, operations
+from coordinator.config import active_references, expansion, model, topology
+from coordinator.propagation import mirror, operations, site_reader
 from coordinator.propagation.child import intake, subscriber
-from coordinator.propagation.parent import authorization, requests
+from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import events as hop
 from coordinator.propagation.protocol import messages
 from coordinator.propagation.transfer import encoding
@@ -60,22 +61,36 @@ class NodeIdentity(msgspec.Struct, frozen=True):
     socket: str
 
 
+class _Excerpt(msgspec.Struct, frozen=True):
+    """The latest excerpt from the server agent, with the digests of the whole document and of the excerpt."""
+
+    digest: names.Digest
+    checksum: names.Digest
+    data: bytes
+    expanded: expansion.Expanded
+
+
 Output = hop.Dial | hop.Send | hop.Authenticated | hop.Close | hop.Note | Configure | Retry | Restart
 
 
 class Follower:
     """Receives the configuration from the server agent, and sends the worker process's acknowledgements back."""
 
-    def __init__(self, identity: NodeIdentity, compatible: Callable[[], bool] = lambda: False) -> None:
+    def __init__(
+        self,
+        identity: NodeIdentity,
+        compatible: Callable[[], bool] = lambda: False,
+        reads_document: Callable[[names.RoleTypeName], bool] = lambda _type: True,
+    ) -> None:
         """Create the follower. Raises `errors.SignatureError` if the `trust` object fails verification against
         its own keys.
 
         `compatible` returns whether the server is in the compatibility mode, in which references to roles are not
-        resolved.
+        resolved. `reads_document` returns whether a role type needs the whole document in its `View`.
         """
-        self._compatible = compatible
+        self._compatible, self._reads_document = compatible, reads_document
         self.identity = identity
-        self._reader = authorization.Reader()
+        self._excerpt: _Excerpt | None = None
         keyring = signing.Keyring.trusting(identity.trust, identity.cluster)
         content = mirror.Content(mirror.SignedTrust(identity.trust, keyring.body))
         self.intake = intake.Intake(content, encoding.BodyCache(), identity.cluster, lambda _body: None)
@@ -108,11 +123,26 @@ class Follower:
                 return tuple(
                     out for output in self.asks.received(link, ask) for out in self._handle_request(output)
                 )
+            case hop.Heard(link, messages.Excerpt() as excerpt) if link == self.subscriber.link:
+                self._take_excerpt(excerpt)
+                return ()
             case hop.Gone(link):
                 self.asks.gone(link)
             case _:
                 pass
         return self._translate(self.subscriber.handle(event, now), now)
+
+    def _take_excerpt(self, frame: messages.Excerpt) -> None:
+        if frame.data:
+            expanded = expansion.expand(model.decode(frame.data))
+            self._excerpt = _Excerpt(frame.digest, frame.checksum, frame.data, expanded)
+        elif self._excerpt is not None and self._excerpt.checksum == frame.checksum:
+            self._excerpt = msgspec.structs.replace(self._excerpt, digest=frame.digest)
+        else:
+            return
+        roles = _placed_roles(self._excerpt.expanded, self.identity.server, self.identity.node)
+        if not any(self._reads_document(placed.type) for placed in roles):
+            self.intake.take_excerpt(frame.digest, self._excerpt.data)
 
     def follow(self, active: active_references.Active) -> tuple[Output, ...]:
         """Record the active instance of each program with standbys. Then reconfigure the roles whose parameters
@@ -209,8 +239,10 @@ class Follower:
         return self._build_configure(self._view)
 
     def _build_configure(self, view: role.View) -> Configure:
-        expanded = self._reader.read(view.digest, view.body)
-        assert expanded is not None
+        if self._excerpt is not None and self._excerpt.digest == view.digest:
+            expanded = self._excerpt.expanded
+        else:
+            expanded = site_reader.read(view.body, self.identity.server)
         place = (expanded, self.identity.server, self.identity.node)
         self.refers = any(active_references.followed(expanded, placed) for placed in _placed_roles(*place))
         return Configure(view, wanted_roles(*place, self.active, literal=self._compatible()))

@@ -54,11 +54,13 @@ class Node:
         self._clock = clock.SystemClock()
         self._random = clock.SystemRandom()
         self._launcher = launcher.LinuxLauncher(bound=True)
+        catalogue = role_types.for_servers(role_types.load_from(role_entry_points()))
         self._follower = follower.Follower(
             follower.NodeIdentity(
                 given.cluster, given.server, given.node, given.boot, given.trust, given.socket
             ),
             lambda: compatibility.on_server(given.server_directory),
+            lambda kind: kind in catalogue and catalogue[kind].reads_document,
         )
         env = driver.DriverEnv(self._clock, self._random, None)
         self._driver = driver.Driver(self._follower, env, self._perform)
@@ -68,7 +70,7 @@ class Node:
         """An event that is set while any role of this worker process refers to a program with standbys."""
         self._secrets = secret_cache.Cache(given.server_directory)
         self._host = host.Host(
-            role_types.for_servers(role_types.load_from(role_entry_points())),
+            catalogue,
             self._context,
             self._on_ack,
             self._clock,

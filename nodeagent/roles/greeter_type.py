@@ -16,6 +16,7 @@ TYPE = role.RoleType(
     name=names.RoleTypeName("greeter"),
     params=greeter_params.GreeterParams,
     load=_load,
+    reads_document=False,
     ports=greeter_params.ports,
     hot=greeter_params.hot,
     newer=greeter_params.newer,

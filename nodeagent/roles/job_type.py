@@ -23,6 +23,7 @@ TYPE = msgspec.structs.replace(
     name=references.JOB,
     params=params.JobParams,
     load=_load,
+    reads_document=False,
     hot=params.hot,
     doubts=params.doubts,
 )

@@ -33,6 +33,7 @@ TYPE = role.RoleType(
     name=names.RoleTypeName("process"),
     params=process_params.ProcessParams,
     load=_load,
+    reads_document=False,
     stateful=process_params.stateful,
     ports=process_params.ports,
     hot=process_params.hot,

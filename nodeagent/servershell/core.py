@@ -20,14 +20,14 @@ import msgspec
 from coordinator import errors, limits, names, program
 from coordinator import role as role_contract
 from coordinator.config import expansion, site_heartbeat, topology
-from coordinator.propagation import mirror, operations
+from coordinator.propagation import mirror, operations, site_reader
 from coordinator.propagation.child import intake, prepared_body, subscriber
 from coordinator.propagation.parent import authorization, publisher, requests, restart_permits
 from coordinator.propagation.protocol import events as hop
 from coordinator.propagation.protocol import messages, objects, orders, server_status
 from coordinator.propagation.transfer import encoding
 from coordinator.support import group_states
-from nodeagent.servershell import acks, events, node, node_set, placement, running, status
+from nodeagent.servershell import acks, events, node, node_set, placement, running, status, worker_excerpts
 
 Input = hop.Input | events.NodeInput
 Output = (
@@ -93,8 +93,8 @@ class Shell:
         """
         self.me = me
         self.crew = node_set.Crew()
-        self.reader = authorization.Reader()
-        check = authorization.unreadable
+        self._excerpts = worker_excerpts.Excerpts(shelf)
+        check = site_reader.unreadable
         self.intake = intake.Intake(content, shelf, me.cluster, check, floor=floor, own=me.server_id)
         self.intake.patient = True
         self.intake.hold(lambda: self._state is objects.AdmissionState.PLACED)
@@ -105,6 +105,7 @@ class Shell:
             content.trust
         )  # nodes get the accepted version once no unwanted node runs
         self.below = publisher.Publisher(me.cluster, me.server_id, nothing_yet, shelf, self._gate_local)
+        self.below.excerpt_for = self._excerpt_for
         self.asks = requests.Asks()
         self.groups: tuple[group_states.Group, ...] = ()
         """The state of this server's standby groups, which the caller keeps up to date."""
@@ -140,11 +141,10 @@ class Shell:
 
     @property
     def expanded(self) -> expansion.Expanded | None:
-        """The expanded configuration document of the revision that this server runs, or None if the server has no
-        document.
+        """The site's excerpt (see `config.excerpts`) of the revision that this server runs, or None if the server
+        has no document.
         """
-        digest = self.running.content.digest
-        return self.reader.read(digest, self.intake.shelf.get(digest))
+        return self._excerpts.of_site(self.running.content.digest, self.admission)
 
     @property
     def placed(self) -> bool:
@@ -182,12 +182,12 @@ class Shell:
             return publisher.Admit(publisher.Scope.NOTHING, server)
         if hello.kind is messages.ChildKind.NODE and hello.name in self.nodes:
             item, digest = self.nodes[names.NodeName(hello.name)], self.below.content.digest
-            is_older = hello.speaks < messages.PROTOCOL
-            item.greeted(
-                hello.speaks, self.reader.read(digest, self.intake.shelf.get(digest)) if is_older else None
-            )
+            item.greeted(hello.speaks, self._excerpts.unknown_keys(digest, hello.speaks))
             return publisher.Admit(publisher.Scope.NODE, server, withheld=bool(item.unreadable))
         return publisher.Refuse(f"this server has no worker process named {hello.name[:64]}")
+
+    def _excerpt_for(self, child: publisher.Child) -> bytes | None:
+        return self._excerpts.of_worker(self.below.content.digest, self.admission, child.hello)
 
     # --- inputs ----------------------------------------------------------------------------------------------------
 

@@ -13,7 +13,7 @@ The decision does not depend on the coordinator. The server waits for these cond
 
 import datetime as dt
 import math
-from collections.abc import Collection, Container
+from collections.abc import Callable, Collection, Container
 
 import msgspec
 
@@ -23,6 +23,7 @@ from coordinator.config import (
     maintenance_windows,
     replica_sets,
     rollout_settings,
+    standby,
     topology,
 )
 from coordinator.propagation import needs
@@ -81,6 +82,14 @@ class Switch(msgspec.Struct, frozen=True):
     pointer: objects.Pointer
     current: expansion.Expanded
     wanted: expansion.Expanded
+    read_whole: Callable[[], expansion.Expanded] | None = None
+    """Decodes the whole wanted document, if `current` and `wanted` are only the excerpts of the server's site."""
+
+    def counting(self, keep_per: str) -> expansion.Expanded:
+        """Return enough of the wanted document to count the replicas in the scope `keep_per`."""
+        sets = standby.contests(self.wanted).values()
+        is_local = keep_per == replica_sets.SITE and all(contest.site is not None for contest in sets)
+        return self.wanted if is_local or self.read_whole is None else self.read_whole()
 
 
 def schedule(
@@ -97,7 +106,7 @@ def schedule(
     `is_cut_off` means that the server has lost contact with the coordinator. `stock` holds the digests of the stored
     artifacts and the pins of the stored secrets.
     """
-    own, pointer, current, wanted = msgspec.structs.astuple(switch)
+    own, pointer, current, wanted = switch.own, switch.pointer, switch.current, switch.wanted
     nodes = topology.nodes(current, own.name)
     frozen_until = restarts.frozen_until(window, owed, own.site)
     if not (nodes or frozen_until) or nodes == topology.nodes(wanted, own.name):
@@ -132,7 +141,7 @@ def _turn(window: objects.Window, owed: objects.Conditions, switch: Switch, sets
     others = {other for name in sets for other, _ in replica_sets.others_at_site(wanted, server, name)}
     if not owed.period and not others:
         return 0
-    turns = replica_sets.turns(wanted, owed.keep, owed.keep_per, window.promoted)
+    turns = replica_sets.turns(switch.counting(owed.keep_per), owed.keep, owed.keep_per, window.promoted)
     turn = turns.get(server, 0)
     return turn if owed.period else len({turns[other] for other in others if turns[other] < turn})
 
@@ -148,7 +157,7 @@ def _peers(
     for name in sorted({name for _, name in permit.restarts}):
         for other, role in replica_sets.others_at_site(switch.wanted, server, name):
             roles.setdefault(other, []).append(role)
-    turns = replica_sets.turns(switch.wanted, owed.keep, owed.keep_per, window.promoted)
+    turns = replica_sets.turns(switch.counting(owed.keep_per), owed.keep, owed.keep_per, window.promoted)
     return tuple(
         Peer(place.control_address, tuple(replicas), (turns[other], other) < (turns.get(server, 0), server))
         for other, replicas in roles.items()
@@ -174,7 +183,8 @@ def _permit(
         return None
     keep = replica_sets.to_keep(("", own.site), owed.keep, owed.keep_per)
     if owed.keep_per == replica_sets.SYSTEM:  # the site must supply the replicas that the other sites lack
-        keep -= min(replica_sets.at_other_sites(wanted, own.site, name) for _, name in shared)
+        whole = switch.counting(owed.keep_per)
+        keep -= min(replica_sets.at_other_sites(whole, own.site, name) for _, name in shared)
     pointer = switch.pointer
     return restart_permits.Request(pointer.revision, pointer.digest, keep, shared) if keep > 0 else None
 

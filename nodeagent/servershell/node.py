@@ -6,7 +6,7 @@ sent it exits.
 """
 
 from coordinator import features, limits, names
-from coordinator.config import document_keys, expansion, topology
+from coordinator.config import topology
 from coordinator.propagation.protocol import effective, messages
 from nodeagent.supervision import machine
 
@@ -88,12 +88,12 @@ class Node:
                 return (machine.Frozen(), machine.Tick())
         return (machine.Tick(),)
 
-    def greeted(self, speaks: int, offered: expansion.Expanded | None) -> None:
-        """Record the protocol version of the running process, and check whether it can read the document that it is
-        about to be offered.
+    def greeted(self, speaks: int, unreadable: tuple[str, ...]) -> None:
+        """Record the protocol version of the running process, and the keys that it does not know in the document that
+        it is about to be offered.
         """
         self.speaks = speaks
-        self.unreadable = () if offered is None else document_keys.newer(offered.document, speaks)
+        self.unreadable = unreadable
 
     def linked(self, link: names.LinkId, ack: messages.AckState | None) -> None:
         """Record that the worker process has connected to the server agent, and store the acknowledgement that it
@@ -152,7 +152,7 @@ class Node:
                 case machine.ReportDown(wanted, detail):
                     self.adopted = False
                     self.ack, self.link = None, None
-                    self.greeted(messages.PROTOCOL, None)
+                    self.greeted(messages.PROTOCOL, ())
                     self.trouble = "" if wanted else detail
                     self.restarts += not wanted
                 case machine.CrashLooping(crashes, detail):

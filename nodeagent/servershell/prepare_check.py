@@ -13,9 +13,8 @@ import msgspec
 
 from coordinator import names, role
 from coordinator.config import expansion
+from coordinator.propagation import site_reader
 from coordinator.propagation.child import prepared_body
-from coordinator.propagation.parent import authorization
-from coordinator.propagation.transfer import encoding
 from coordinator.support import redaction
 from nodeagent.supervision import role_errors
 
@@ -35,9 +34,7 @@ def look(
 
     The server has already parsed `body` once, so the document's limits are not checked again.
     """
-    new = authorization.Reader().read(encoding.digest_of(body), body)
-    assert new is not None
-    return troubles(server, new, now, catalogue)
+    return troubles(server, site_reader.read(body, server), now, catalogue)
 
 
 def troubles(

@@ -11,9 +11,8 @@ import msgspec
 from coordinator import effects, names, role
 from coordinator.config import expansion, secret_references
 from coordinator.host import clock, logs, settings
+from coordinator.propagation import site_reader
 from coordinator.propagation.child import prepared_body
-from coordinator.propagation.parent import authorization
-from coordinator.propagation.transfer import encoding
 from nodeagent.servershell import prepare_check
 from nodeagent.supervision import role_errors, secret_cache
 
@@ -44,8 +43,7 @@ async def troubles(
     `body` is the prepared document, and `now` is the currently accepted document. The roles in `known` are skipped,
     because they are already known to have a problem.
     """
-    new = authorization.Reader().read(encoding.digest_of(body), body)
-    assert new is not None
+    new = site_reader.read(body, stage.server)
     before = {} if now is None else {item.name: item for item in now.by_server.get(stage.server, ())}
     result: list[prepared_body.Trouble] = []
     semaphore = anyio.Semaphore(AT_ONCE)

@@ -11,15 +11,15 @@ An unconfirmed revision starts only when the server holds the artifacts and secr
 revert. The unconfirmed revision may cut the server off, so the server cannot fetch them later.
 """
 
+import functools
 from collections.abc import Callable
 
 import msgspec
 
 from coordinator import errors, names
-from coordinator.config import expansion
-from coordinator.propagation import mirror, needs
+from coordinator.config import expansion, model, topology
+from coordinator.propagation import mirror, needs, site_reader
 from coordinator.propagation.child import intake, prepared_body
-from coordinator.propagation.parent import authorization
 from coordinator.propagation.protocol import effective, messages, objects, restarts
 from nodeagent.servershell import deferral, trial
 
@@ -47,6 +47,8 @@ class Running:
         self.opened: tuple[int, int] | None = None
         """The generation and the revision for which a local user has overridden the maintenance window."""
         self._kept: effective.Kept | None = None
+        self._whole: tuple[bytes, expansion.Expanded] | None = None
+        """The whole document of a revision that waits for replicas at other sites, encoded and expanded."""
         self.content: mirror.Content = accepted.content
         """The signed objects that the server has accepted. Their `version` and `digest` identify the revision that
         the server runs.
@@ -146,6 +148,8 @@ class Running:
                 accepted, target=current.target, record=current.record, runs=current.runs
             )
         self._intake.in_use = self.content.digest
+        if self.deferral.schedule is None:
+            self._whole = None
         return timer_starts
 
     def _wanted(self, own: objects.Admission | None) -> mirror.Content:
@@ -172,11 +176,9 @@ class Running:
             return ""
         digest = unconfirmed.previous.digest
         body = self._intake.shelf.get(digest)
-        if wanted.digest in {digest, self.content.digest} or body is None or not needs.may_be_in(body):
+        if wanted.digest in {digest, self.content.digest} or body is None:
             return ""
-        previous = authorization.Reader().read(digest, body)
-        assert previous is not None
-        return next(needs.items(previous, own.name).lacking(self._stock), "")
+        return next(needs.items(site_reader.read(body, own.name), own.name).lacking(self._stock), "")
 
     @property
     def _stock(self) -> frozenset[str]:
@@ -209,29 +211,39 @@ class Running:
         target = wanted.target.content
         if wanted.digest == self.content.digest or (target.window is None and not self.trial.expired):
             return None
-        reader, bodies = authorization.Reader(), self._intake.shelf
         digests = (self.content.digest, target.active.digest, wanted.digest)
-        old, active, new = (reader.read(digest, bodies.get(digest)) for digest in digests)
-        if old is None or active is None or new is None or self._awaits_document(own):
+        old_body, active_body, new_body = map(self._intake.shelf.get, digests)
+        if old_body is None or active_body is None or new_body is None or self._awaits_document(own):
             return None
-        if (owed := self._conditions(target, own, active, wanted.version)) is None:
+        old, active, new = (
+            site_reader.read(body, own.name, own.site) for body in (old_body, active_body, new_body)
+        )
+        if topology.nodes(old, own.name) == topology.nodes(new, own.name):
+            return None
+        if (owed := self._conditions(target, own, active_body, wanted.version)) is None:
             return None
         period = restarts.period(owed, own.site, new.document, active.document)
         if self.opened == (target.generation, wanted.version.revision):
             owed, period = msgspec.structs.replace(owed, forced=True), ""
+        pointer = objects.Pointer(wanted.version.revision, wanted.digest)
         return deferral.schedule(
             target.window or objects.Window(""),
             msgspec.structs.replace(owed, period=period),
-            deferral.Switch(own, objects.Pointer(wanted.version.revision, wanted.digest), old, new),
+            deferral.Switch(own, pointer, old, new, functools.partial(self._read_whole, new_body)),
             is_cut_off=self.is_cut_off,
             stock=self._stock,
         )
+
+    def _read_whole(self, body: bytes) -> expansion.Expanded:
+        if self._whole is None or self._whole[0] is not body:
+            self._whole = body, expansion.expand(model.decode(body), referring=False)
+        return self._whole[1]
 
     def _conditions(
         self,
         target: objects.Target,
         own: objects.Admission,
-        active: expansion.Expanded,
+        active_body: bytes,
         wanted: names.Version,
     ) -> objects.Conditions | None:
         runs, unconfirmed = self.content.version, target.unconfirmed
@@ -240,7 +252,8 @@ class Running:
         if target.window is None:
             return None
         since = runs.revision if runs.generation == wanted.generation else 0
-        return restarts.conditions(target.window, active.document, own.name, since, wanted.revision)
+        servers = site_reader.server_names(active_body)
+        return restarts.conditions(target.window, servers, own.name, since, wanted.revision)
 
     def _refusal(
         self, target: objects.Target, pointer: objects.Pointer

@@ -8,8 +8,7 @@ import anyio.to_thread
 import msgspec
 
 from coordinator import names
-from coordinator.config import expansion, model
-from coordinator.propagation import needs
+from coordinator.propagation import needs, site_reader
 from coordinator.propagation.protocol import objects
 from nodeagent.servershell import core
 
@@ -21,7 +20,6 @@ class Tracker:
         """Create the tracker. `nodes` is the directory that holds the directories of the worker processes."""
         self._nodes, self._shell = nodes, shell
         self._items: dict[tuple[names.Digest, names.ServerName], needs.Items] = {}
-        self._expanding = anyio.Lock()
 
     @property
     def roles(self) -> frozenset[str]:
@@ -42,22 +40,16 @@ class Tracker:
             )
         if own is None or target is None:
             return None
-        async with self._expanding:
-            keys = [(digest, own.name) for digest in needs.revisions(target.content, running)]
-            found = {key: self._items.get(key) or await self._read_document(*key) for key in keys}
-            self._items = {key: items for key, items in found.items() if items is not None}
+        keys = [(digest, own.name) for digest in needs.revisions(target.content, running)]
+        found = {key: self._items.get(key) or self._read_document(*key) for key in keys}
+        self._items = {key: items for key, items in found.items() if items is not None}
         documents = {digest: items for (digest, _), items in self._items.items()}
         fallbacks = await anyio.to_thread.run_sync(self._read_fallbacks, self.roles) if with_fallbacks else ()
         return needs.of_server(target.content, running, documents, fallbacks, shell.role_acks)
 
-    async def _read_document(self, digest: names.Digest, server: names.ServerName) -> needs.Items | None:
+    def _read_document(self, digest: names.Digest, server: names.ServerName) -> needs.Items | None:
         body = self._shell.intake.shelf.get(digest)
-        if body is None or not needs.may_be_in(body):
-            return None if body is None else needs.Items()
-        expanded = self._shell.expanded
-        if expanded is None or digest != self._shell.running.content.digest:
-            expanded = await anyio.to_thread.run_sync(lambda: expansion.expand(model.decode(body)))
-        return needs.items(expanded, server)
+        return None if body is None else needs.items(site_reader.read(body, server), server)
 
     def _read_fallbacks(self, roles: Container[str]) -> tuple[needs.Fallback, ...]:
         """Read the last good parameters. The files are the only source, because they outlive the worker processes."""

@@ -62,6 +62,7 @@ FRAME: st.SearchStrategy[messages.AnyFrame] = st.one_of(
     st.builds(messages.Heartbeat, DATA, NUMBERS, NUMBER),
     st.builds(messages.Ask, NUMBER, WORD, WORD, st.booleans(), DATA),
     st.builds(messages.Answer, NUMBER, WORD, st.booleans(), DATA),
+    st.builds(messages.Excerpt, WORD, WORD, DATA),
     st.builds(messages.Newest, NUMBERS),
     st.builds(messages.Bye, WORD, st.floats(0, 1000)),
 )

@@ -257,7 +257,7 @@ class Chain:
             agent.pointer and agent.pointer.revision,
         )
         active = self.documents[agent.target.active.digest].document
-        owed = restarts.conditions(window, active, agent.name, runs, pointer.revision)
+        owed = restarts.conditions(window, active.servers, agent.name, runs, pointer.revision)
         if agent.trial.expired and pointer.revision < runs:
             owed = restarts.overdue(agent.target.unconfirmed)
         if owed and runs:

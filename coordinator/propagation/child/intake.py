@@ -132,6 +132,8 @@ class Intake:
         """True in a worker process. A worker process does not choose which of the target's revisions to run: the
         server agent tells it in `Offer.runs`.
         """
+        self.excerpted: set[names.Digest] = set()
+        """In a worker process, the digests of the documents for which the cache holds only an excerpt."""
         self._runs: objects.Pointer | None = None
         self.in_use = names.Digest("")
         """The digest of the document that this process is running. That document is kept even if no signed target
@@ -144,6 +146,14 @@ class Intake:
         """
         self._holds, self._entitled = True, entitled
         self._prepare(self.content)
+
+    def take_excerpt(self, digest: names.Digest, excerpt: bytes) -> None:
+        """Let an excerpt from the server agent stand for the document with this digest, so that the document is not
+        pulled.
+        """
+        if digest not in self.shelf:
+            self.shelf.add(digest, excerpt)
+            self.excerpted.add(digest)
 
     @property
     def distrust(self) -> str:
@@ -235,7 +245,8 @@ class Intake:
         """
         outputs: list[Output] = []
         if self._wanted is not None:
-            pull = self._wanted.next_pull(self.content.digest)
+            base = self.content.digest
+            pull = self._wanted.next_pull("" if base in self.excerpted else base)
             if pull is not None:
                 outputs.append(events.Send((self._wanted.link,), pull))
         if self._storing is None and (self._staged or self._staged_held is not None):
@@ -647,6 +658,7 @@ class Intake:
         """
         previous = next_target.previous(self.content.target, self._newest_target())
         self.shelf.keep(frozenset((before, after, self.holding.digest, self.in_use, *previous)))
+        self.excerpted.intersection_update(self.shelf.digests)
 
     def refusing(self, serial: names.Serial) -> bool:
         """Return whether this process has already rejected the target with this serial number. If so, requesting

@@ -15,8 +15,6 @@ from coordinator.config import expansion, model, references
 from coordinator.propagation import mirror
 from coordinator.propagation.parent import publisher
 from coordinator.propagation.protocol import events, messages, objects
-from coordinator.propagation.transfer import encoding
-from coordinator.support import redaction
 from coordinator.trust import signing
 
 NOT_READY_S = 0.5  # a relay without a configuration will have one soon
@@ -30,8 +28,8 @@ _expanded: OrderedDict[names.Digest, expansion.Expanded] = OrderedDict()
 
 
 class Reader:
-    """A process-wide cache of expanded documents by digest. The cache is shared because all roles in a worker
-    process read the same two documents: the active document and the next document.
+    """A process-wide cache of whole expanded documents by digest, for readers that need every site. A server's own
+    part of a document comes from `site_reader`.
 
     The cache is thread-safe without a lock. At worst, a document is expanded twice.
     """
@@ -53,15 +51,6 @@ class Reader:
         while len(_expanded) > _KEPT:
             _expanded.popitem(last=False)
         return expanded
-
-
-def unreadable(body: bytes) -> events.Refusal | None:
-    """Return why this version of Tiercast cannot read the document, or None if it can."""
-    try:
-        Reader().read(encoding.digest_of(body), body)
-    except (msgspec.MsgspecError, ValueError) as problem:
-        return events.Refusal("invalid_document", redaction.reason(problem))
-    return None
 
 
 class Situation(msgspec.Struct, frozen=True):

@@ -72,6 +72,8 @@ class Child:
     """Whether another machine with the same identity has recently been competing with this child for the
     connection.
     """
+    excerpt: str = ""
+    """The digest of the latest excerpt that was sent to a worker process."""
     placed: bool = dataclasses.field(init=False)
     """Whether the child was admitted with the permissions of a server that is assigned to a site."""
     local: bool = dataclasses.field(init=False)

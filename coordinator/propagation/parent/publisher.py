@@ -15,7 +15,7 @@ The publisher follows these rules:
   of metered sites.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import msgspec
 
@@ -115,6 +115,8 @@ class Publisher:
         self.metered = metered_sites.Schedule()
         self.fresh = b""
         self._referrals: tuple[objects.ParentAddress, ...] = ()
+        self.excerpt_for: Callable[[Child], bytes | None] | None = None
+        """In a server agent, returns the excerpt that a worker process gets instead of the document, if any."""
 
     # --- called by the owner ---------------------------------------------------------------------------------------
 
@@ -343,12 +345,24 @@ class Publisher:
         """Offer each child the signed objects that it lacks. Each distinct frame is built and encoded only once."""
         outputs: list[Output] = []
         recipients = tuple([child for child in recipients if not child.admit.withheld])
+        if self.excerpt_for is not None:
+            for child in recipients:
+                is_due = missing_objects.due(self.content, child).target > child.sent.target
+                if is_due and (excerpt := self.excerpt_for(child)) is not None:
+                    outputs.append(self._send_excerpt(child, excerpt))
         groups = missing_objects.grouped(self.content, recipients, same_admissions=same_admissions)
         for lack, links in groups.items():
             body = self._body_cache.inline(lack.wants, lack.base, local=lack.local) if lack.wants else None
             offers = missing_objects.frames(self.content, lack.raws, body, lack.after)
             outputs += [events.Send(tuple(links), offer) for offer in offers]
         return tuple(outputs)
+
+    def _send_excerpt(self, child: Child, excerpt: bytes) -> events.Send:
+        """Send an excerpt, which keeps the document out of the following offer. The child may still pull it."""
+        digest, checksum = self.content.digest, encoding.digest_of(excerpt)
+        frame = messages.Excerpt(digest, checksum, b"" if checksum == child.excerpt else excerpt)
+        child.pulled, child.excerpt = digest, checksum
+        return events.Send((child.link,), frame)
 
     # --- frames ----------------------------------------------------------------------------------------------------
 

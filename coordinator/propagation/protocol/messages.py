@@ -410,6 +410,32 @@ class SplitAck(Frame, frozen=True, gc=False, tag=13):
     own: Annotated[bytes, msgspec.Meta(min_length=OWN_BYTES, max_length=OWN_BYTES)]
 
 
+class Excerpt(Frame, frozen=True, tag=14):
+    """The part of a document that concerns one worker process (see `config.excerpts`). The server agent sends this
+    frame just before it offers a target, and leaves the document out of that offer.
+    """
+
+    digest: names.Digest
+    """The digest of the whole document."""
+    checksum: names.Digest
+    """The digest of the excerpt."""
+    data: bytes
+    """The excerpt as canonical JSON. It is empty if it equals the previous excerpt on this connection."""
+
+
 AnyFrame = (
-    Hello | Welcome | Chunk | Offer | Pull | Ack | Rollup | Heartbeat | Ask | Answer | Newest | Bye | SplitAck
+    Hello
+    | Welcome
+    | Chunk
+    | Offer
+    | Pull
+    | Ack
+    | Rollup
+    | Heartbeat
+    | Ask
+    | Answer
+    | Newest
+    | Bye
+    | SplitAck
+    | Excerpt
 )

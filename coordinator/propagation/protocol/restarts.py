@@ -63,17 +63,21 @@ def applying(change: objects.Pending, runs: int, wanted: int) -> bool:
 
 
 def conditions(
-    window: objects.Window, active: model.Document, server: names.ServerName, runs: int, wanted: int
+    window: objects.Window,
+    servers: Collection[names.ServerName],
+    server: names.ServerName,
+    runs: int,
+    wanted: int,
 ) -> objects.Conditions | None:
     """Return the conditions under which a server may switch from the revision `runs` to the revision `wanted`, or None
-    if there are no conditions. `active` is the document of the target's active revision.
+    if there are no conditions. `servers` are all servers in the document of the target's active revision.
     """
     if window.pending is None:
         return objects.Conditions(window.period, window.keep, window.keep_per) if wanted > runs else None
     changes = [change for change in window.pending if applying(change, runs, wanted)]
-    if server not in active.servers:
+    if server not in servers:
         return combined(change.conditions for change in changes if server in change.others)
-    index = sum(name < server for name in active.servers)
+    index = sum(name < server for name in servers)
     return combined(change.conditions for change in changes if _bits(change) >> index & 1)
 
 

@@ -37,6 +37,7 @@ SINCE: Final[Mapping[int, Mapping[str, tuple[str, ...]]]] = {
     },
     2: {"ChildKind": ("unknown",)},
     3: {"frame": ("SplitAck",)},
+    5: {"frame": ("Excerpt",)},
 }
 """The features that each protocol version introduced.
 

@@ -12,13 +12,13 @@ import msgspec
 
 from coordinator import errors, names, role
 from coordinator.artifacts import pack, retention, store
-from coordinator.config import artifact_references, bandwidth, expansion, model, topology
+from coordinator.config import artifact_references, bandwidth, expansion, topology
 from coordinator.hop.artifacts import depot, download, replication, service
 from coordinator.host import logs, settings
 from coordinator.mic.artifacts import catalogue
 from coordinator.mic.backup import export
 from coordinator.mic.request import context as request_context
-from coordinator.propagation import holdings, mirror, needs
+from coordinator.propagation import holdings, mirror, needs, site_reader
 from coordinator.propagation.child import parent_search
 from coordinator.propagation.parent import authorization
 from coordinator.propagation.protocol import events, objects
@@ -127,7 +127,7 @@ class AtRelay:
 
 def _pinned_in(body: bytes, site: names.SiteName) -> set[str]:
     try:
-        return _pinned(expansion.expand(model.decode(body), referring=False), site)
+        return _pinned(site_reader.read(body, site_reader.NO_SERVER, site), site)
     except (
         msgspec.MsgspecError,
         ValueError,
@@ -172,9 +172,12 @@ class AtCoordinator:
             self._known = (await anyio.to_thread.run_sync(server_state.find, self._context)).content
         return self._known
 
-    def _document(self) -> expansion.Expanded | None:
-        ctx = self._leader()
-        return _document(self._context) if ctx is None else ctx.state.expanded
+    def _document(self, site: names.SiteName | None = None) -> expansion.Expanded | None:
+        """Return a document that contains at least the coordinators and `site`."""
+        if (ctx := self._leader()) is not None:
+            return ctx.state.expanded
+        body = self._context.view().body
+        return site_reader.read(body, site_reader.NO_SERVER, site) if body else None
 
     def _coordinators(self) -> tuple[topology.Parent, ...]:
         document = self._document()
@@ -190,7 +193,7 @@ class AtCoordinator:
         )
 
     def _terms(self, client: objects.Admission) -> service.Terms:
-        document = self._document()
+        document = self._document(client.site)
         is_remote = client.site != self._context.site
         return service.Terms(
             bandwidth.bytes_per_s(document.document, client.site)

@@ -110,7 +110,7 @@ class MicRole:
         """
         self._context, self._params = context, params
         view = context.view()
-        self._mics.configured(view.digest, view.body)
+        self._mics.configured(view.body)
         seen_path = pathlib.Path(context.state_directory, office_seen.NAME)
         self._office = office_seen.OfficeSeen(seen_path, context.clock)
         endpoint = f"{context.address}:{params.port}"
@@ -172,7 +172,7 @@ class MicRole:
         """Update the known coordinator addresses and the listening addresses after the local server's document has
         changed. The coordinator already has the rest of the configuration.
         """
-        self._mics.configured(view.digest, view.body)
+        self._mics.configured(view.body)
         if self._former is not None:
             await self._former.follow(runtime_former.of(self._context, view.body))
 

@@ -8,9 +8,9 @@ parent. In that case, the addresses are read from the store.
 
 import msgspec
 
-from coordinator import errors, names
+from coordinator import errors
 from coordinator.mic.state import bootstrap, keys, state
-from coordinator.propagation.parent import authorization
+from coordinator.propagation import site_reader
 from coordinator.propagation.protocol import objects
 from coordinator.store import port
 from coordinator.trust import signing
@@ -27,12 +27,12 @@ class MicAddresses:
     def known(self) -> tuple[objects.ParentAddress, ...]:
         return self._known
 
-    def configured(self, digest: names.Digest, body: bytes) -> None:
+    def configured(self, body: bytes) -> None:
         """Take the coordinator addresses from the configuration document `body`. A document that this version
         cannot read is ignored.
         """
         try:
-            expanded = authorization.Reader().read(digest, body or None)
+            expanded = site_reader.read(body, site_reader.NO_SERVER) if body else None
         except (msgspec.MsgspecError, ValueError):
             return
         if expanded is not None:
@@ -49,7 +49,7 @@ class MicAddresses:
             return
         try:
             digest = objects.decode_target(signing.opened(item.value).payload).active.digest
-            self.configured(digest, await state.body(store, digest) or b"")
+            self.configured(await state.body(store, digest) or b"")
         except (errors.DamagedError, errors.SignatureError, msgspec.DecodeError, UnicodeDecodeError):
             pass  # the MIC that takes office reports the damage
         self._read = item.mod_revision

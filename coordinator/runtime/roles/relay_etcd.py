@@ -16,10 +16,9 @@ from coordinator import errors, role
 from coordinator.config import core_params
 from coordinator.hop import parent_requests, streams
 from coordinator.host import logs
-from coordinator.propagation import mirror
+from coordinator.propagation import mirror, site_reader
 from coordinator.propagation.child import subscriber
 from coordinator.propagation.keys import grants
-from coordinator.propagation.parent import authorization
 from coordinator.runtime import server_state
 from coordinator.runtime.roles import etcd_relay, relay_keys, ws_certificate
 from coordinator.support import endpoints
@@ -125,8 +124,7 @@ class RelayEtcd:
         view, uplink = self._context.view(), self._uplink()
         if uplink.parent is None:
             return None
-        expanded = authorization.Reader().read(view.digest, view.body or None)
-        served = {} if expanded is None else etcd_relay.served(expanded)
+        served = etcd_relay.served(site_reader.read(view.body, self._context.server)) if view.body else {}
         return forwarded_writes.Leader(uplink.protocol, served.get(uplink.parent.server))
 
     def _authorize(self, keys: relay_keys.RelayKeys, pem: bytes, token: str) -> grants.Prefixes:

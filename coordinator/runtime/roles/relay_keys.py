@@ -9,12 +9,10 @@ from collections.abc import Callable
 from coordinator import errors, names, role
 from coordinator.config import published_keys, topology
 from coordinator.hop.keys import follower, replica, service
-from coordinator.propagation import mirror
+from coordinator.propagation import mirror, site_reader
 from coordinator.propagation.child import parent_search
 from coordinator.propagation.keys import snapshot
-from coordinator.propagation.parent import authorization
 from coordinator.propagation.protocol import events, objects
-from coordinator.propagation.transfer import encoding
 from coordinator.runtime import server_state
 from coordinator.support import redaction
 
@@ -77,9 +75,9 @@ class RelayKeys:
         """
         content = self._content()
         own = content.admissions.get(self._home.identity.server_id)
-        expanded = authorization.Reader().read(encoding.digest_of(body), body or None)
-        if own is None or expanded is None:
+        if own is None or not body:
             return
+        expanded = site_reader.read(body, own.content.name)
         self._site = own.content.site
         if not published_keys.of_site(expanded.document, self._site):
             self.follower.follow(None)

@@ -23,9 +23,7 @@ from coordinator.config import expansion, model
 from coordinator.hop import mic_client, parent_requests
 from coordinator.host import disk, logs
 from coordinator.mic.servers import ws_certificate
-from coordinator.propagation import operations
-from coordinator.propagation.parent import authorization
-from coordinator.propagation.transfer import encoding
+from coordinator.propagation import operations, site_reader
 from coordinator.runtime import server_state
 from coordinator.support import redaction
 from coordinator.trust import authority, certificates
@@ -185,16 +183,9 @@ class Certificate:
 
 
 def accepted(context: role.Context) -> model.Document | None:
-    """Return the configuration document that this server has accepted. Each worker process parses the document only
-    once per revision.
-    """
-    view = context.view()
-    read = (
-        authorization.Reader().read(view.digest or encoding.digest_of(view.body), view.body)
-        if view.body
-        else None
-    )
-    return None if read is None else read.document
+    """Return this site's excerpt of the configuration document that this server has accepted."""
+    body = context.view().body
+    return site_reader.read(body, context.server).document if body else None
 
 
 def _public(certificate: bytes) -> bytes:

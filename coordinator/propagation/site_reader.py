@@ -1,0 +1,64 @@
+"""Gives a server agent, a site relay or another core role the excerpt of a document that concerns its site.
+
+The indexes and excerpts of the latest documents are cached for the whole process, because all its roles read the same
+documents. The cache is thread-safe without a lock. At worst, a document is indexed twice.
+"""
+
+import msgspec
+
+from coordinator import names
+from coordinator.config import document_index, excerpts, expansion
+from coordinator.propagation.protocol import events
+from coordinator.support import redaction
+
+_KEPT = 3  # the running, the active and the prepared revision
+NO_SERVER = names.ServerName("")
+"""The server for a reader that needs only the coordinators."""
+
+
+class _Entry(msgspec.Struct, frozen=True):
+    body: bytes
+    index: document_index.Index
+    sites: dict[names.ServerName, frozenset[names.SiteName]]
+    excerpts: dict[frozenset[names.SiteName], expansion.Expanded]
+
+
+_recent: list[_Entry] = []
+"""The cached documents, most recently used first."""
+
+
+def _entry(body: bytes) -> _Entry:
+    """Look the document up by its bytes, because comparing them is much faster than hashing them."""
+    recent = list(_recent)
+    entry = next((one for one in recent if one.body == body), None)
+    if entry is None:
+        entry = _Entry(body, document_index.build(body, recent[0].index if recent else None), {}, {})
+    _recent[:] = [entry, *(one for one in recent if one is not entry)][:_KEPT]
+    return entry
+
+
+def read(body: bytes, server: names.ServerName, site: names.SiteName | None = None) -> expansion.Expanded:
+    """Return the expanded excerpt for the site on which the document places `server`. If `site` is given, the excerpt
+    covers that site too. Raises the same exceptions as `config.model.decode`.
+    """
+    entry = _entry(body)
+    if server not in entry.sites:
+        entry.sites[server] = excerpts.sites_of(entry.index, server)
+    sites = entry.sites[server] | {site} if site else entry.sites[server]
+    if sites not in entry.excerpts:
+        entry.excerpts[sites] = excerpts.of_sites(entry.index, sites)
+    return entry.excerpts[sites]
+
+
+def server_names(body: bytes) -> list[names.ServerName]:
+    """Return the names of all servers in the document."""
+    return list(_entry(body).index.servers.names())
+
+
+def unreadable(body: bytes) -> events.Refusal | None:
+    """Return why this version of Tiercast cannot read the document, or None if it can."""
+    try:
+        _entry(body)
+    except (msgspec.MsgspecError, ValueError) as problem:
+        return events.Refusal("invalid_document", redaction.reason(problem))
+    return None

@@ -1,0 +1,55 @@
+"""Keeps the excerpt of the document that the server agent works with, and cuts the excerpts for its worker processes."""
+
+from coordinator import limits, names
+from coordinator.config import document_keys, excerpts, expansion, model, topology
+from coordinator.propagation import site_reader
+from coordinator.propagation.protocol import messages, objects, versions
+from coordinator.propagation.transfer import encoding
+
+
+class Excerpts:
+    """Reads the documents in the server agent's cache, and remembers the results for the latest one."""
+
+    def __init__(self, bodies: encoding.BodyCache) -> None:
+        self._bodies = bodies
+        self._read_for: tuple[names.Digest, objects.Admission | None] | None = None
+        self._site: expansion.Expanded | None = None
+        self._nodes: dict[str, topology.Node] = {}
+        self._unknown_keys: dict[tuple[names.Digest, int], tuple[str, ...]] = {}
+
+    def of_site(self, digest: names.Digest, own: objects.Admission | None) -> expansion.Expanded | None:
+        """Return the excerpt for this server's site, or None if the server lacks the document."""
+        body = self._bodies.get(digest)
+        if body is None:
+            return None
+        if self._read_for != (digest, own):
+            server, site = (site_reader.NO_SERVER, None) if own is None else (own.name, own.site)
+            self._site, self._read_for = site_reader.read(body, server, site), (digest, own)
+            self._nodes = {node.name: node for node in topology.nodes(self._site, server)}
+        return self._site
+
+    def of_worker(
+        self, digest: names.Digest, own: objects.Admission | None, hello: messages.Hello
+    ) -> bytes | None:
+        """Return the encoded excerpt for a worker process, or None if the process must get the whole document. That
+        is the case if it has a core role, if it runs an older release, or if the excerpt does not fit into a frame.
+        """
+        if hello.speaks < versions.since("frame", messages.Excerpt.__name__):
+            return None
+        site, node = self.of_site(digest, own), self._nodes.get(hello.name)
+        if site is None or node is None or any(placed.type in model.CORE_TYPES for placed in node.roles):
+            return None
+        encoded = model.canonical(excerpts.of_worker(site, node))
+        return encoded if len(encoded) <= limits.CHUNK_BYTES else None
+
+    def unknown_keys(self, digest: names.Digest, protocol: int) -> tuple[str, ...]:
+        """Return the keys of a document that a worker process with this protocol does not know. An older process
+        decodes the whole document, so the whole document is checked.
+        """
+        body = self._bodies.get(digest)
+        if body is None or protocol >= messages.PROTOCOL:
+            return ()
+        if (digest, protocol) not in self._unknown_keys:
+            self._unknown_keys = {key: keys for key, keys in self._unknown_keys.items() if key[0] == digest}
+            self._unknown_keys[digest, protocol] = document_keys.newer(model.decode(body), protocol)
+        return self._unknown_keys[digest, protocol]
