@@ -6,7 +6,7 @@ import msgspec
 
 from coordinator import names
 from coordinator.config import standby
-from coordinator.propagation.failover import succession, voting
+from coordinator.propagation.failover import explanations, succession, voting
 from coordinator.propagation.protocol import activity
 from coordinator.support import wording
 from nodeagent.servershell import votes
@@ -67,7 +67,7 @@ def respond(own: votes.Votes, request: Request, now: float) -> Response:
         own.intents[record.name] = succession.Intent(
             request=succession.Request(instance, request.fence, force=True)
         )
-    return Response(warning=succession.loss_warning(record, instance, view), fence=record.fence)
+    return Response(warning=explanations.loss_warning(record, instance, view), fence=record.fence)
 
 
 def _refusal(participant: voting.Participant, instance: standby.Instance, view: succession.View) -> str:

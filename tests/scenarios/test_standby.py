@@ -10,7 +10,7 @@ import pathlib
 import pytest
 
 from coordinator.config import standby
-from coordinator.propagation.failover import succession
+from coordinator.propagation.failover import explanations, succession
 from tests.simulation import standby_world
 
 STORIES = sorted((pathlib.Path(__file__).parent / "standby").glob("*.txt"))
@@ -51,7 +51,7 @@ def retold(written: str) -> str:
         states = ", ".join(f"{one.server.name} {one.duty.present.mode}" for one in world.programs())
         (mic,) = world.mic.participants.values()
         waits = (
-            succession.waits(mic.record, mic.view(world.now), succession.NO_INTENT) if world.mic_up else ""
+            explanations.waits(mic.record, mic.view(world.now), succession.NO_INTENT) if world.mic_up else ""
         )
         lines.append(f"{event:<12}{ARROW}{states}" + (f"; {waits}" if waits else ""))
     return "\n".join(lines) + "\n"

@@ -6,7 +6,7 @@ import random
 import sys
 import time
 
-from coordinator.propagation.failover import copies, succession
+from coordinator.propagation.failover import copies, holders, succession
 from nodeagent.roles.programs import duty
 from tests.simulation import standby_world
 from tests.simulation.standby_world import MIC, ViolationError
@@ -291,7 +291,7 @@ def play(seed, counts=None):
     if counts is not None:
         counts.update(line.split()[1] for line in history)
         counts.update(
-            {"seeds": 1, "writes": world.writes, "holders": world.record.fence % succession.FENCE_LEAP}
+            {"seeds": 1, "writes": world.writes, "holders": world.record.fence % holders.FENCE_LEAP}
         )
 
 

@@ -19,6 +19,7 @@ from coordinator.propagation.failover import (
     coordinating,
     copies,
     electorate,
+    holders,
     placements,
     records,
     site,
@@ -37,7 +38,7 @@ SLOW_STOP_S = 10.0
 """How long the program waits for a silent standby before it exits."""
 RECOVERY_S = 60.0
 """The longest time without an active instance while a majority and a synced instance are up."""
-UNPLANNED = {succession.FAILOVER, succession.CRASH, succession.FORCED, succession.REMOVAL}
+UNPLANNED = {holders.FAILOVER, holders.CRASH, holders.FORCED, holders.REMOVAL}
 
 
 class ViolationError(AssertionError):
@@ -573,14 +574,14 @@ class World:
             if other is not program and other.is_active:
                 raise ViolationError(f"two active instances: {other.instance} and {program.instance}")
         cause, last = self.record.cause if self.has_record else "", self.last_active
-        if program.is_stale and self.writes and cause != succession.FORCED:
+        if program.is_stale and self.writes and cause != holders.FORCED:
             raise ViolationError(f"{program.instance} became active by {cause} without its data")
         program.is_stale = False
         is_unplanned = self.is_excused or (cause in UNPLANNED and self.faulty_at >= self.active_at - LEASE_S)
         if (self.floor | (0 if is_unplanned else self.required)) & ~program.data:
             raise ViolationError(f"acknowledged writes are lost: {program.instance} became active by {cause}")
         if (
-            cause == succession.HANDOVER
+            cause == holders.HANDOVER
             and last is not None
             and last.role != program.instance.role
             and not is_unplanned

@@ -10,6 +10,8 @@ from coordinator.propagation.failover import (
     coordinating,
     copies,
     electorate,
+    handovers,
+    holders,
     older,
     protection,
     records,
@@ -51,7 +53,7 @@ def stranded_server_counts_as_dead(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def handover_needs_no_proof(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(succession, "_unproven", lambda _record, _view: "")
+    monkeypatch.setattr(handovers, "unproven", lambda _record, _view: "")
 
 
 def only_the_role_host_enforces_the_lease(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -200,7 +202,7 @@ def test_a_switchover_without_replication_is_abandoned(position: bool) -> None:
     world.run(3)
     world.request(R2)
     world.run(30)
-    assert (active(world), world.record.cause) == ("n1", succession.RESTART)
+    assert (active(world), world.record.cause) == ("n1", holders.RESTART)
     assert world.record.failure
 
 
@@ -345,7 +347,7 @@ def test_a_holder_without_its_data_waits_for_the_standby(how: str) -> None:
     assert (active(world), state(world)) == (None, "no_active")
     world.power("n2", on=True)
     world.run(35)
-    assert (active(world), world.record.cause, state(world)) == ("n2", succession.LOST_DATA, "protected")
+    assert (active(world), world.record.cause, state(world)) == ("n2", holders.LOST_DATA, "protected")
 
 
 @pytest.mark.parametrize("how", ["wiped", "replaced"])
@@ -382,7 +384,7 @@ def test_a_holder_that_keeps_crashing_after_a_power_cut_gives_way() -> None:
             world.power(name, on=on)
     world.servers["n1"].program("r1").is_damaged = world.is_excused = True
     world.run(55)
-    assert (active(world), world.record.cause) == ("n2", succession.CRASH)
+    assert (active(world), world.record.cause) == ("n2", holders.CRASH)
 
 
 @pytest.mark.parametrize("position", [True, False])

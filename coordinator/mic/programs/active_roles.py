@@ -19,7 +19,15 @@ from coordinator.mic.request import change_events, context, server_requests
 from coordinator.mic.state import failover, keys, leadership, membership
 from coordinator.mic.state import records as stored
 from coordinator.propagation import operations
-from coordinator.propagation.failover import coordinating, electorate, older, protection, records, succession
+from coordinator.propagation.failover import (
+    coordinating,
+    electorate,
+    explanations,
+    older,
+    protection,
+    records,
+    succession,
+)
 from coordinator.propagation.protocol import activity, orders
 from coordinator.store import commands
 from coordinator.support import redaction
@@ -113,7 +121,7 @@ class ActiveRoles:
             }
             pending = board.requests.get(name)
             intent = succession.Intent(request=None if pending is None else pending.request)
-            if reason := succession.waits(record, view, intent):
+            if reason := explanations.waits(record, view, intent):
                 waits[name] = reason
             if name in contests and (reason := electorate.limitation(contests[name], record, fleet)):
                 limitations[name] = (contests[name].site, reason)

@@ -9,7 +9,7 @@ from coordinator.config import findings, standby
 from coordinator.mic.programs import places
 from coordinator.mic.request import context, visibility
 from coordinator.mic.state import failover
-from coordinator.propagation.failover import succession
+from coordinator.propagation.failover import explanations, succession
 from coordinator.propagation.protocol import activity
 
 PENDING_S = 90.0  # longer than `succession.FORCED_STOP_S`
@@ -43,7 +43,7 @@ async def switch(
     old = active or record.holder
     result = programs.Switching(
         asked.group, "" if old is None else old.role, "" if old is None else old.server, to.role, to.server,
-        succession.loss_warning(record, to, view) if asked.force else msgspec.UNSET,
+        explanations.loss_warning(record, to, view) if asked.force else msgspec.UNSET,
     )  # fmt: skip
     if asked.rehearse:
         return result

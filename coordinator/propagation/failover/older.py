@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from coordinator import names
 from coordinator.config import standby
-from coordinator.propagation.failover import records, succession
+from coordinator.propagation.failover import holders, records, succession
 from coordinator.propagation.protocol import activity
 
 
@@ -80,6 +80,6 @@ def resumed(name: str, vote: records.Vote | None, holder: standby.Instance | Non
     record = vote.record
     if record.holder is None or record.holder == holder:
         return vote
-    era, fence = (record.era[0] + 1, records.COORDINATOR), record.fence + succession.FENCE_LEAP
+    era, fence = (record.era[0] + 1, records.COORDINATOR), record.fence + holders.FENCE_LEAP
     settings = records.Settings(record.settings.members, record.settings.contacts)
     return records.Vote(records.Record(name, era, settings=settings, fence=fence, synced=preferred))

@@ -5,7 +5,7 @@ module does no I/O.
 from msgspec.structs import replace
 
 from coordinator.config import standby
-from coordinator.propagation.failover import records, succession
+from coordinator.propagation.failover import explanations, records, succession
 from coordinator.propagation.protocol import activity
 from coordinator.support import group_states
 
@@ -25,7 +25,7 @@ def describe(record: records.Record, view: succession.View, site: str) -> group_
 
 
 def _state(record: records.Record, view: succession.View) -> tuple[str, str]:
-    holder, waits = record.holder, succession.waits(record, view, succession.NO_INTENT)
+    holder, waits = record.holder, explanations.waits(record, view, succession.NO_INTENT)
     if not view.seen and not view.lapsed:
         return group_states.UNKNOWN, "the servers of its instances are offline"
     if holder is None:

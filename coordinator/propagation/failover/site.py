@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from coordinator import names
 from coordinator.config import standby
-from coordinator.propagation.failover import electorate, records, succession, voting
+from coordinator.propagation.failover import electorate, holders, records, succession, voting
 
 SILENT_S = 10.0
 """How long the coordinator must have been silent before the servers act in its place."""
@@ -99,7 +99,7 @@ def _found(participant: voting.Participant, now: float) -> None:
     record, view = participant.record, participant.view(now)
     if not all(instance in view.seen for instance in record.instances):
         return
-    first = succession.first_holder(record, view, is_cautious=True)
+    first = holders.first_holder(record, view, is_cautious=True)
     if first.holder is not None and first.holder.server == participant.me:
         participant.found(first, now)
 

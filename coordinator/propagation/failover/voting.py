@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from coordinator import names
 from coordinator.config import standby
-from coordinator.propagation.failover import copies, placements, records, succession
+from coordinator.propagation.failover import copies, evidence, holders, placements, records, succession
 from coordinator.propagation.protocol import activity
 
 FRESH_S = 5.0
@@ -181,7 +181,7 @@ class Participant:
             if server in reachable:
                 can_vote = server == self.me or any(one.server == server for one in record.settings.contacts)
                 self.override(
-                    succession.forced(record, request.to), server if can_vote else records.COORDINATOR, now
+                    holders.forced(record, request.to), server if can_vote else records.COORDINATOR, now
                 )
         self._grant_lease(self.me, (self._run, now), now)
         self._extend_lease()
@@ -525,7 +525,7 @@ class Participant:
     def _lagging_standbys(
         self, seen: dict[standby.Instance, succession.Seen], now: float
     ) -> frozenset[standby.Instance]:
-        """Return the standbys that have been out of sync for longer than `succession.BEHIND_S`.
+        """Return the standbys that have been out of sync for longer than `evidence.BEHIND_S`.
 
         The time starts again from zero whenever the lease holder is not known to be active, because a standby
         cannot sync with a holder that is down. For the same reason, the time stands still while the holder starts.
@@ -544,7 +544,7 @@ class Participant:
         return frozenset(
             one
             for one in self.record.synced
-            if active_at - max(self._active_since, self._synced_at.get(one, 0.0)) > succession.BEHIND_S
+            if active_at - max(self._active_since, self._synced_at.get(one, 0.0)) > evidence.BEHIND_S
         )
 
     def _flapping_instances(
@@ -556,7 +556,7 @@ class Participant:
                 self._troubled_at.setdefault(instance, -math.inf)
             elif one is not None or instance in self._troubled_at:
                 self._troubled_at[instance] = now
-        return frozenset(one for one, at in self._troubled_at.items() if now - at < succession.STEADY_S)
+        return frozenset(one for one, at in self._troubled_at.items() if now - at < evidence.STEADY_S)
 
     def _is_cut_off(self, now: float) -> bool:
         """Return whether this participant has lost its connection to the lease holder's server.

@@ -3,7 +3,7 @@
 import pytest
 
 from coordinator.config import standby
-from coordinator.propagation.failover import records, succession
+from coordinator.propagation.failover import explanations, records, succession
 from coordinator.propagation.protocol import activity
 
 OLD, NEW = standby.Instance("n1", "redis1"), standby.Instance("n2", "redis2")
@@ -30,4 +30,4 @@ def test_a_position_is_a_problem_only_once_it_has_been_measured(old, text):
         instance: succession.Seen(told, current=True, electable=True, cut_off=False, lease_left_s=10.0)
         for instance, told in reports.items()
     }
-    assert succession.waits(record, succession.View(seen), succession.NO_INTENT) == text
+    assert explanations.waits(record, succession.View(seen), succession.NO_INTENT) == text
