@@ -619,6 +619,7 @@ class World:
                 program.is_stale
                 or program.is_damaged
                 or (instance not in {record.holder, *record.synced} and self.was_stopped)
+                or (instance != record.holder and self._has_seen_stop(known))
             ):
                 continue
             for majority in itertools.combinations(voters, len(voters) // 2 + 1):
@@ -631,6 +632,12 @@ class World:
                     raise ViolationError(
                         f"no active instance although {sorted(together)} and {instance} are up"
                     )
+
+    def _has_seen_stop(self, known):
+        """Return whether the server of an instance knows that the holder's server was stopped on request."""
+        record = self.record
+        witnesses = filter(None, (known[one.server] for one in record.instances))
+        return any(record.holder.server in one.departed for one in witnesses)
 
     # --- what administrators do -------------------------------------------------------------------------------------
 

@@ -401,6 +401,21 @@ def test_a_standby_takes_over_from_a_stopped_server_only_with_all_writes(
     assert active(world) == ("n2" if is_replicating else None)
 
 
+def test_a_standby_that_has_seen_a_stop_without_a_majority_does_not_take_over_unchecked() -> None:
+    world = site(5, position=True)
+    world.replication_cuts.add(frozenset(("n1", "n2")))
+    world.run(2)
+    world.partition({"n1", "n2"})
+    world.stop("n1")
+    world.run(10)
+    world.cuts = set()
+    world.run(65)
+    assert active(world) is None
+    world.heal()
+    world.run(30)
+    assert active(world) == "n1"
+
+
 def test_a_slow_restart_is_not_a_crash() -> None:
     world = site(3)
     world.replication_cuts.add(frozenset(("n1", "n2")))

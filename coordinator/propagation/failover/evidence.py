@@ -35,6 +35,8 @@ class Seen(msgspec.Struct, frozen=True):
     server_id: names.ServerId = names.ServerId("")
     has_data: bool = True
     """Whether the instance has the data that the record attributes to it."""
+    saw_stop: bool = False
+    """Whether the last report that the instance's server has from the lease holder's server announced a stop."""
 
 
 class View(msgspec.Struct, frozen=True):

@@ -107,7 +107,8 @@ def _fail_over(record: records.Record, view: View, intent: Intent) -> records.Re
     if not is_dead and (not view.lapsed or (seen is not None and seen.electable)):
         return None
     candidates = holders.candidates(record, view)
-    if not candidates:
+    # After a planned stop, a standby takes over only through the checks of a handover.
+    if not candidates or (not is_dead and any(one.saw_stop for one in view.seen.values())):
         return None
     return holders.with_new_holder(
         record, candidates[0], holders.EXPELLED if is_dead else holders.FAILOVER, alone=is_dead

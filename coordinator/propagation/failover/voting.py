@@ -298,6 +298,7 @@ class Participant:
                 seen[instance] = succession.Seen(
                     status, current, self._is_majority(report.hears), report.cut_off, report.lease_left_s,
                     server_id, copies.has_data(record, instance, status, server_id),
+                    record.holder is not None and record.holder.server in report.departed,
                 )  # fmt: skip
         lapsed = self._is_majority(expired) and now - self._majority_since >= SETTLE_S
         behind, departed = self._lagging_standbys(seen, now), frozenset(self.departed)
