@@ -81,6 +81,8 @@ class Convergence:
         self.expected = expected.Expected()
         self._has_window = False
         self._recovered: tuple[names.Serial, ...] = ()
+        self._newer: set[names.ServerId] = set()
+        """The servers that have been `stale` because they kept a newer revision than a recovery has found."""
         self._failed: set[names.ServerId] = set()
         """The servers whose state was `failed` when it was last computed."""
 
@@ -398,6 +400,8 @@ class Convergence:
 
     def _sync(self, server: names.ServerId, facts: Facts, request: Asked, now: float) -> Sync:
         sync = self._actual_sync(server, facts, request, now)
+        if sync is Sync.STALE and self.keeps_newer(server):
+            self._newer.add(server)
         return Sync.MAINTENANCE if server in self.excused and sync is not Sync.CONVERGED else sync
 
     def _actual_sync(self, server: names.ServerId, facts: Facts, request: Asked, now: float) -> Sync:
@@ -496,9 +500,18 @@ class Convergence:
         """Return the current counts for the active revision's rollout, without visiting every server.
 
         A server that has failed on an earlier revision and waits for its maintenance window counts as `held`, because
-        that server has not tried the active revision yet.
+        that server has not tried the active revision yet. A server that keeps a newer revision after a recovery counts
+        as unreachable, because it is not sent the active revision.
         """
-        counts = self._counts
+        counts, reachable = self._counts, self._reachable
+        if self._newer and counts[Sync.STALE]:
+            kept = sum(
+                self.facts[server].sync is Sync.STALE
+                and self.keeps_newer(server)
+                and not self.expected.is_ahead(server)
+                for server in self._newer & self.asked.keys()
+            )
+            counts, reachable = counts | {Sync.STALE: counts[Sync.STALE] - kept}, reachable - kept
         if self._has_window and counts[Sync.FAILED]:
             waiting = sum(
                 self.facts[server].sync is Sync.FAILED
@@ -510,7 +523,7 @@ class Convergence:
                 Sync.FAILED: counts[Sync.FAILED] - waiting,
                 Sync.HELD: counts[Sync.HELD] + waiting,
             }
-        return self.expected.others(counts, self._reachable, len(self.asked))
+        return self.expected.others(counts, reachable, len(self.asked))
 
     def defers(self, server: names.ServerId) -> bool:
         """Return whether the server is waiting for its maintenance window, according to its last ack. Such a server
