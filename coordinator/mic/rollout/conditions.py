@@ -7,7 +7,14 @@ from collections.abc import Collection, Iterable, Sequence
 import msgspec
 
 from coordinator import features, names
-from coordinator.config import maintenance_windows, model, replica_sets, rollout_settings, topology
+from coordinator.config import (
+    maintenance_windows,
+    model,
+    references,
+    replica_sets,
+    rollout_settings,
+    topology,
+)
 from coordinator.config.changes import change_summary, diff
 from coordinator.mic.config import known_versions
 from coordinator.mic.holds import freezes
@@ -28,7 +35,7 @@ class Change(msgspec.Struct, frozen=True):
     difference: diff.Difference
     policy: Policy
     together: bool = False
-    """Whether all servers restart at the same time in their window, because the change cannot be staged."""
+    """Whether the change waits for a window and cannot be staged."""
     is_opened: bool = False
     """Whether an operator has overridden the window of the rollout."""
 
@@ -127,6 +134,7 @@ def _entries(
     servers = _affected(ctx, change)
     in_turn = _restarting_in_turn(ctx, change, servers, is_active=is_active)
     simultaneous = changed_servers(freezes.indivisible(ctx, change.difference))
+    bound = simultaneous | _depending_on_moves(ctx, change.difference) if change.together else simultaneous
     frozen = freezes.frozen_sites(ctx) if policy.skip_frozen else ()
     overriding = frozenset[names.ServerName]().union(*(owed.servers for owed in earlier))
     result, overdue = {}, kind == restarts.REVERT and policy.forced
@@ -134,7 +142,7 @@ def _entries(
     periods = {site: _period(ctx, change, site, is_active=is_active) for site in sites}
     for server in servers:
         entry = ctx.master.convergence.asked[server]
-        together = change.together or entry.name in simultaneous or (policy.forced and not policy.in_turn)
+        together = entry.name in bound or (policy.forced and not policy.in_turn)
         keep = policy.keep if server in in_turn and not together else 0
         period = periods[entry.site]
         if (
@@ -149,6 +157,21 @@ def _entries(
                 period, keep, policy.keep_per, kind, together, forced, overdue
             )
     return pending.grouped(change.revision, result)
+
+
+def _depending_on_moves(ctx: context.RequestContext, difference: diff.Difference) -> set[names.ServerName]:
+    """Return the servers that must follow a moved role immediately: those of its sites, and those that refer to it."""
+    moves = [change for change in difference.roles if change.action is diff.Action.MOVE]
+    moved = {change.role for change in moves}
+    sites = {spot.site for change in moves for spot in (change.old, change.new) if spot}
+    referring = {
+        change.new.server
+        for change in difference.roles
+        if change.new
+        and change.placed
+        and not moved.isdisjoint(map(references.role_of, change.placed.references))
+    }
+    return referring | {entry.name for entry in ctx.master.convergence.asked.values() if entry.site in sites}
 
 
 def _affected(ctx: context.RequestContext, change: Change) -> list[names.ServerId]:

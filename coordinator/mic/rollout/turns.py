@@ -37,7 +37,9 @@ async def delays(
         return window.queued, frozen
     current = objects.Window("", hold=window.hold, exempt=window.exempt, frozen=frozen)
     record = state.latest_rollout.in_progress
-    governed = frozenset(record.servers if record is not None and record.policy.window else ())
+    governed = frozenset(
+        record.servers if record is not None and record.policy.window and not record.restarts_together else ()
+    )
     due = {
         server: restart
         for server, restart in owing.items()

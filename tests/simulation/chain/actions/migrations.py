@@ -1,0 +1,37 @@
+"""The operator combines a release with a change that needs a migration, or whose undoing needs one."""
+
+from tests.simulation.chain import document, registry
+
+
+def _change_address(world, wanted, server):
+    addresses = world.servers[server].machine.addresses
+    network, _, host = addresses[-1].rpartition(".")
+    addresses.append(f"{network}.{int(host) + 10}")
+    wanted["servers"][server]["interfaces"].update(lan=addresses[-1])
+
+
+def _move_relay(_world, wanted, server):
+    servers = wanted["structure"][document.site_of(wanted, server)]
+    relay = next(role for roles in servers.values() for role in roles if role.startswith("ic-"))
+    for roles in servers.values():
+        roles[:] = [role for role in roles if role != relay]
+    servers[server].append(relay)
+
+
+def _add_relay(_world, wanted, server):
+    document.place(wanted, f"ic-{server}", server, {"type": "ic", "order": 2})
+
+
+CHANGES = {"address": _change_address, "relay": _add_relay, "move": _move_relay}
+
+
+@registry.action(weight=0, server=registry.server, change=tuple(CHANGES), options=registry.options)
+def release_with(world, server, change, options):
+    number = world.number
+
+    def edit(wanted):
+        wanted["variables"].update(version=str(number))
+        CHANGES[change](world, wanted, server)
+
+    world.upload(number)
+    world.apply(edit, options)
