@@ -123,9 +123,7 @@ class Intake:
         self._storing_body: names.Digest | None = None
         """Digest of the document that is being stored."""
         self.patient = False
-        """If true, a full disk causes new targets to be rejected until space is free. If false, a full disk is
-        fatal.
-        """
+        """Whether a full disk causes new targets to be rejected until space is free, instead of being fatal."""
         self._beats_without_room: int | None = None
         self._complaints = refusal_log.Complaints()
         self.led = False
