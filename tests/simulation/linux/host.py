@@ -44,8 +44,8 @@ def install():
     _stamp_artifacts()
 
 
-async def _compile_without_process(files, catalogues):
-    return compiling.judged(files, catalogues)
+async def _compile_without_process(*arguments):
+    return compiling.judged(*arguments)
 
 
 def _install_processes():
