@@ -1,22 +1,46 @@
 """Lists the addresses of this machine."""
 
+import array
 import fcntl
 import ipaddress
+import pathlib
 import socket
 import struct
 
-_SIOCGIFADDR = 0x8915  # netdevice(7)
-_REQUEST = struct.Struct("16s4x4s16x")  # struct ifreq: the interface's name, and a sockaddr_in
+_SIOCGIFCONF = 0x8912  # netdevice(7)
+_LIST = struct.Struct("iP")  # struct ifconf: the size of the buffer, and the buffer
+_ENTRY_BYTES = 16 + struct.calcsize("LLHBBB0L")  # struct ifreq: a name, and a union as large as struct ifmap
+_ADDRESS = slice(20, 24)  # within an entry: the name, then the family and the port of a sockaddr_in
+_UNSTABLE = 0x01 | 0x20 | 0x40  # IFA_F_TEMPORARY, IFA_F_DEPRECATED and IFA_F_TENTATIVE
 
 
 def ipv4() -> tuple[str, ...]:
-    """Return the primary IPv4 address of each interface, without loopback and link-local addresses."""
-    addresses = []
+    """Return the IPv4 addresses of all interfaces, without loopback and link-local addresses."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        for _index, name in socket.if_nameindex():
-            try:
-                response = fcntl.ioctl(probe, _SIOCGIFADDR, _REQUEST.pack(name.encode(), b""))
-            except OSError:  # the interface has no address
-                continue
-            addresses.append(ipaddress.IPv4Address(_REQUEST.unpack(response)[1]))
+        size_bytes = _LIST.unpack(fcntl.ioctl(probe, _SIOCGIFCONF, _LIST.pack(0, 0)))[0]
+        buffer = array.array("B", bytes(size_bytes))
+        size_bytes = _LIST.unpack(
+            fcntl.ioctl(probe, _SIOCGIFCONF, _LIST.pack(size_bytes, buffer.buffer_info()[0]))
+        )[0]
+    entries = (buffer[start : start + _ENTRY_BYTES] for start in range(0, size_bytes, _ENTRY_BYTES))
+    addresses = dict.fromkeys(ipaddress.IPv4Address(entry[_ADDRESS].tobytes()) for entry in entries)
     return tuple(str(one) for one in addresses if not (one.is_loopback or one.is_link_local))
+
+
+def ipv6() -> tuple[str, ...]:
+    """Return the IPv6 addresses of all interfaces that have global scope and are not temporary."""
+    try:
+        rows = [
+            line.split()
+            for line in pathlib.Path("/proc/net/if_inet6")
+            .read_text(encoding="utf-8", errors="replace")
+            .splitlines()
+        ]
+    except FileNotFoundError:  # IPv6 is disabled
+        return ()
+    stable = (
+        text
+        for text, _index, _prefix, scope, flags, _name in rows
+        if not int(scope, 16) and not int(flags, 16) & _UNSTABLE
+    )
+    return tuple(dict.fromkeys(str(ipaddress.IPv6Address(int(text, 16))) for text in stable))

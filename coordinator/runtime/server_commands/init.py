@@ -2,12 +2,16 @@
 
 import os
 import pathlib
+import socket
+import time
 
 import click
 
 from coordinator import errors
 from coordinator.host import settings, yes_option
 from coordinator.support import redaction
+
+READY_S = 120.0  # a first start takes a few seconds on an idle machine
 
 
 def _check_writable(path: pathlib.Path) -> None:
@@ -27,8 +31,15 @@ def _check_writable(path: pathlib.Path) -> None:
 @click.option(
     "--dir", "directory", default=None, help="Directory of the new server (default /var/lib/tiercast)."
 )
-@click.option("--name", required=True, help="Name of this server.")
-@click.option("--address", required=True, help="Address at which other servers reach this machine.")
+@click.option("--name", default=None, help="Name of this server [default: the host name].")
+@click.option(
+    "--address",
+    default=None,
+    help="Address at which other servers reach this machine [default: its only address].",
+)
+@click.option(
+    "--now", is_flag=True, help="Also install and start the systemd service, and wait until the API responds."
+)
 @click.option("--site", default="central", show_default=True, help="Name of the master site.")
 @click.option(
     "--master-domain",
@@ -75,8 +86,9 @@ def _check_writable(path: pathlib.Path) -> None:
 def init(  # noqa: PLR0913 one parameter per option
     *,
     directory: str | None,
-    name: str,
-    address: str,
+    name: str | None,
+    address: str | None,
+    now: bool,
     site: str,
     master_domain: str,
     fqdn: str | None,
@@ -98,6 +110,7 @@ def init(  # noqa: PLR0913 one parameter per option
     from coordinator.runtime.store import engine  # noqa: PLC0415
 
     layout = settings.Layout(settings.read(os.environ, {"dir": directory}).dir)
+    name, address = _name(name), _address(address)
     fqdn = fqdn or f"{master_domain}.example"
     wanted = bootstrap.First(name=name, address=address, site=site, master_domain=master_domain, fqdn=fqdn)
     document = bootstrap.checked(bootstrap.basic_document(wanted))
@@ -118,9 +131,64 @@ def init(  # noqa: PLR0913 one parameter per option
     if etcd_access is not None:
         click.echo(f"the coordinator will keep its store in {etcd_access.address}", err=True)
     click.echo(f"saved the one-time secret and the CA in {path} (context {context or name})", err=True)
+    click.echo(f"this machine is the server {name} of the site {site}, with the address {address}", err=True)
+    if now:
+        _start(layout, path, context or name)
+    _print_next_steps(layout, is_running=now)
+
+
+def _name(given: str | None) -> str:
+    from coordinator.runtime.server_commands import init_defaults  # noqa: PLC0415 as above
+
+    return init_defaults.name(socket.gethostname()) if given is None else given
+
+
+def _address(given: str | None) -> str:
+    from coordinator.host import machine_addresses  # noqa: PLC0415 as above
+    from coordinator.runtime.server_commands import init_defaults  # noqa: PLC0415
+
+    if given is not None:
+        return given
+    address = init_defaults.address(machine_addresses.ipv4() or machine_addresses.ipv6())
+    if address == init_defaults.LOOPBACK:
+        click.echo(
+            "warning: this machine has only a loopback address, so no other machine can join", err=True
+        )
+    return address
+
+
+def _start(layout: settings.Layout, path: pathlib.Path, context: str) -> None:
+    """Run `tiercast server install --now`, and wait until the coordinator responds."""
+    from coordinator.client import api_client, https, retry  # noqa: PLC0415 as above
+    from coordinator.host import clock, contexts  # noqa: PLC0415
+
+    current = click.get_current_context()
+    assert current.parent is not None
+    assert isinstance(current.parent.command, click.Group)
+    install = current.parent.command.get_command(current.parent, "install")
+    assert install is not None
+    try:
+        current.invoke(install, directory=str(layout.root), now=True)
+    except errors.TiercastError:
+        click.echo("the server has been created, but its service was not started", err=True)
+        _print_next_steps(layout, is_running=False)
+        raise
+    client = https.HttpsClient(contexts.read(path).contexts[context])
+    patience = retry.Patience(clock.SystemClock(), time.sleep, READY_S)
+    while True:
+        try:
+            client.call(api_client.Ask(path=f"{api_client.CFG}/revisions/active"))
+        except errors.TiercastError:
+            if not patience.again():
+                raise
+        else:
+            return
+
+
+def _print_next_steps(layout: settings.Layout, *, is_running: bool) -> None:
     for line in (
         "next:",
-        f"  tiercast server run --dir {layout.word}",
+        *(() if is_running else (f"  tiercast server run --dir {layout.word}",)),
         "  tiercast login                        create your account with the secret",
         "  tiercast token create --server NAME   print the join command for server NAME",
         f"  tiercast server export-keys --dir {layout.word} -o FILE",

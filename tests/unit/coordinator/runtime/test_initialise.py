@@ -9,9 +9,10 @@ import click.testing
 import pytest
 
 from coordinator import errors, limits
-from coordinator.host import contexts
-from coordinator.runtime.server_commands import init
+from coordinator.host import contexts, machine_addresses
+from coordinator.runtime.server_commands import init, init_defaults
 from coordinator.runtime.store import engine
+from nodeagent.main import commands, install_service
 
 WORDS = ("--name", "c1", "--address", "127.0.83.1", "--site", "central", "--master-domain", "acme")
 
@@ -118,3 +119,39 @@ def test_an_existing_directory_stays_where_the_context_cannot_be_kept(
     assert [one.name for one in (tmp_path / "c1").iterdir()] == ["lost+found"]
     assert isinstance(made(tmp_path / "c2", tmp_path / "contexts"), OSError)
     assert not (tmp_path / "c2").exists()
+
+
+def without_options(tmp_path, monkeypatch, addresses, *words):
+    monkeypatch.setattr(machine_addresses, "ipv4", lambda: addresses)
+    monkeypatch.setattr(socket, "gethostname", lambda: "Office-1.acme.example")
+    environment = {contexts.VARIABLE: str(tmp_path / "contexts"), "TIERCAST_DIR": str(tmp_path / "c1")}
+    return click.testing.CliRunner().invoke(commands.server, ["init", *words], env=environment)
+
+
+def test_a_machine_with_one_address_needs_no_option(tmp_path, monkeypatch):
+    assert without_options(tmp_path, monkeypatch, ("127.0.83.1",)).exit_code == 0
+    assert contexts.read(tmp_path / "contexts").contexts["office-1"].servers == ("https://127.0.83.1:8443",)
+
+
+def test_a_machine_with_several_addresses_must_be_told_which_one_to_use(tmp_path, monkeypatch):
+    error = without_options(tmp_path, monkeypatch, ("127.0.83.1", "127.0.83.2")).exception
+    assert isinstance(error, errors.UsageError)
+    assert "127.0.83.2" in error.message
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_a_service_that_cannot_be_installed_leaves_a_server_that_can_be_run(tmp_path, monkeypatch):
+    monkeypatch.setattr(
+        install_service, "MACHINE", install_service.Machine(tmp_path / "none", tmp_path, (), "true")
+    )
+    result = without_options(tmp_path, monkeypatch, ("127.0.83.1",), "--now")
+    assert isinstance(result.exception, errors.NotFoundError)
+    assert f"tiercast server run --dir {tmp_path / 'c1'}" in result.output
+
+
+@pytest.mark.parametrize(
+    ("host_name", "name"),
+    [("3f2a9c", "server-3f2a9c"), ("", "server"), ("b\u00fcro pc.lan", "b-ro-pc"), ("a" * 64, "a" * 63)],
+)
+def test_any_host_name_gives_a_valid_server_name(host_name, name):
+    assert init_defaults.name(host_name) == name
