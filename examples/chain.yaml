@@ -1,32 +1,27 @@
-# A retail chain: a head office and 100 branches, described by two site templates.
-# Print the result with `tiercast compile chain.yaml`, or one role with `tiercast explain shop-b002-a chain.yaml`.
+# A retail chain of 100 branches, with releases, secrets, a standby database, nightly backups and maintenance windows.
+# The head office and the site relays come from the defaults, so the document fits any system from `server init`.
+# Each branch server needs python3, nginx and redis-server. Upload the first release of the shop, and then apply:
+#
+#   tiercast example shop > shop.py
+#   tiercast artifact put shop.py --name shop/1
+#   tiercast apply chain.yaml
 schema: tiercast/2
-general: {master_domain: acme}
-domains:
-  acme: {fqdn: acme.example}
-  branch: {fqdn: branch.acme.example}
 
 variables: {tax: "19", version: "1"}     # a site, a server or a role can override these
 
 templates:
-  pg:
+  shop:
     type: process
     params:
-      user: postgres
-      stateful: true
-      pre_start: [sh, -c, "test -f data/PG_VERSION || /usr/lib/postgresql/15/bin/initdb -N -D data -A scram-sha-256 --pwfile /srv/secrets/db"]
-      command: [/usr/lib/postgresql/15/bin/postgres, -D, data, -k, "{state}", -h, "{address}", -c, "hba_file={files}/hba.conf"]
-      files: {hba.conf: "local all all peer\nhost all all samenet scram-sha-256\n"}
-      reload: SIGHUP
-      stop: {signal: SIGINT, timeout: 30s}
-      ready: {tcp: 5432}
-  redis:
-    type: process
-    params:
-      user: redis
-      command: [redis-server, --bind, "{address}", --protected-mode, "no"]
-      ready: {tcp: 6379}
-  web:
+      user: www-data
+      artifacts: {app: "shop/{var:version}"}       # each branch downloads a release once
+      secrets:
+        db: {from: "db/{site}", generate: true, environment: DB_PASSWORD}
+      command: [python3, "{artifact:app}/shop.py"]
+      environment:                       # `{address:db1}` follows the active database of the shop's own branch
+        {BIND: "{address}", TAX: "{var:tax}", DB: "{address:db1}"}
+      ready: {tcp: 8000}
+  web:                                   # spreads the requests over the shops of the branch
     type: process
     params:
       user: www-data
@@ -44,67 +39,69 @@ templates:
             server { listen {address}:8080; location / { proxy_pass http://shops; } }
           }
         shops.conf:
-          template: '{% for shop in roles(like="shop") %}server {{ shop.address }}:8000;{{ " " if not loop.last }}{% endfor %}'
+          template: '{% for shop in roles(like="shop") %}server {{ shop.address }}:8000; {% endfor %}'
       reload: SIGHUP
       ready: {tcp: 8080}
-  shop:
+  db:                                    # one instance of the group is active, and the other is its standby
     type: process
+    group: db
     params:
-      user: www-data
-      pre_start: [sh, "{files}/fetch.sh", "{var:version}"]
-      command: [python3, "releases/{var:version}/shop.py"]
-      environment:                       # `pg` and `redis` are those of the shop's own branch
-        {BIND: "{address}", TAX: "{var:tax}", DB: "{address:pg}", REDIS: "{address:redis}", PEERS: "{var:peers}"}
+      user: redis
+      secrets:
+        db: {from: "db/{site}", generate: true, environment: REDISCLI_AUTH}
+      command: [redis-server, "{files}/redis.conf"]
+      standby: [redis-server, "{files}/redis.conf", --replicaof, "{active}", "6379"]
+      synced: [sh, -c, "redis-cli -e -h {address} info replication | grep master_link_status:up"]
+      promote: [redis-cli, -e, -h, "{address}", replicaof, "no", one]
+      position: [sh, "{files}/position.sh"]
       files:
-        fetch.sh: |
-          set -e
-          test -d "releases/$1" && exit 0
-          rm -rf new; mkdir -p new releases
-          curl -fsS -C - -o "shop-$1.tgz" "http://{address:repo}:8090/shop-$1.tgz"
-          tar xzf "shop-$1.tgz" -C new && rm "shop-$1.tgz" && mv new "releases/$1"
-      ready: {http: {port: 8000}}
-  backup:                                # dumps the database every night
-    type: process
+        redis.conf: |
+          bind {address}
+          dir {state}
+          requirepass "{secret_json:db}"
+          masterauth "{secret_json:db}"
+          appendonly yes
+          repl-diskless-sync-delay 0
+          repl-ping-replica-period 1
+          repl-timeout 10
+        position.sh: |
+          (redis-cli -e -h {address} info replication || redis-check-rdb dump.rdb) 2>/dev/null |
+            sed -En 's/^master_repl_offset:([0-9]+).*/\1/p; s/.*repl-offset = .([0-9]+).*/\1/p'
+      ready: {tcp: 6379}
+      stop: {timeout: 20s}
+  backup:                                # keeps one dump for each day of the week, even while the branch is offline
+    type: job
     params:
-      user: postgres
-      command: [sh, "{files}/nightly.sh"]
-      environment: {DB: "{address:pg}"}
+      user: redis
+      secrets:
+        db: {from: "db/{site}", generate: true, environment: REDISCLI_AUTH}
+      command: [sh, "{files}/backup.sh"]
       files:
-        nightly.sh: |
-          while :; do
-            sleep $(( (93600 - $(date +%s) % 86400) % 86400 + 1 ))
-            PGPASSWORD=$(cat /srv/secrets/db) pg_dumpall -h "$DB" -U postgres -f "dump-$(date +%a).sql" || echo "BACKUP FAILED"
-          done
+        backup.sh: |
+          redis-cli -e -h {address:db1} --rdb new.rdb && mv new.rdb "$(date +%a).rdb"
+      schedule: "0 21 * * *"
+      catch_up: true
 
 site_templates:
-  branch:                                # two servers
-    type: communication
-    domains: [branch]
-    names: {role: "{role}-{site}"}
-    servers: {a: "{var:net}.11", b: "{var:net}.12"}
+  branch:                                # two servers behind NAT
+    network: private
+    timezone: Europe/Berlin
+    window: "22:00-05:00"                # programs restart at night; `apply --now` does not wait
     roles:
-      ic: {type: ic, order: 1}
-      pg: {like: pg}
-      redis: {like: redis}
-      backup: {like: backup}
+      shop: {like: shop, run_on: all}
       web: {like: web}
-      shop-a: {like: shop, name: "shop-{site}-a", variables: {peers: "{address:shop-b}"}}
-      shop-b: {like: shop, name: "shop-{site}-b", variables: {peers: "{address:shop-a}"}}
-    structure:
-      a: [ic, web, shop-a]
-      b: [pg, redis, backup, shop-b]
-  large-branch:                          # a third server takes over the databases
+      db1: {like: db}
+      db2: {like: db}
+      backup: {like: backup}
+    servers:
+      a: {address: "{var:net}.11", roles: [web, db1]}
+      b: {address: "{var:net}.12", roles: [db2, backup]}
+  large-branch:                          # with three servers, the standby takes over even while the branch is offline
     like: branch
+    window: "Sun 02:00-06:00"
     servers: {c: "{var:net}.13"}
-    roles:
-      shop-a: {variables: {peers: "{address:shop-b},{address:shop-c}"}}
-      shop-b: {variables: {peers: "{address:shop-a},{address:shop-c}"}}
-      shop-c: {like: shop, name: "shop-{site}-c", variables: {peers: "{address:shop-a},{address:shop-b}"}}
-    structure:
-      c: [pg, redis, backup, shop-c]
 
 sites:
-  hq: {type: master_communication, domains: [acme]}
   b001: {like: branch, variables: {net: 10.1.1}}
   b002: {like: large-branch, variables: {net: 10.1.2, tax: "7"}}
   b003: {like: branch, variables: {net: 10.1.3}}
@@ -205,33 +202,3 @@ sites:
   b098: {like: large-branch, variables: {net: 10.1.98}}
   b099: {like: branch, variables: {net: 10.1.99}}
   b100: {like: large-branch, variables: {net: 10.1.100}}
-
-servers:
-  hq1: {interfaces: {lan: 10.0.0.11}}
-  hq2: {interfaces: {lan: 10.0.0.12}}
-roles:
-  mic1: {type: mic, order: 1}
-  dc1: {type: dc, order: 1}
-  ws1: {type: ws, order: 1}
-  ic-hq: {type: ic, order: 1}
-  repo:                                  # serves the releases of the shop
-    type: process
-    params:
-      user: www-data
-      command: [/usr/sbin/nginx, -e, stderr, -c, "{files}/nginx.conf", -g, daemon off;]
-      files:
-        nginx.conf: |
-          pid {state}/nginx.pid;
-          events {}
-          http {
-            access_log off;
-            client_body_temp_path {state}/body; proxy_temp_path {state}/proxy;
-            fastcgi_temp_path {state}/fastcgi; uwsgi_temp_path {state}/uwsgi; scgi_temp_path {state}/scgi;
-            server { listen {address}:8090; root /srv/repo; }
-          }
-      reload: SIGHUP
-      ready: {tcp: 8090}
-structure:
-  hq:
-    hq1: [mic1, dc1, ws1, ic-hq]
-    hq2: [repo]

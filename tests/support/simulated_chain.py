@@ -1,4 +1,4 @@
-"""The retail chain of examples/chain.yaml on a real coordinator in memory, with simulated servers.
+"""The retail chain of simulated_chain.yaml on a real coordinator in memory, with simulated servers.
 
 It serves as the upstream of a web server, so the web UI displays the coordinator's real responses. Only the output of
 programs is made up, because no program runs.
@@ -21,7 +21,7 @@ from coordinator.propagation.protocol import effective, messages
 from coordinator.support import program_messages
 from tests.support import agent_status, mic_world
 
-EXAMPLE = pathlib.Path(__file__).parents[2] / "examples" / "chain.yaml"
+EXAMPLE = pathlib.Path(__file__).with_suffix(".yaml")
 CRASH = "exited with status 3: \x1b[31mFATAL\x1b[0m could not connect to the database at port 5432"
 OUTPUT = (
     "\x1b[32mINFO\x1b[0m  starting shop, tax rate 19%",

@@ -9,7 +9,7 @@ from coordinator.client import api_client
 from coordinator.config import reading
 from coordinator.config.compiler import running
 
-ASSUMED = "note: the defaults of this document depend on the running system; this result assumes a new system"
+ASSUMED = "note: this result uses the defaults of a new system"
 
 
 def traced(

@@ -41,7 +41,7 @@ def validate(files: tuple[str, ...], form: str) -> int:
     structured = printing.structured(form, body)
     console.say(structured if structured is not None else _report(result))
     if result.uses_defaults:
-        console.message(f"{defaults.ASSUMED}; `tiercast plan` checks it against your system")
+        console.message(f"{defaults.ASSUMED}; `tiercast plan` uses those of your system")
     return exits.Exit.OK if result.valid else exits.Exit.INVALID
 
 

@@ -1,0 +1,100 @@
+"""`tiercast example chain` runs as printed, on a system from `server init`, with one branch on loopback addresses."""
+
+import datetime as dt
+import http.client
+import re
+import shlex
+import shutil
+import zoneinfo
+
+import pytest
+
+from bench.demo import addresses, cleanup, cluster
+from nodeagent.supervision import memory_directory
+from tests.integration import town
+
+pytestmark = [
+    pytest.mark.root,
+    pytest.mark.skipif(
+        not (shutil.which("redis-server") and shutil.which("/usr/sbin/nginx")), reason="needs Redis and nginx"
+    ),
+]
+PLACES = {
+    place.name: place
+    for place in (
+        addresses.Place("c1", "central", "127.0.62.1"),
+        addresses.Place("b001-a", "b001", "127.0.63.11"),
+        addresses.Place("b001-b", "b001", "127.0.63.12"),
+    )
+}
+
+
+@pytest.fixture
+def world():
+    with cluster.World(PLACES) as running:
+        running.root.chmod(0o711)
+        try:
+            yield running
+        finally:
+            print(running.log_ends(10))
+            cleanup.sweep(running.root)
+            for name in PLACES:
+                memory_directory.remove_all(running.directory(name))
+
+
+def run(world, line, code=0):
+    words, _, file = line.partition(" > ")
+    ran = world.run(*shlex.split(words))
+    assert ran.code == code, ran
+    if file:
+        (world.root / file).write_text(ran.out)
+    return ran.out
+
+
+def visit():
+    """Return the visitor's number and tax, or None while the shop does not respond."""
+    connection = http.client.HTTPConnection(PLACES["b001-a"].address, 8080, timeout=20)
+    try:
+        connection.request("GET", "/")
+        match = re.match(r"Visitor (\d+) pays (\d+)% tax", connection.getresponse().read().decode())
+    except OSError:
+        return None
+    finally:
+        connection.close()
+    return match and (int(match[1]), match[2])
+
+
+def served():
+    visits = []
+    town.until(lambda: visits.append(visit()) or visits[-1], "the shop responds")
+    return visits[-1]
+
+
+def test_the_chain_serves_visitors_backs_up_switches_over_and_waits_for_its_window(world):
+    run(world, f"server init --name c1 --address {PLACES['c1'].address} --dir {world.directory('c1')}")
+    world.start("c1")
+    printed = run(world, "example chain")
+    hour = dt.datetime.now(zoneinfo.ZoneInfo("Europe/Berlin")).hour
+    text = re.sub(r"(?m)^  b(?!001)\d{3}: .*\n", "", printed).replace("10.1.1", "127.0.63")
+    text = text.replace("22:00-05:00", f"{(hour + 6) % 24:02}:00-{(hour + 7) % 24:02}:00")
+    (world.root / "chain.yaml").write_text(text)
+    town.until(lambda: world.run("status").code == 0, "the API responds")
+    for name in ("b001-a", "b001-b"):
+        run(world, f"server enroll {name} -o {name}.identity")
+        world.start(name, world.root / f"{name}.identity")
+    *preparation, apply = re.findall(r"(?m)^#   tiercast (.*)", printed)
+    for line in preparation:
+        run(world, line)
+    run(world, f"{apply} --yes --wait all")
+    number, tax = served()
+    assert tax == "19"
+
+    run(world, "run backup")
+    (dump,) = (world.directory("b001-b") / "state" / "b001-backup").glob("*.rdb")
+    assert b"visitors" in dump.read_bytes()
+
+    (world.root / "chain.yaml").write_text(text.replace('tax: "19"', 'tax: "20"'))
+    run(world, f"{apply} --yes", code=6)
+    run(world, "switchover db --site b001 --yes")
+    later, tax = served()
+    assert (later > number, tax) == (True, "19")
