@@ -1,0 +1,42 @@
+"""The operator applies a document that leaves the domains, the site types and the core roles to the defaults."""
+
+import json
+import pathlib
+
+from tests.simulation.chain import document, registry
+from tests.simulation.chain.records import BrokenPromiseError
+
+CORE_TYPES = {"mic", "ic", "dc", "ws"}
+
+
+def _written(source, name):
+    pathlib.Path(name).write_text(json.dumps(source))
+    return name
+
+
+def _shorten(source):
+    del source["general"], source["domains"]
+    for site in source["sites"].values():
+        del site["type"]
+        site.pop("domains", None)
+    for name in [name for name, role in source["roles"].items() if role.get("type") in CORE_TYPES]:
+        document.remove_role(source, name)
+
+
+def _plan_status(world, source):
+    return world.tiercast("plan", _written(source, "planned.json"), "--detailed-exitcode").status
+
+
+@registry.action(weight=2, site=registry.site, options=registry.options)
+def change_tax_with_defaults(world, site, options):
+    """The short form of the active document must describe the same system, wherever its core roles run."""
+    if _plan_status(world, world.document) != 0:
+        return
+    if _plan_status(world, document.edited(world.document, _shorten)) in {2, 3}:
+        raise BrokenPromiseError("P7", "the defaults of the short document change the running system")
+    number = world.number
+    wanted = document.edited(
+        world.document, lambda one: one["sites"][site]["variables"].update(tax=str(number))
+    )
+    file = _written(document.edited(wanted, _shorten), "chain.json")
+    world.request("apply", ("apply", file, "--yes", "--wait", "none", *options.split()), wanted)
