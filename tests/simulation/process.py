@@ -31,8 +31,6 @@ class Ground:
         self.steady_from = 0.0
         """Until then some process stood still, or has not yet noticed who was silent meanwhile."""
         self.power_cut: Callable[[str], None] = lambda _host: None
-        self.wall_offset_s = 0.0
-        """The difference between the wall clock of the servers and the simulated time."""
         self.clock_error_s = 0.0
         """Of the wall clock that MIC reads."""
 

@@ -87,7 +87,7 @@ class ShellProcess(process.Process):
             case events.Keep(kept):
                 self._ledger.keep(kept)
             case events.ReadClock():
-                self.call(_NodeInput(events.WallClock(self.now + self.ground.wall_offset_s), self.machine))
+                self.call(_NodeInput(events.WallClock(self.now), self.machine))
             case events.AllStopped() | requests.Asked() | requests.Answered():
                 pass
             case _:

@@ -11,7 +11,13 @@ from tests.simulation.chain import planted, records, registry, scenario, shrink
 
 ROOT = pathlib.Path(__file__).parents[2]
 STORIES = ROOT / "tests/simulation/chain/stories"
-QUICK_BUGS = 5
+QUICK_STORIES = (
+    "offline_boot",
+    "new_standby_wipes_the_database",
+    "restores_fail_and_a_late_site_is_overwritten",
+)
+QUICK_BUGS = ("unconfirmed_change_stays", "workers_run_the_active_revision", "empty_instance_becomes_active")
+SOAK_S = 3600
 
 
 def simulate(*arguments):
@@ -31,29 +37,36 @@ def expect_kept(outcomes):
         pytest.fail("\n\n".join(problems), pytrace=False)
 
 
+def expect_found(outcomes, bugs):
+    assert [one["name"] for one in outcomes] == list(bugs)
+    assert [(one["name"], one["problem"]) for one in outcomes if one["promise"] in {"", "error"}] == []
+
+
 def test_the_promises_hold_and_a_seed_always_gives_the_same_story():
     first, second, again = outcomes = simulate(16, 17, 16)
     expect_kept(outcomes)
     assert first["digest"] == again["digest"] != second["digest"]
 
 
-def test_the_promises_hold_in_the_stories():
-    expect_kept(simulate(*sorted(STORIES.iterdir())))
-
-
-def expect_found(bugs):
-    outcomes = simulate("--plant", "own", *bugs)
-    assert [(one["name"], one["problem"]) for one in outcomes if one["promise"] in {"", "error"}] == []
-    assert len(outcomes) == len(bugs)
-
-
-def test_planted_bugs_break_a_promise():
-    expect_found(list(planted.BUGS)[:QUICK_BUGS])
+def test_the_promises_hold_in_some_stories_and_planted_bugs_break_them():
+    outcomes = simulate("--plant", "own", *(STORIES / f"{name}.txt" for name in QUICK_STORIES), *QUICK_BUGS)
+    expect_kept(outcomes[: len(QUICK_STORIES)])
+    expect_found(outcomes[len(QUICK_STORIES) :], QUICK_BUGS)
 
 
 @pytest.mark.soak
+@pytest.mark.timeout(SOAK_S)
+def test_the_promises_hold_in_all_stories():
+    stories = sorted(STORIES.iterdir())
+    outcomes = simulate(*stories)
+    expect_kept(outcomes)
+    assert len(outcomes) == len(stories)
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(SOAK_S)
 def test_the_steps_of_every_bug_break_a_promise_only_if_the_bug_is_planted():
-    expect_found(list(planted.BUGS))
+    expect_found(simulate("--plant", "own", *planted.BUGS), planted.BUGS)
     expect_kept(simulate(*planted.BUGS))
 
 

@@ -120,7 +120,7 @@ def small_files(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(image, "CHUNK_BYTES", 2000)
 
 
-@pytest.mark.parametrize("number", range(12))
+@pytest.mark.parametrize("number", world_seeds.sweep(range(12), 4))
 def test_a_move_loses_nothing_and_its_members_begin_alike(number: int, seed: int) -> None:
     played = world_seeds.world(seed, number)
     old_size, new_size = ((1, 1), (1, 3), (3, 1), (3, 5))[number % 4]

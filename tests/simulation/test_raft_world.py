@@ -41,7 +41,7 @@ def live(world: raft_world.World) -> None:
     world.check_end()
 
 
-@pytest.mark.parametrize("number", range(40))
+@pytest.mark.parametrize("number", world_seeds.sweep(range(40), 12))
 def test_nothing_acknowledged_is_lost_and_every_property_of_raft_holds(
     number: int, seed: int, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:

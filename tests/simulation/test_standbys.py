@@ -20,12 +20,13 @@ from coordinator.propagation.failover import (
 )
 from nodeagent.roles.programs import duty
 from tests.simulation import standby_runs, standby_world
-from tests.support import builders
+from tests.support import builders, world_seeds
 
 
-def test_random_runs_keep_the_invariants() -> None:
-    assert not standby_runs.first_violation(range(30))
-    assert not standby_runs.first_violation(range(standby_runs.WITH_DATA, standby_runs.WITH_DATA + 15))
+@pytest.mark.parametrize("number", world_seeds.sweep(range(15), 4))
+def test_random_runs_keep_the_invariants(number: int, seed: int) -> None:
+    first = 2 * world_seeds.world(seed, number)
+    assert not standby_runs.first_violation([first, first + 1, standby_runs.WITH_DATA + first // 2])
 
 
 def moving_role_leaves_its_group(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -110,6 +111,8 @@ FAULTS = [
 """Each fault with a seed that finds it. After a change of the simulation, the search continues with the next seeds."""
 
 
+@pytest.mark.soak
+@pytest.mark.timeout(1800)
 @pytest.mark.parametrize(("plant", "seed", "violation"), FAULTS, ids=[one[0].__name__ for one in FAULTS])
 def test_the_runs_find_a_planted_fault(
     monkeypatch: pytest.MonkeyPatch, plant, seed: int, violation: str

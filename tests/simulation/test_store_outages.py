@@ -89,13 +89,10 @@ RARE: Mapping[Callable[[pytest.MonkeyPatch], None], int] = {
     leases_by_the_clock: 175,
 }
 """Seeds that show what most do not: played first, to save time. All others follow."""
+BUGS = (said_before_synced, leads_without_room, no_room_for_votes, nothing_sent_again, leases_by_the_clock)
 
 
-@pytest.mark.parametrize(
-    "bug",
-    [no_room_for_votes, nothing_sent_again, said_before_synced, leads_without_room, leases_by_the_clock],
-    ids=lambda bug: bug.__name__,
-)
+@pytest.mark.parametrize("bug", world_seeds.sweep(BUGS, 2), ids=lambda bug: bug.__name__)
 def test_a_planted_bug_is_found(
     bug: Callable[[pytest.MonkeyPatch], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:

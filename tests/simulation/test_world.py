@@ -33,7 +33,7 @@ def play_all(numbers: Iterable[int]) -> None:
         play(number)
 
 
-@pytest.mark.parametrize("first", range(0, SEEDS, CHUNK))
+@pytest.mark.parametrize("first", world_seeds.sweep(range(0, SEEDS, CHUNK), 1))
 def test_invariants_hold_under_faults_and_every_server_converges_afterwards(first: int, seed: int) -> None:
     play_all(world_seeds.world(seed, number) for number in range(first, first + CHUNK))
 
@@ -63,6 +63,7 @@ def test_a_world_that_fails_shows_its_events_and_the_command_that_plays_it_again
     assert "converged" in again.stdout.splitlines()[-1], "without the planted bug"
 
 
+@pytest.mark.soak
 def test_one_seed_is_one_story_in_any_process() -> None:
     script = "from tests.simulation import runs; print(runs.run(3)[0].engine.digest)"
     found = {
@@ -91,7 +92,7 @@ RARE = {
 """Seeds that show what most do not, by bug: played first, to save time. All others follow."""
 
 
-@pytest.mark.parametrize("bug", planted.BUGS)
+@pytest.mark.parametrize("bug", world_seeds.sweep(planted.BUGS, 1))
 def test_a_planted_bug_is_found(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
     planted.BUGS[bug](monkeypatch)
     for seed in sorted(range(SEEDS_FOR_A_BUG), key=lambda seed: seed != RARE.get(bug)):

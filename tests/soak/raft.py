@@ -11,7 +11,7 @@ from tests.soak import rounds
 from tests.support import raft_world
 
 SEEDS = 20  # of the world, in one round
-FIRST = 40  # those before it are in `make test`
+FIRST = 40  # those before it belong to `test_raft_world`
 
 
 def play(seed: int, base: pathlib.Path) -> rounds.Round:

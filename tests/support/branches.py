@@ -103,15 +103,14 @@ class Agent:
 class Chain:
     """The coordinator, the head office and three branches."""
 
-    def __init__(self, rng=None):
-        self.rng = rng or random.Random(0)
+    def __init__(self):
+        self.rng = random.Random(0)
         self.world = mic_world.World()
         self.agents = {}
         self.documents = {}
         self.permits = {site: restart_permits.Permits() for site in ZONES}
         self.start_s = (1.0, 5.0)
         """The range of the time that a shop needs to become ready."""
-        self.before_restart = lambda _agent, _pointer: None
         self.role_outcome = messages.Outcome.FAILED
         """How a failing role is reported."""
         self.download = ""
@@ -244,7 +243,6 @@ class Chain:
             shop = await self.shop_in(pointer, agent)
             if self._may_start(agent, pointer):
                 if shop != agent.shop:
-                    self.before_restart(agent, pointer)
                     agent.shop, agent.ready_at = shop, self.now + self.rng.uniform(*self.start_s)
                 agent.pointer = pointer
             self._report(agent)

@@ -3,7 +3,7 @@
 Law: `--seed N` runs worlds that no other seed runs; without it, every run has the same ones.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 import pytest
 
@@ -17,6 +17,14 @@ SHOWN = 40
 def world(seed: int, number: int) -> int:
     """The seed of world `number` under `--seed`."""
     return number if seed == conftest.SEED else seed * APART + number
+
+
+def sweep(cases: Iterable[object], quick: int) -> list[object]:
+    """Return the cases of a test as parameters. Only the first `quick` cases run outside `make soak`."""
+    return [
+        pytest.param(case, marks=() if number < quick else pytest.mark.soak)
+        for number, case in enumerate(cases)
+    ]
 
 
 def story(events: Sequence[tuple[float, str]]) -> list[str]:

@@ -86,7 +86,8 @@ def _scenarios(options):
 
 
 def _run(player, name, one, options):
-    one = msgspec.structs.replace(one, bug=name if options.plant == "own" else options.plant)
+    own_bug = name if name in planted.BUGS else ""
+    one = msgspec.structs.replace(one, bug=own_bug if options.plant == "own" else options.plant)
     outcome = player.play(one)
     if outcome.promise and options.shrink:
         one, outcome = shrink.shrink(one, outcome, player.play)

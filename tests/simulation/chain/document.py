@@ -71,6 +71,7 @@ def address(branch, server):
 def add_branch(document, branch):
     servers = branch.server_names
     document["sites"][branch.name] = {"type": "communication", "timezone": branch.zone, "variables": {}}
+    document["sites"][branch.name]["labels"] = {"ring": "pilot" if branch.name == "b1" else "main"}
     if branch.private:
         document["sites"][branch.name]["network"] = "private"
     document["structure"][branch.name] = {server: [] for server in servers}
@@ -158,9 +159,11 @@ def programs(document, secrets):
     return found
 
 
-def secret_names(document):
+def secret_names(document, only_server=None):
     names = set()
-    for name, (site, _) in places(document).items():
+    for name, (site, server) in places(document).items():
+        if only_server not in {None, server}:
+            continue
         params = document["templates"].get(document["roles"][name].get("like"), {}).get("params", {})
         names.update(re.sub("{site}", site, one["from"]) for one in params.get("secrets", {}).values())
     return sorted(names)

@@ -21,6 +21,7 @@ def finish(world):
     if not world.wait_for(FAILOVER_S, lambda: not service.without_active(world.records, KERNEL.now)):
         standbys.force_where_data_was_destroyed(world)
     _await(world, "nothing says what these servers wait for", lambda: _unexplained(world, _explained(world)))
+    changes.see_rollout_through(world)
     changes.abort(world)
     if world.records.requests[-1].is_certain:
         world.wait(PAUSE_S)

@@ -9,15 +9,16 @@ from coordinator import role
 from coordinator.config import standby
 from coordinator.mic.backup import memberships
 from coordinator.mic.restarts import pending
-from coordinator.mic.rollout import conditions
+from coordinator.mic.rollout import conditions, decide
 from coordinator.propagation import expected, needs
 from coordinator.propagation.child import freshness, intake
 from coordinator.propagation.failover import copies, electorate, placements, protection
+from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import objects, restarts
 from coordinator.support import group_states
 from nodeagent.roles import process_params
 from nodeagent.roles.jobs import job_role
-from nodeagent.servershell import deferral, running, trial
+from nodeagent.servershell import deferral, running, secret_needs, trial
 
 BUGS = {}
 STORIES = {}
@@ -167,6 +168,51 @@ def undo_restarts_all_replicas():
 def slow_download_outlasts_the_window():
     schedule = deferral.schedule
     replace(deferral, "schedule", lambda *given, **named: schedule(*given, **named | {"stock": None}))
+
+
+@bug(
+    "branch name=b1; release options='--window 22:00-05:00'; wait seconds=5; cut_power server=b1a; wait seconds=10"
+)
+def agent_forgets_its_revision():
+    replace(running.Running, "restore", returning(None))
+
+
+@bug("branch name=b1; branch name=b2; release options='--stages rest --stage-time 3s'; wait seconds=15")
+def coordinator_ignores_keep():
+    replace(decide, "_short_of", returning([]))
+
+
+@bug(
+    "branch name=b1 servers=2 shops=2; release_broken options='--window 22:00-05:00'; wait seconds=5;"
+    "cut_line site=b1; wait seconds=8; wait_until site=b1 hour=23 seconds=100; expect_an_untouched_replica site=b1"
+)
+def relay_permits_every_restart():
+    replace(restart_permits.Permits, "decide", returning(""))
+
+
+# --- secrets --------------------------------------------------------------------------------------------------------
+
+
+@bug(
+    "chain secrets=1; branch name=b1; release_broken; wait seconds=10; rotate site=b1 options=--now; wait seconds=15;"
+    "cut_line site=b1; cut_power server=b1a; wait seconds=30; expect_shops site=b1 versions=0"
+)
+def fallback_loses_its_secret():
+    decide_needs = secret_needs.Needs.decide
+    replace(
+        secret_needs.Needs,
+        "decide",
+        lambda self, wanted, stored, _fallback, now: decide_needs(self, wanted, stored, (), now),
+    )
+
+
+@bug("chain secrets=1; branch name=b1; rotate site=b1")
+def old_secrets_stay():
+    alter(
+        secret_needs.Needs,
+        "decide",
+        lambda actions, *_given: msgspec.structs.replace(actions, delete=frozenset()),
+    )
 
 
 # --- the tree -------------------------------------------------------------------------------------------------------

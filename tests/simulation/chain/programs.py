@@ -39,6 +39,7 @@ def begin(world, process, stop_s=0.2):
             name: int(environment[name.upper()].split()[-1]) for name in names if name.upper() in environment
         },
         started_at=KERNEL.now,
+        started_wall=KERNEL.wall,
         previous=next(earlier, None),
     )
 

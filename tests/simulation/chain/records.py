@@ -18,7 +18,9 @@ class BrokenPromiseError(Exception):
 
 class Outcome(msgspec.Struct):
     promise: str = ""
-    """The ID of the broken promise, `crash` for an exception in the product, `error` for one in the simulation."""
+    """The ID of the broken promise, `story` for an unmet expectation of a story, `crash` for an exception in the
+    product, or `error` for one in the simulation.
+    """
     problem: str = ""
     digest: str = ""
     """Of the whole story. It is the same in every run of a scenario."""
@@ -65,6 +67,7 @@ class Run(msgspec.Struct, eq=False, kw_only=True):
     """Changes when the server's machine is replaced or its files are lost."""
     settings: dict
     started_at: float
+    started_wall: float
     previous: "Run | None"
     """The run of this role before, on the same disk."""
     ready_at: float = math.inf

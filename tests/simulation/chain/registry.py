@@ -14,6 +14,9 @@ OPTIONS = [
     "--auto-revert --stage-time 10s",
     "--window 22:00-05:00",
     "--window 22:00-05:00 --auto-revert --stage-time 3s",
+    "--stages 1,50%,rest --keep 2 --stage-time 3s",
+    "--stages label:ring=pilot,rest --keep-per system --stage-time 3s",
+    "--stages site:b1,rest --keep 2 --keep-per site --window 22:00-05:00 --stage-time 3s",
     "--confirm 30s",
     "--confirm 15s",
     "--now",
@@ -93,7 +96,8 @@ def server(draw):
 
 
 def any_server(draw):
-    return "hq1" if draw.rng.random() < 0.2 else server(draw)
+    share = draw.rng.random()
+    return f"hq{1 + int(share / 0.2 * draw.chain.coordinators)}" if share < 0.2 else server(draw)
 
 
 def database_server(draw):

@@ -32,12 +32,15 @@ class Chain(msgspec.Struct, frozen=True):
     """The document's default maintenance window."""
     public: int = 0
     """Whether the head office is behind NAT and has a public name."""
+    coordinators: int = 1
 
 
 def draw_chain(rng):
     window = rng.choice(("", "", "", "22:00-05:00"))
     secrets, artifacts, share = rng.randrange(2), rng.randrange(2), rng.random()
-    return Chain(secrets, artifacts, int(share < 0.3), window, int(0.2 < share < 0.5))
+    is_public = 0.2 < share < 0.5
+    coordinators = 3 if share < 0.015 or share > 0.975 else 1  # their store makes a run five times as costly
+    return Chain(secrets, artifacts, int(share < 0.3), window, int(is_public), coordinators)
 
 
 def draw_branches(rng):

@@ -1,6 +1,7 @@
 """Starts worker processes and simulated programs, in the place of `nodeagent.supervision.launcher.LinuxLauncher`."""
 
 import errno
+import importlib
 import math
 import os
 import signal
@@ -9,6 +10,7 @@ import sys
 import anyio
 
 from coordinator import effects
+from coordinator.host import event_loop
 from nodeagent.main import node
 from tests.simulation.linux import kernel, standard_library
 from tests.simulation.linux.kernel import KERNEL
@@ -29,6 +31,14 @@ def send(identity, number):
         KERNEL.send(process, number)
 
 
+def _run_python(argv):
+    """Run a worker process, or a module with a coroutine `_main`, such as the one that copies the store."""
+    if "-m nodeagent " in " ".join(argv):
+        return node.main(argv[-1])
+    sys.argv = list(argv[argv.index("-m") + 1 :])
+    return event_loop.run(importlib.import_module(sys.argv[0])._main)
+
+
 class Launcher:
     def __init__(self, *, bound=False):
         self._is_bound = bound
@@ -46,7 +56,7 @@ class Launcher:
             process.at_exit[parent] = lambda: parent.at_exit.pop(process)
         if is_worker:
             process.name, process.streams = os.path.basename(command.directory), standard_library.Streams()
-            KERNEL.start(process, lambda: node.main(command.argv[-1]), KERNEL.random.uniform(*WORKER_START_S))
+            KERNEL.start(process, lambda: _run_python(command.argv), KERNEL.random.uniform(*WORKER_START_S))
         else:
             PROGRAMS[name](process, command)
         identity = effects.ProcessId(process.pid, process.pid, process.boot_id)

@@ -20,6 +20,7 @@ def back_up(world):
 
 @registry.action(
     weight=3,
+    needs=lambda draw: draw.chain.coordinators == 1,
     place=("same", "elsewhere"),
     listen=("20s", "2s"),
     mishap=("", "", "", "passphrase", "truncated", "power"),

@@ -2,15 +2,18 @@
 
 import re
 
-from tests.simulation.chain import registry
+from tests.simulation.chain import document, registry
 from tests.simulation.chain.records import BrokenPromiseError
 from tests.simulation.linux.kernel import KERNEL
+
+ROLLOUT_S = 900.0
+SHORTEST_WINDOW_S = 7200
 
 
 def _set_version(world):
     number = world.number
     world.upload(number)
-    return lambda document: document["variables"].update(version=str(number))
+    return lambda wanted: wanted["variables"].update(version=str(number))
 
 
 @registry.action(weight=3, often=lambda _draw: 0.7, options=registry.options)
@@ -30,7 +33,17 @@ def release_broken(world, options):
 @registry.action(weight=4, site=registry.site, options=registry.options)
 def change_tax(world, site, options):
     number = world.number
-    world.apply(lambda document: document["sites"][site]["variables"].update(tax=str(number)), options)
+    world.apply(lambda wanted: wanted["sites"][site]["variables"].update(tax=str(number)), options)
+
+
+@registry.action(weight=1, server=registry.server, options=registry.options)
+def scale_shops(world, server, options):
+    """Add a replica of the shop to a server, or remove the server's replica if the site has another one."""
+    role, site = f"shop-{server}", world.servers[server].site
+    if role not in world.document["roles"]:
+        world.apply(lambda wanted: document.place(wanted, role, server, {"like": "shop"}), options)
+    elif len(document.roles_like(world.document, "shop", site)) > 1:
+        world.apply(lambda wanted: document.remove_role(wanted, role), options)
 
 
 @registry.action(
@@ -79,3 +92,26 @@ def steer(world, how):
 @registry.action(weight=1, how=("resume --now", "skip"))
 def hurry(world, how):
     world.request("release", ("rollout", *how.split()))
+
+
+@registry.action(weight=1, often=lambda _draw: 0.15)
+def be_patient(world):
+    """After the faults, the operator lets the last rollout run to its end instead of aborting it."""
+    world.notes["patient"] = True
+
+
+def see_rollout_through(world):
+    """P7: a rollout ends if a patient operator does what it asks for."""
+    if not world.notes.get("patient"):
+        return
+    until = KERNEL.now + ROLLOUT_S
+    while (rollout := world.tiercast("rollout", "-o", "json").json())["state"] not in {"done", "aborted"}:
+        if KERNEL.now > until:
+            raise BrokenPromiseError("P7", f"the rollout does not end: {world.tiercast('rollout').output}")
+        if rollout["state"] == "paused":
+            world.tiercast("rollout", "resume")
+        elif rollout["state"] != "running" or world.records.broken_versions:
+            return  # the operator aborts it
+        elif rollout["waiting_for"] == "window":
+            world.skip(SHORTEST_WINDOW_S)
+        world.wait(5.0)

@@ -3,6 +3,8 @@
 import datetime as dt
 import zoneinfo
 
+import msgspec
+
 from tests.simulation.chain.promises import changes
 from tests.simulation.chain.records import BrokenPromiseError
 
@@ -17,12 +19,14 @@ DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
 def check_start(records, run):
     """Judge a restart when it ends, because only the new run shows what it was for."""
     stopped = run.previous
-    if stopped is None or stopped.stopped_at > stopped.ended_at or run.program == "report":
+    if stopped is None or run.program == "report":
         return
     if changes.has_failed(records, stopped) or not changes.changed(run):
         return
-    if records.disturbed(stopped.stopped_at - 1, server=run.server, ignoring={"maintenance", "line"}):
-        return  # the program did not stop for the change, or a fault has got in between
+    faults = records.disturbed(stopped.stopped_at - 1, server=run.server, ignoring={"maintenance", "line"})
+    is_interrupted = faults or stopped.stopped_at > stopped.ended_at
+    if is_interrupted:  # the program did not stop for the change, so the new run must be in time
+        stopped = msgspec.structs.replace(stopped, stopped_at=run.started_at, stopped_wall=run.started_wall)
     records = records.before(stopped.stopped_at)
     questions = [(records, run.role, *change) for change in changes.changed(run)]
     for question in questions:
@@ -31,9 +35,13 @@ def check_start(records, run):
                 "P2",
                 f"{run.role} was restarted for {question[2]} {question[4]} at {_local(records, stopped):%a %H:%M}, outside its window",
             )
+    if is_interrupted:
+        return
     _check_sale(records, stopped)
     if run.program == "shop" and all(_must_keep(*question) for question in questions):
-        _check_keep(records, stopped)
+        if not any(one.option("keep-per") == "system" for one in records.accepted()):
+            _check_keep(records, stopped)
+        _check_kept_number(records, stopped, run)
 
 
 # --- windows --------------------------------------------------------------------------------------------------------
@@ -120,6 +128,9 @@ def _is_open(records, request, window, stopped):
     walls = [run.stopped_wall - before_s for run in turns for before_s in (0, BEGUN_S)]
     has_turns = len(request.document["structure"].get(stopped.site, ())) > 1
     earliest = max(request.at, stopped.stopped_at - (TURNS_S if has_turns else BEGUN_S))
+    if stopped.ended_at <= stopped.stopped_at:  # a fault may have interrupted a restart at any earlier time
+        earliest = request.at
+        walls.append(stopped.stopped_wall)
     walls += [wall for at, wall in records.walls if at >= earliest]
     zone = _zone(records, stopped.site)
     return any(_contains(window, dt.datetime.fromtimestamp(wall, zone)) for wall in walls)
@@ -206,3 +217,22 @@ def _check_keep(records, stopped):
             raise BrokenPromiseError(
                 "P2", f"{stopped.role} was stopped while {role} was restarting, against `keep`"
             )
+
+
+def _check_kept_number(records, stopped, run):
+    """Without faults and overlapping changes, `--keep` replicas stay up in the system, or at each site."""
+    request, now = records.accepted()[-1], stopped.stopped_at
+    is_only_change = all(new == request.number for _, _, new in changes.changed(run))
+    if not is_only_change or request.option("urgent") or records.disturbed(request.at - RELAY_SILENT_S):
+        return
+    is_per_site = (request.option("keep-per") or request.option("by")) == "site"
+    shops = [one for one in records.runs if one.program == "shop" and one.role != stopped.role]
+    shops = [
+        one for one in shops if one.role in request.programs and (one.site == run.site or not is_per_site)
+    ]
+    serving = {one.role for one in shops if one.serves(now)}
+    restarting = {one.role for one in shops if request.at < one.stopped_at <= now} - serving
+    if restarting and stopped.ready_at <= now and len(serving) < int(request.option("keep") or 1):
+        raise BrokenPromiseError(
+            "P2", f"{stopped.role} was stopped while only {sorted(serving)} served, against `keep`"
+        )

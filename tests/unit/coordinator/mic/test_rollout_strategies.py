@@ -7,7 +7,7 @@ from coordinator.apitypes import base, holds, stages
 from coordinator.config import document_keys, expansion
 from coordinator.mic.restarts import pending
 from coordinator.mic.rollout import decide
-from coordinator.mic.state import failover, keys, records, rollout_summaries
+from coordinator.mic.state import failover, keys, records, rollout_store, rollout_summaries
 from coordinator.propagation.protocol import messages
 from coordinator.store import commands
 from tests.support import branches, mic_world
@@ -402,3 +402,33 @@ async def test_a_coordinator_of_0_2_0_sees_the_rollout_and_can_end_it(chain, opt
     await chain.steer("resume")
     await chain.run(90)
     assert chain.versions() == NEW
+
+
+async def test_an_abort_ignores_a_revision_that_waiting_servers_have_skipped(chain):
+    before = chain.ctx.state.document
+    await chain.at_utc(10, 10)
+    await chain.change(document("v2", {"b2": 20}), 4, steps=-1, stages=("rest",), by="site")
+    assert (await chain.steer("abort"))[0] == ""
+    await chain.run(30)
+    await chain.change(document("v3"), 10, window="22:00-05:00")
+    assert (await chain.steer("abort"))[0] == ""
+    assert (chain.record.migration, chain.ctx.state.document) == (None, before)
+
+
+async def test_an_aborted_migration_ends_although_its_window_is_closed(chain):
+    """The first step back waits for the offline branch, which may hold the address of an earlier attempt."""
+    before = chain.ctx.state.document
+    await chain.at_utc(10, 10)
+    await chain.set_line("b", is_up=False)
+    await chain.change(document("v2", {"a1": 20}), 4, steps=-1, stages=("1", "rest"))
+    assert (await chain.steer("abort"))[0] == ""
+    await chain.run(30)
+    await chain.change(document("v3", {"d1": 21}), 20, steps=-1, window="22:00-05:00")
+    await chain.fail_over()
+    assert (await chain.steer("abort"))[0] == ""
+    await chain.run(20)
+    assert chain.waiting == "migration"
+    await chain.set_line("b", is_up=True)
+    await chain.run(60)
+    assert (chain.record.state, chain.ctx.state.document, chain.versions()) == ("aborted", before, OLD)
+    assert await rollout_store.load(chain.world.store, chain.target) == chain.ctx.state.latest_rollout

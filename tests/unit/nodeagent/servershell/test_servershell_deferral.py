@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from coordinator.config import expansion, replica_sets
 from coordinator.propagation.parent import restart_permits
+from coordinator.propagation.protocol import objects
 from nodeagent.servershell import deferral
 from tests.support import branches
 
@@ -175,3 +176,22 @@ def test_a_busy_program_postpones_the_restart(busy_s, give_up_s, result):
             break
         assert now > 10 or "till postpones its restart" in machine.remark[1]
     assert (now if machine.is_due else machine.remark[0]) == result
+
+
+@pytest.mark.parametrize("is_cut_off", [True, False])
+@pytest.mark.parametrize("for_replicas", [True, False], ids=["keep", "pause"])
+def test_only_a_hold_for_replicas_ends_when_the_branch_loses_its_line(for_replicas, is_cut_off):
+    own = objects.Admission(1, 1, "id-a1", "", objects.AdmissionState.PLACED, "a1", "a", ())
+    old, new = (expansion.expand(branches.document(version)) for version in ("v1", "v2"))
+    window = objects.Window("22:00-05:00", keep=1, hold=objects.Hold(True, (), for_replicas))
+    switch = deferral.Switch(own, objects.Pointer(5, "digest"), old, new)
+    schedule = deferral.schedule(window, objects.Conditions(window.period, 1), switch, is_cut_off=is_cut_off)
+    assert schedule.is_held is not (for_replicas and is_cut_off)
+
+
+def test_a_denied_permit_names_the_replica_that_is_down():
+    machine = deferral.Deferral()
+    machine.follow(replace(NIGHTLY, permit=restart_permits.Request(5, "digest", 1, ())), 0.0)
+    machine.read(utc("2026-01-10 01:00"), 0.0)
+    machine.answered(machine.next_request(0.0)[0], "shopa2 on a2", 0.0)
+    assert "cannot start until shopa2 on a2 is ready" in machine.remark[1]

@@ -1,0 +1,22 @@
+"""Steps with which a story says what must have happened by now. No seed generates them."""
+
+from tests.simulation.chain import registry
+from tests.simulation.chain.records import BrokenPromiseError
+from tests.simulation.linux.kernel import KERNEL
+
+
+@registry.action(weight=0, site=registry.site, versions=("0",))
+def expect_shops(world, site, versions):
+    """`versions` lists the versions of the shops that serve at a site, in ascending order."""
+    shops = [run for run in world.records.running() if (run.site, run.program) == (site, "shop")]
+    serving = sorted(run.settings["version"] for run in shops if run.serves(KERNEL.now))
+    if serving != [int(version) for version in str(versions).split()]:
+        raise BrokenPromiseError("story", f"the shops of {site} serve the versions {serving}, not {versions}")
+
+
+@registry.action(weight=0, server=registry.server, sync=("converged",), reason=("",))
+def expect_status(world, server, sync, reason):
+    rows = world.tiercast("servers", "-o", "json", must=True).json()
+    row = next(row for row in rows if row["server"] == server)
+    if row["sync"] != sync or reason not in row["reason"]:
+        raise BrokenPromiseError("story", f"{server} is {row['sync']} ({row['reason']})")

@@ -1,0 +1,36 @@
+"""Runs the tests of a folder that are marked `soak`, which `make test` leaves out."""
+
+import pathlib
+import subprocess
+import sys
+from xml.etree import ElementTree as ET
+
+from tests.soak import rounds
+
+TESTS = pathlib.Path(__file__).parents[1]
+
+
+def run(folder: str, seed: int, base: pathlib.Path) -> tuple[list[ET.Element], int]:
+    """Return the test cases of pytest's report, which stays in `base`, and pytest's exit code."""
+    report = base / "report.xml"
+    options = ["--soak", "-m", "soak", f"--seed={seed}", f"--basetemp={base / 'tmp'}", f"--junitxml={report}"]
+    ended = subprocess.run(
+        [sys.executable, "-m", "pytest", "-q", *options, TESTS / folder], capture_output=True, check=False
+    )
+    return list(ET.parse(report).iter("testcase")), ended.returncode
+
+
+def play_simulations(seed: int, base: pathlib.Path) -> rounds.Round:
+    cases, status = run("simulation", seed, base)
+    violations = [
+        f"{case.attrib['classname']}.{case.attrib['name']}: {problem.get('message')}"
+        for case in cases
+        for problem in case
+        if problem.tag in {"failure", "error"}
+    ]
+    if status and not violations:
+        violations.append(f"pytest exited with code {status}")
+    return rounds.Round(seed, 0.0, {"tests": len(cases)}, tuple(violations))
+
+
+SIMULATIONS = rounds.Suite("all stories, planted bugs and longer sweeps of the simulations", play_simulations)
