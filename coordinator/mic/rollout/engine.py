@@ -349,10 +349,7 @@ def _going_back(
     """Return the record of an aborted migration that is about to return to its start."""
     if return_steps and not all(gate.is_open for gate in return_steps[0].gates):
         # The first step back may wait for the servers that have not started the migration's last revision.
-        earlier = (
-            owed for owed in pending.of(txn.ctx, txn.state) if owed.change.revision <= record.base.revision
-        )
-        txn.set_window(conditions.with_changes(txn.state, earlier))
+        # Those servers are no longer held, but they keep their window and their turn.
         txn.change_window(hold=objects.Hold())
     record = msgspec.structs.replace(
         record, state=State.RUNNING, policy=_undo_policy(txn.ctx, record), steps=(), step=0, confirmation=None
