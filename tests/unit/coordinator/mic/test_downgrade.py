@@ -62,3 +62,11 @@ async def test_a_window_with_days_is_an_obstacle(window, expected):
     chain = await branches.Chain().open()
     assert (await chain.apply(branches.document(rollout={"window": window}), at_once=True))[0] == ""
     assert ("document" in await obstacles(chain, "0.3.0")) is expected
+
+
+async def test_an_offline_server_that_waits_for_its_window_causes_a_warning():
+    chain = await branches.Chain().open()
+    await chain.set_line("b", is_up=False)
+    await chain.change(branches.document(change=branches.with_shops(b="v2")), 10, window="22:00-05:00")
+    _, response = await chain.ask(base.Verb.DOWNGRADE, compatibility.CheckDowngrade(release="0.3.0"))
+    assert (response["obstacles"], ["b1, b2" in warning for warning in response["warnings"]]) == ([], [True])
