@@ -10,7 +10,6 @@ import msgspec
 from coordinator import errors, limits, names
 from coordinator.apitypes import holds as apitypes_holds
 from coordinator.config import findings, topology
-from coordinator.host import logs
 from coordinator.mic.request import change_events, context
 from coordinator.mic.state import holds, keys, membership, records
 from coordinator.store import commands
@@ -19,7 +18,6 @@ from coordinator.support import name_lists
 LOOK_S = 1.0
 KIND = "hold"
 """The event kind for maintenance periods and freezes."""
-_LOG = logs.Log("mic")
 _Subject = tuple[str, str]
 """The server or site to which a hold applies, as a pair of names of which one is empty."""
 

@@ -15,7 +15,6 @@ import anyio
 from coordinator import errors, role
 from coordinator.config import core_params
 from coordinator.hop import parent_requests, streams
-from coordinator.host import logs
 from coordinator.propagation import mirror, site_reader
 from coordinator.propagation.child import subscriber
 from coordinator.propagation.keys import grants
@@ -29,8 +28,6 @@ if TYPE_CHECKING:
 
 RETRY_S = 1.0
 RENEWAL_CHECK_S = 5.0
-
-_LOG = logs.Log("etcd_api")
 
 
 class RelayEtcd:
