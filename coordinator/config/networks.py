@@ -55,12 +55,16 @@ def dialling(
     """Return the servers that may connect to the interface addresses of `targets`, or None if all servers may. Other
     sites never use such an address if its site is private or its server has a public address.
     """
-    remaining, result = set(targets), set[names.ServerName]()
-    for site, servers in document.structure.items():
-        if here := remaining.intersection(servers):
-            if not (
-                of_site(document, site) or all(public_addresses.of(document.servers.get(one)) for one in here)
-            ):
+    sites, result = _listed_servers(document), set[names.ServerName]()
+    for server in targets:
+        if server in sites:
+            if not (of_site(document, sites[server]) or public_addresses.of(document.servers.get(server))):
                 return None
-            result.update(servers)
+            if server not in result:
+                result.update(document.structure[sites[server]])
     return frozenset(result)
+
+
+@model.derived
+def _listed_servers(document: model.Document) -> Mapping[names.ServerName, names.SiteName]:
+    return {server: site for site, servers in document.structure.items() for server in servers}
