@@ -91,10 +91,19 @@ def renamed_sites(
 
 def moved(pair: Pair) -> Iterator[tuple[expansion.PlacedRole, expansion.PlacedRole]]:
     """Yield the old and the new definition of each role that moves to another server."""
-    for name in sorted(pair.old.roles.keys() & pair.new.roles.keys()):
-        old, new = pair.old.roles[name], pair.new.roles[name]
-        if old.running and new.running and old.server != new.server:
-            yield old, new
+    return moved_between(pair.old, pair.new)
+
+
+def moved_between(
+    before: expansion.Expanded, after: expansion.Expanded
+) -> Iterator[tuple[expansion.PlacedRole, expansion.PlacedRole]]:
+    """Yield the old and the new definition of each running role that changes its server, sorted by name."""
+    roles = before.roles
+    for name in sorted(
+        [name for name, new in after.roles.items() if roles.get(name, new).server != new.server]
+    ):
+        if roles[name].running and after.roles[name].running:
+            yield roles[name], after.roles[name]
 
 
 def stateful(pair: Pair, placed: expansion.PlacedRole) -> bool:

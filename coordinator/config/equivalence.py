@@ -38,7 +38,9 @@ def same_system(old: model.Document, new: model.Document) -> bool:
         return False
     if old.roles.keys() != new.roles.keys() or topology.places(old) != topology.places(new):
         return False
-    return _servers(old) == _servers(new) and expansion.expand(old).roles == expansion.expand(new).roles
+    return expansion.expand(old).roles == expansion.expand(new, earlier=old).roles and _servers(
+        old
+    ) == _servers(new)
 
 
 def _servers(document: model.Document) -> dict[str, model.Server]:

@@ -12,6 +12,9 @@ from coordinator import names
 from coordinator.config import expansion, networks, references
 
 _WORD = re.compile(rb"(?<![0-9A-Za-z.:])[0-9A-Fa-f]*+[.:][0-9A-Za-z.:]++")
+_MAY_BE_ADDRESS = re.compile(
+    rb"\.[0-9]{1,3}\.[0-9]|:[0-9A-Fa-f]{0,4}:"
+)  # much faster to search for than `_WORD`
 
 
 class Left(msgspec.Struct, frozen=True):
@@ -40,11 +43,14 @@ def left(old: expansion.Expanded, new: expansion.Expanded) -> Iterator[Left]:
     }
     searched: dict[int, tuple[bytes, list[str]]] = {}
     for placed in new.roles.values():
-        if placed.server is None or not placed.running or not placed.params:
+        if placed.server is None or not placed.enabled or not placed.params:
             continue
         if id(placed.params) not in searched:  # the roles of a template share their parameters
             body = msgspec.json.encode(placed.params)
-            searched[id(placed.params)] = body, sorted(set(_addresses(body)))
+            searched[id(placed.params)] = (
+                body,
+                sorted(set(_addresses(body))) if _MAY_BE_ADDRESS.search(body) else [],
+            )
         body, addresses = searched[id(placed.params)]
         for address in addresses:
             key = (private.get(placed.server), address)
@@ -71,10 +77,11 @@ def _moved(
         after = new.roles.get(name)
         if (
             after
+            and before.address != after.address
+            and before.address not in {"", expansion.ANY_ADDRESS}
             and before.server
             and before.running
             and after.running
-            and before.address not in {after.address, "", expansion.ANY_ADDRESS}
         ):
             result.setdefault((private.get(before.server), before.address), []).append(before)
     return result

@@ -8,6 +8,8 @@ however invalid the document is.
 import functools
 from collections.abc import Callable, Sequence
 
+import msgspec
+
 from coordinator import limits, role
 from coordinator.config import findings, model
 from coordinator.config.rules import (
@@ -68,24 +70,29 @@ _LOCAL: frozenset[_Rule] = frozenset(
         naming.bounds,
         naming.names_of_things,
         placement.interfaces,
-        placement.orders,
         parameters.types,
         parameters.aliases,
         parameters.params,
         parameters.nothing,
     )
 )
-"""The rules whose result for the roles and servers of one site does not depend on the other sites."""
+"""The rules whose result for one server and its roles does not depend on the other servers."""
+
+
+class _Validated(msgspec.Struct, frozen=True):
+    document: model.Document | None = None
+    catalogue: role.Catalogue = {}
+    passed: frozenset[_Rule] = frozenset()
+    """The local rules that found nothing in the document, not even a reason for a warning."""
 
 
 class Memo:
-    """Remembers the last valid document, so that the next validation with the same catalogue can skip the unchanged
-    sites. The memo never changes the result.
+    """Remembers the last valid document, so that the next validation can skip the unchanged servers and their roles.
+    The memo never changes the result.
     """
 
     def __init__(self) -> None:
-        self.last: tuple[model.Document | None, frozenset[_Rule]] = (None, frozenset())
-        """The document, and the local rules that found nothing in it, not even a reason for a warning."""
+        self.last = _Validated()
 
 
 def validate(
@@ -103,7 +110,8 @@ def validate(
     For a compiled document, `origin` maps a path back to the source.
     """
     memo = memo or Memo()
-    earlier, passed_earlier = memo.last
+    last = memo.last
+    earlier, passed_earlier = last.document, last.passed if last.catalogue == catalogue else frozenset()
     try:
         scope = rule_input.of(document, catalogue, lost, earlier)
     except (
@@ -113,9 +121,9 @@ def validate(
         message = f"the document is nested deeper than {limits.NESTING} levels or contains invalid Unicode"
         return (findings.Finding("S19", "error", (), message),)
     collector = findings.Findings(functools.partial(rule_input.located, scope, origin))
-    # A fault in `structure`, such as a server on two sites, makes the sites depend on each other.
+    # A fault in `structure`, such as a server on two sites, makes it unclear where a role belongs.
     is_divisible = not lost and _is_well_placed(scope)
-    changed = rule_input.of_changed_sites(scope, earlier) if earlier and is_divisible else scope
+    changed = rule_input.of_changed_servers(scope, earlier) if earlier and is_divisible else scope
     passed = set()
     for rule in _RULES:
         reports = collector.reports
@@ -124,7 +132,7 @@ def validate(
             passed.add(rule)
     result = collector.result()
     if is_divisible and not findings.invalid(result):
-        memo.last = (scope.document, frozenset(passed))
+        memo.last = _Validated(scope.document, catalogue, frozenset(passed))
     return result
 
 

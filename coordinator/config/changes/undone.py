@@ -10,12 +10,14 @@ A path is reported only if both of these conditions hold:
 The functions are pure and work on the canonical encoding of documents.
 """
 
+import functools
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 import msgspec
 
 _SECTIONS = msgspec.json.Decoder(dict[str, msgspec.Raw])
+_LARGE = ("sites", "servers", "roles", "structure")
 
 Place = tuple[str, ...]
 """A path of keys from the root of the document."""
@@ -32,6 +34,38 @@ class Found(msgspec.Struct, frozen=True):
     """The paths at which the new document overwrites the earlier change with some other value, which may be new or
     from an older revision.
     """
+
+
+class Change:
+    """The change from an active document to a new one. The functions of this module read only the entries that this
+    change touches, so they give the same result for documents from which all other entries have been removed.
+    """
+
+    def __init__(self, active: bytes, target: bytes) -> None:
+        old, new = _Values(active), _Values(target)
+        self._keys = {
+            name: _differing(old.entries(name), new.entries(name))
+            if old.section(name) != new.section(name)
+            else []
+            for name in _LARGE
+        }
+        self.active, self.target = self._narrowed(old), self._narrowed(new)
+
+    def narrowed(self, body: bytes) -> bytes:
+        """Return a document without the roles, servers and sites that the change does not touch."""
+        return self._narrowed(_Values(body))
+
+    def _narrowed(self, values: "_Values") -> bytes:
+        sections: dict[str, object] = dict(values.sections)
+        for name in sections.keys() & self._keys.keys():
+            entries = values.entries(name) if self._keys[name] else {}
+            sections[name] = {key: entries[key] for key in self._keys[name] if key in entries}
+        return msgspec.json.encode(sections)
+
+
+def _differing(old: Mapping[str, Any], new: Mapping[str, Any]) -> list[str]:
+    changed = [key for key, value in new.items() if old.get(key) != value]
+    return changed + [key for key in old.keys() - new.keys() if old[key] is not None]
 
 
 def told(place: Place) -> str:
@@ -78,20 +112,25 @@ class _Values:
     """Looks up values in an encoded document. Each section is split into its entries only once."""
 
     def __init__(self, body: bytes) -> None:
-        self._body = body
-        self._sections: Mapping[str, msgspec.Raw] = {}
+        self.sections = _SECTIONS.decode(body)
         self._entries: dict[str, Mapping[str, msgspec.Raw]] = {}
+        self._plain = functools.cache(msgspec.json.decode)
+
+    def section(self, name: str) -> msgspec.Raw | None:
+        return self.sections.get(name)
+
+    def entries(self, name: str) -> Mapping[str, msgspec.Raw]:
+        if name not in self._entries:
+            section = self.section(name)
+            is_map = section is not None and bytes(section).startswith(b"{")
+            self._entries[name] = _SECTIONS.decode(section) if section and is_map else {}
+        return self._entries[name]
 
     def at(self, place: Place) -> object:
         """Return the value at a path, or None if there is none."""
-        self._sections = self._sections or _SECTIONS.decode(self._body)
-        section = self._sections.get(place[0])
         if len(place) == 1:
-            return _plain(section)
-        if place[0] not in self._entries:
-            is_map = section is not None and bytes(section).startswith(b"{")
-            self._entries[place[0]] = _SECTIONS.decode(section) if section and is_map else {}
-        value = _plain(self._entries[place[0]].get(place[1]))
+            return _plain(self.section(place[0]))
+        value = self._plain(bytes(self.entries(place[0]).get(place[1], b"null")))
         for key in place[2:]:
             value = value.get(key) if isinstance(value, dict) else None
         return value
@@ -106,9 +145,7 @@ def _names(bodies: _Bodies) -> list[str]:
     new document.
     """
     before, after, active, target = bodies
-    changed = [key for key, value in after.items() if before.get(key) != value]
-    changed += [key for key in before.keys() - after.keys() if before[key] is not None]
-    return sorted(key for key in changed if active.get(key) != target.get(key))
+    return sorted(key for key in _differing(before, after) if active.get(key) != target.get(key))
 
 
 def _in_section(name: str, bodies: _Bodies) -> Iterator[tuple[Place, bool]]:
@@ -120,8 +157,12 @@ def _in_section(name: str, bodies: _Bodies) -> Iterator[tuple[Place, bool]]:
     raws = [body.get(name) for body in bodies]
     if all(raw is None or bytes(raw).startswith(b"{") for raw in raws):
         entries = tuple({} if raw is None else _SECTIONS.decode(raw) for raw in raws)
+        known: dict[tuple[bytes, ...], list[tuple[Place, bool]]] = {}  # many roles are equal
         for key in _names(entries):
-            yield from _reverted_paths((name, key), [_plain(entry.get(key)) for entry in entries])
+            versions = tuple(bytes(entry.get(key, b"null")) for entry in entries)
+            if versions not in known:
+                known[versions] = list(_reverted_paths((), list(map(msgspec.json.decode, versions))))
+            yield from (((name, key, *below), is_reverted) for below, is_reverted in known[versions])
     else:
         yield from _reverted_paths((name,), [_plain(raw) for raw in raws])
 

@@ -191,6 +191,7 @@ def _roles(context: values.Context, like: str | None = None, **criteria: Any) ->
         raise jinja2.TemplateRuntimeError(f"there is no template named {like!r}{hint and f'; {hint}'}")
     site_name = str(criteria.get("site", own_site.name if own_site else "*"))
     candidates: Iterable[layout.Role] = shared.layout.roles.values()
+    shared.consult(None if site_name == "*" else shared.layout.sites.get(site_name))
     if site_name != "*":
         if site_name not in shared.layout.sites:
             raise jinja2.TemplateRuntimeError(f"there is no site named {site_name!r}")
@@ -248,6 +249,7 @@ def rendered(context: values.Context, leaf: parameters.Leaf) -> str:
         _report(context, text, error)
         result = ""
     shared.template_steps += meter.steps
+    shared.account.template_steps += meter.steps
     if shared.template_steps > sandbox.STEPS_PER_DOCUMENT:
         message = f"the document's file templates together need too many evaluation steps (limit {sandbox.STEPS_PER_DOCUMENT:,} steps)"
         raise layout.LimitError(context.path(), message, "simplify the templates that many roles use")

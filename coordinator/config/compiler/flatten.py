@@ -7,7 +7,7 @@ therefore stored and validated only once.
 
 import collections
 import functools
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -32,6 +32,7 @@ from coordinator.config.compiler import (
     parameters,
     placeholders,
     running,
+    site_memo,
     source,
     type_names,
     unused_variables,
@@ -59,9 +60,11 @@ def compiled(
     catalogue: role_api.Catalogue,
     numbers: source.Numbers | None = None,
     system: running.System | None = None,
+    memo: site_memo.Memo | None = None,
 ) -> Compiled | None:
     """Compile a `tiercast/2` source document to a flat document, and report errors to `collector`. Return None if
-    the errors prevent a flat document from being built. The defaults come from `system`.
+    the errors prevent a flat document from being built. The defaults come from `system`. With a `memo`, only the
+    changed sites are filled in.
     """
     system = system or running.System(running.NONE)
     document = type_names.resolved(document, catalogue, system)
@@ -71,7 +74,7 @@ def compiled(
             document = defaults.completed(document, generated, system, collector)
         if findings.invalid(collector.result()):
             return None
-        return _Flattener(values.Shared(document, generated, collector, numbers), catalogue).compiled()
+        return _Flattener(values.Shared(document, generated, collector, numbers), catalogue).compiled(memo)
     except layout.LimitError as error:
         collector.add(error.finding)
         return None
@@ -91,12 +94,13 @@ class _Shape(msgspec.Struct, eq=False):
     size: int
 
 
-class _Filled(msgspec.Struct, gc=False):
-    """A generated role, with the parameter values in which its placeholders have been filled in."""
+class _Filled(msgspec.Struct, eq=False, gc=False):
+    """The parameter values of a generated role, with their placeholders filled in. Equal roles share one object."""
 
-    role: layout.Role
     shape: _Shape
     values: list[Any]
+    hashed: tuple[object, ...]
+    """The values in a form that can be counted."""
     group: str | None
 
 
@@ -121,14 +125,17 @@ class _Flattener:
         }
         self._origins = origins.Origins(self._source, shared.layout)
         self._shapes: dict[layout.Definition, _Shape] = {}
+        self._shapes_by_content: dict[bytes, _Shape] = {}
+        self._distinct: dict[object, _Filled] = {}
+        self._flat: dict[_Filled, tuple[model.Role, int]] = {}
         self._implied = dict(self._implied_templates())
         self._common: dict[tuple[str | None, parameters.Keys], Any] = {}
         self._size = 0
         self._usage = unused_variables.Usage()
 
-    def compiled(self) -> Compiled:
+    def compiled(self, memo: site_memo.Memo | None) -> Compiled:
         generated = self._shared.layout
-        filled = [self._filled(role) for role in generated.roles.values()]
+        filled = self._filled_roles(memo)
         templates = self._flat_templates(filled)
         sections = {name: getattr(self._source, name) for name in model.Document.__struct_fields__}
         sections |= {
@@ -137,7 +144,10 @@ class _Flattener:
             "servers": defaults.with_stand_in_address(
                 {name: self._server(server) for name, server in generated.servers.items()}, generated
             ),
-            "roles": {item.role.name: self._flat_role(item, templates) for item in filled},
+            "roles": {
+                role.name: self._flat_role(role, item, templates)
+                for role, item in zip(generated.roles.values(), filled, strict=True)
+            },
             "structure": self._structure(),
         }
         if not findings.invalid(self._shared.collector.result()):
@@ -145,6 +155,36 @@ class _Flattener:
         document = model.Document(**sections)
         schema = model.SOURCE_SCHEMA if any(second_schema.features(document)) else model.SCHEMA
         return Compiled(msgspec.structs.replace(document, schema=schema), self._origins, self._variables)
+
+    def _filled_roles(self, memo: site_memo.Memo | None) -> list[_Filled]:
+        """Fill in all roles of the layout, or take them from `memo` if their site is unchanged."""
+        shared, collector = self._shared, self._shared.collector
+        inputs = (
+            site_memo.fingerprints(shared, (list(self._implied.items()), sorted(self._catalogue)))
+            if memo
+            else site_memo.Fingerprints()
+        )
+        sites = collections.defaultdict(site_memo.Work, memo.reusable(inputs) if memo else {})
+        reused = {name: iter(work.roles) for name, work in sites.items()}
+        for work in sites.values():
+            shared.add(work.account)
+        result = []
+        for role in shared.layout.roles.values():
+            site = role.site.name if role.site else values.EVERY_SITE
+            if site in reused:
+                result.append(next(reused[site]))
+                continue
+            work, reports = sites[site], collector.reports
+            shared.account = work.account
+            work.roles.append(self._filled(role, work.usage))
+            work.has_findings |= collector.reports != reports
+            result.append(work.roles[-1])
+        shared.account = values.Account()
+        for work in sites.values():
+            self._usage.add(work.usage)
+        if memo and not findings.invalid(collector.result()):
+            memo.keep(inputs, sites)
+        return result
 
     def _implied_templates(self) -> Iterator[tuple[Path, str]]:
         """Create role templates automatically, and yield the source path and the name of each. All roles from one
@@ -174,18 +214,27 @@ class _Flattener:
                 yield path, name
 
     def _shape(self, definition: layout.Definition) -> _Shape:
-        fields = {name: definition.field(name) for name in _ROLE_FIELDS}
-        layers = definition.layers
-        if fields["like"] is None and layers[-1][0] in self._implied:
-            fields["like"], layers = self._implied[layers[-1][0]], layers[:-1]
+        if definition not in self._shapes:
+            fields = {name: definition.field(name) for name in _ROLE_FIELDS}
+            layers = [layer.params for _path, layer in definition.layers]
+            if fields["like"] is None and definition.layers[-1][0] in self._implied:
+                fields["like"], layers = self._implied[definition.layers[-1][0]], layers[:-1]
+            content = msgspec.json.encode((fields, layers))
+            if content not in self._shapes_by_content:
+                self._shapes_by_content[content] = self._new_shape(fields, layers)
+            self._shapes[definition] = self._shapes_by_content[content]
+            self._check_selection(definition, self._shapes[definition])
+        return self._shapes[definition]
+
+    def _new_shape(self, fields: Mapping[str, Any], layers: Sequence[parameters.Params]) -> _Shape:
         own: parameters.Params = {}
-        for _path, layer in reversed(layers):
-            own = parameters.layered(own, parameters.with_file_templates(layer.params))
+        for layer in reversed(layers):
+            own = parameters.layered(own, parameters.with_file_templates(layer))
         template = self._templates.get(fields["like"] or "", _NO_TEMPLATE)
         if len(layers) > 1:
             own = _drop_unneeded_nulls(own, template.params)
         kind = fields["type"] or template.type
-        shape = _Shape(
+        return _Shape(
             model.Role(**fields, params=own),
             kind,
             expansion.merged(template.params, own),
@@ -194,8 +243,6 @@ class _Flattener:
             (template.enabled if fields["enabled"] is None else fields["enabled"]) is not False,
             sum(_size(value) for _keys, value in parameters.walk(own)),
         )
-        self._check_selection(definition, shape)
-        return shape
 
     def _check_selection(self, definition: layout.Definition, shape: _Shape) -> None:
         run_on = definition.field("run_on")
@@ -220,18 +267,16 @@ class _Flattener:
             pass  # a parameter is still a placeholder, or is reported by the static rules
         return bool(shape.params.get("stateful")) or "standby" in shape.params
 
-    def _filled(self, role: layout.Role) -> _Filled:
-        shape = self._shapes.get(role.definition)
-        if shape is None:
-            shape = self._shapes[role.definition] = self._shape(role.definition)
-        if not shape.leaves and shape.group is None:
-            return _Filled(role, shape, [], None)
-        context = self._context(role, shape)
-        filled = [self._leaf(context, shape, leaf) for leaf in shape.leaves]
-        group = self._group(context, shape)
-        if context.mentioned:
-            self._usage.record(context.scopes, context.mentioned)
-        return _Filled(role, shape, filled, group)
+    def _filled(self, role: layout.Role, usage: unused_variables.Usage) -> _Filled:
+        shape, filled, group = self._shape(role.definition), [], None
+        if shape.leaves or shape.group is not None:
+            context = self._context(role, shape)
+            filled = [self._leaf(context, shape, leaf) for leaf in shape.leaves]
+            group = self._group(context, shape)
+            if context.mentioned:
+                usage.record(context.scopes, context.mentioned)
+        hashed = tuple(map(_hashable, filled))
+        return self._distinct.setdefault((shape, hashed, group), _Filled(shape, filled, hashed, group))
 
     def _context(self, role: layout.Role, shape: _Shape) -> values.Context:
         return values.Context(self._shared, role, shape.params, shape.kind, quiet=not shape.enabled)
@@ -269,7 +314,7 @@ class _Flattener:
 
     def _variables(self, name: str) -> Mapping[str, tuple[Any, Path]]:
         role = self._shared.layout.roles[name]
-        shape = self._shapes[role.definition]
+        shape = self._shape(role.definition)
         context = self._context(role, shape)
         for leaf in shape.leaves:
             self._leaf(context, shape, leaf)
@@ -282,17 +327,17 @@ class _Flattener:
         """Return the role templates of the flat document. If more than half of a template's roles have the same
         value for a parameter, the template gets that value.
         """
-        votes: dict[tuple[str | None, parameters.Keys], list[Any]] = collections.defaultdict(list)
-        for item in filled:
-            for leaf, value in zip(item.shape.leaves, item.values, strict=True):
+        votes: dict[tuple[str | None, parameters.Keys], dict[object, list[Any]]] = collections.defaultdict(
+            dict
+        )
+        for item, roles in collections.Counter(filled).items():
+            for leaf, value, hashed in zip(item.shape.leaves, item.values, item.hashed, strict=True):
                 if leaf.inherited:
-                    votes[item.shape.role.like, leaf.keys].append(value)
+                    votes[item.shape.role.like, leaf.keys].setdefault(hashed, [0, value])[0] += roles
         for key, candidates in votes.items():
-            hashed = [_hashable(value) for value in candidates]
-            winner, count = collections.Counter(hashed).most_common(1)[0]
-            self._common[key] = (
-                candidates[hashed.index(winner)] if 2 * count > len(candidates) else msgspec.UNSET
-            )
+            count, winner = max(candidates.values(), key=lambda candidate: candidate[0])
+            total = sum(roles for roles, _value in candidates.values())
+            self._common[key] = winner if 2 * count > total else msgspec.UNSET
         by_template: dict[str | None, list[tuple[parameters.Keys, Any]]] = collections.defaultdict(list)
         for (like, keys), value in self._common.items():
             by_template[like].append((keys, value))
@@ -300,16 +345,27 @@ class _Flattener:
             name: _flat_template(template, by_template[name]) for name, template in self._templates.items()
         }
 
-    def _flat_role(self, item: _Filled, templates: Mapping[str, model.Template]) -> model.Role:
+    def _flat_role(
+        self, role: layout.Role, item: _Filled, templates: Mapping[str, model.Template]
+    ) -> model.Role:
+        if item not in self._flat:
+            self._flat[item] = self._with_own_values(item, templates)
+        flat, size = self._flat[item]
+        self._size += size
+        if self._size > limits.DOCUMENT_BYTES:
+            raise values.too_large(role.definition.layers[-1][0])
+        return flat if role.order is None else msgspec.structs.replace(flat, order=role.order)
+
+    def _with_own_values(
+        self, item: _Filled, templates: Mapping[str, model.Template]
+    ) -> tuple[model.Role, int]:
+        """Return a flat role with the values that differ from its template, and a lower bound of its size."""
         shape, role = item.shape, item.shape.role
         params, size = role.params, shape.size
         for leaf, value in zip(shape.leaves, item.values, strict=True):
             if not leaf.inherited or _differs(self._common[role.like, leaf.keys], value):
                 params = parameters.assigned(params, leaf.keys, value)
                 size += _size(value) - (0 if leaf.inherited else _size(leaf.value))
-        self._size += size
-        if self._size > limits.DOCUMENT_BYTES:
-            raise values.too_large(item.role.definition.layers[-1][0])
         if (
             role.params
             and role.like
@@ -317,11 +373,9 @@ class _Flattener:
             and templates[role.like] is not self._templates[role.like]
         ):
             params = _drop_unneeded_nulls(params, templates[role.like].params)
-        if item.role.order is not None:
-            role = msgspec.structs.replace(role, order=item.role.order)
         if params is role.params and item.group is None:
-            return role
-        return msgspec.structs.replace(role, params=params, group=item.group or role.group)
+            return role, size
+        return msgspec.structs.replace(role, params=params, group=item.group or role.group), size
 
     def _site(self, site: layout.Site) -> model.Site:
         blueprint = site.blueprint

@@ -48,7 +48,7 @@ class System:
     @functools.cached_property
     def document(self) -> model.Document:
         self.is_consulted = True
-        return model.decode(self._body) if self._body else _NOTHING
+        return model.decode_by_parts(self._body) if self._body else _NOTHING
 
     @functools.cached_property
     def master(self) -> str | None:

@@ -15,12 +15,17 @@ class Usage:
     """
 
     def __init__(self) -> None:
-        self._names: dict[findings.Path, set[str]] = collections.defaultdict(set)
+        self.names: dict[findings.Path, set[str]] = collections.defaultdict(set)
 
     def record(self, scopes: layout.Scopes, names: set[str]) -> None:
         """Record that a role or server with these scopes uses these names."""
         for path, _variables in scopes:
-            self._names[path] |= names
+            self.names[path] |= names
+
+    def add(self, other: "Usage") -> None:
+        """Add the names that `other` has recorded."""
+        for path, names in other.names.items():
+            self.names[path] |= names
 
     def warn(
         self, document: source.SourceDocument, generated: layout.Layout, collector: findings.Findings
@@ -31,7 +36,7 @@ class Usage:
             (path, name)
             for path, variables in scopes.items()
             for name in variables
-            if name not in self._names[path]
+            if name not in self.names[path]
         ]
         nested = set(_referenced(list(scopes.values()))) if unused else set()
         for path, name in [(path, name) for path, name in unused if name not in nested][: limits.FINDINGS]:
@@ -39,7 +44,7 @@ class Usage:
                 hint = "inside braces, a comma starts the next variable; put a value that contains a comma in quotes"
             else:
                 hint = findings.near(
-                    name, sorted(self._names[path]), f"use the variable as {{var:{name}}}, or remove it"
+                    name, sorted(self.names[path]), f"use the variable as {{var:{name}}}, or remove it"
                 )
             collector.warn("S06", (*path, name), f"nothing uses the variable {name!r}", hint)
 

@@ -6,7 +6,7 @@ standby group. A placeholder with an error is left unchanged.
 """
 
 import functools
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Hashable
 from typing import Any
 
 import msgspec
@@ -19,6 +19,19 @@ Path = findings.Path
 Filler = placeholders.Filler
 VALUES = 5_000_000  # fifty for each of the most roles that a document may have
 _ESCAPE = "to pass the braces to the program, write {{literal:{0}}}"
+
+
+EVERY_SITE = "*"
+
+
+class Account(msgspec.Struct, eq=False):
+    """What the roles of one site have used up of the compiler's limits, and the sites on which they depend."""
+
+    values: int = 0
+    template_steps: int = 0
+    texts: dict[Hashable, str] = {}
+    consulted: set[str] = set()
+    """The sites on which the roles have looked something up. `EVERY_SITE` stands for the whole system."""
 
 
 class Shared:
@@ -36,21 +49,35 @@ class Shared:
         self.layout = generated
         self.collector = collector
         self.scanner = parameters.Scanner()
-        self._joined: dict[tuple[placeholders.Text, tuple[str, ...]], str] = {}
-        self._interned: dict[str, str] = {}
+        self.account = Account()
+        """The account of the site whose roles are being filled in."""
+        self._texts: dict[Hashable, str] = {}
         self._characters = 0
         self._values = 0
         self.template_steps = 0
+
+    def add(self, account: Account) -> None:
+        """Count the work of an earlier compilation against the limits. A text may then be counted twice."""
+        self._values += account.values
+        self.template_steps += account.template_steps
+        self._characters += sum(len(text) for key, text in account.texts.items() if key not in self._texts)
+        self._texts |= account.texts
+
+    def consult(self, site: layout.Site | None) -> None:
+        """Note that the current role depends on a site, or on the whole system if `site` is None."""
+        self.account.consulted.add(EVERY_SITE if site is None else site.name)
 
     def join(self, text: placeholders.Text, values: tuple[str, ...], path: Callable[[], Path]) -> str:
         """Return the text with its placeholders filled in. Equal results share one string. Raises `LimitError` if
         the document grows too large.
         """
-        result = self._joined.get((text, values))
+        key = (text, values)
+        result = self._texts.get(key)
         if result is None:
             pieces = [values[piece] if isinstance(piece, int) else piece for piece in text.pieces]
             self._charge(sum(map(len, pieces)), path)
-            result = self._joined[text, values] = "".join(pieces)
+            result = self._texts[key] = "".join(pieces)
+        self.account.texts[key] = result
         return result
 
     def count(self, values: int, path: Callable[[], Path]) -> None:
@@ -58,6 +85,7 @@ class Shared:
         processing them. Raises `LimitError` if the total exceeds the limit.
         """
         self._values += values
+        self.account.values += values
         if self._values > VALUES:
             message = f"the document's roles contain too many placeholders, list items and map entries in total (limit {VALUES:,})"
             raise layout.LimitError(
@@ -70,10 +98,11 @@ class Shared:
         """Return one shared string object for equal outputs of file templates, to save memory. Raises `LimitError`
         if the document grows too large.
         """
-        if text not in self._interned:
+        if text not in self._texts:
             self._charge(len(text), path)
-            self._interned[text] = text
-        return self._interned[text]
+        result = self._texts.setdefault(text, text)
+        self.account.texts[result] = result
+        return result
 
     def _charge(self, characters: int, path: Callable[[], Path]) -> None:
         """Count a new text against the size limit before the text is built. Raises `LimitError` above the limit."""
@@ -206,11 +235,11 @@ class Context:
     def find_role(self, name: str) -> layout.Role | None:
         """Resolve the name of a role: on the role's own server first, then on its site, then in the whole system."""
         server, site = self.role.server, self.role.site
-        return (
-            (server.selected.get(name) if server else None)
-            or (site.roles.get(name) if site else None)
-            or self.shared.layout.roles.get(name)
-        )
+        role = (server.selected.get(name) if server else None) or (site.roles.get(name) if site else None)
+        if role is None:
+            role = self.shared.layout.roles.get(name)
+            self.shared.consult(None if role is None else role.site)
+        return role
 
     def full_names(self, key: str, value: Any) -> Any:  # noqa: ANN401 the static rules report other types
         """Replace the short role names in `start_after` and `follows`, or the short server name in `standby_on`, with

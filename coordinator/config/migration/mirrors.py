@@ -8,7 +8,7 @@ temporary instance.
 import msgspec
 
 from coordinator import names
-from coordinator.config import core_params, expansion, model
+from coordinator.config import core_params, document_pair, expansion, model
 from coordinator.config.migration import edits, kinds
 
 
@@ -17,13 +17,9 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     a temporary instance runs on the new server.
     """
     notes, has_takeover = [], False
-    for name in sorted(turn.active.roles.keys() & turn.goal.roles.keys()):
-        old, new = turn.active.roles[name], turn.goal.roles[name]
-        if (
-            new.type not in core_params.MIRRORS
-            or not (old.running and new.running)
-            or old.server == new.server
-        ):
+    for old, new in document_pair.moved_between(turn.active, turn.goal):
+        name = new.name
+        if new.type not in core_params.MIRRORS:
             continue
         if any(
             placed.type == new.type and placed.running for placed in _roles_at_destination(turn.active, new)

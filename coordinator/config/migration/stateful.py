@@ -41,9 +41,10 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     """Propose the next step for each moving role that has a `standby` command. Such a move takes three steps."""
     notes: list[str] = []
     gates: list[kinds.Gate] = []
-    for name in sorted(turn.active.roles.keys() & turn.goal.roles.keys()):
+    with_standby = {name for name, placed in turn.goal.roles.items() if "standby" in placed.params}
+    for name in sorted(with_standby & turn.active.roles.keys()):
         old, new = turn.active.roles[name], turn.goal.roles[name]
-        if "standby" not in new.params or not (old.running and new.running):
+        if not (old.running and new.running):
             continue
         assert old.server is not None
         assert new.server is not None

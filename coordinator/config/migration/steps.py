@@ -110,7 +110,7 @@ def next_step(
     if active == goal:
         return Done()
     left_out, observed = _reduced(active, goal, observed)
-    pair = _Pair(expansion.expand(left_out.reduced(active)), expansion.expand(left_out.reduced(goal)))
+    pair = _pair(left_out.reduced(active), left_out.reduced(goal))
     outcome = _next(pair, observed, table, ideal=False)
     return _restored(outcome, left_out, goal) if isinstance(outcome, Step) else outcome
 
@@ -172,7 +172,7 @@ def _plan_steps(
     active: model.Document, goal: model.Document, observed: kinds.Observed, table: Mapping[str, kinds.Kind]
 ) -> Way:
     steps: list[Step] = []
-    pair = _Pair(expansion.expand(active), expansion.expand(goal))
+    pair = _pair(active, goal)
     while pair.active.document != goal:
         outcome = _next(pair, observed, table, ideal=False)
         if isinstance(outcome, Wait):
@@ -186,7 +186,7 @@ def _plan_steps(
         steps.append(outcome)
         observed = _after(outcome, observed)
         if outcome.action is None:
-            pair = _Pair(expansion.expand(outcome.document), pair.goal)
+            pair = _Pair(expansion.expand(outcome.document), pair.goal, pair.validated)
     return Way(tuple(steps))
 
 
@@ -211,6 +211,11 @@ def _add_wait_gates(outcome: Outcome, wait: Wait) -> Outcome:
 class _Pair(msgspec.Struct, frozen=True):
     active: expansion.Expanded
     goal: expansion.Expanded
+    validated: validation.Memo
+
+
+def _pair(active: model.Document, goal: model.Document) -> _Pair:
+    return _Pair(expansion.expand(active), expansion.expand(goal, earlier=active), validation.Memo())
 
 
 def _after(step: Step, observed: kinds.Observed) -> kinds.Observed:
@@ -253,7 +258,10 @@ def _next(pair: _Pair, observed: kinds.Observed, table: Mapping[str, kinds.Kind]
             )
             return Refused((transition.Refusal("steps", message, (LESS,)),))
         return Step(draft, (actions[0].text,), gates, actions[0], final=final)
-    invalid = _findings(draft, pair.goal.document, observed)
+    if draft is not pair.goal.document:
+        draft = model.normalised(draft, pair.active.document)
+        expansion.expand(draft, earlier=pair.active.document)
+    invalid = _findings(draft, pair, observed)
     if invalid:
         return Refused(invalid)
     port_gates = free_ports.gates(
@@ -293,15 +301,15 @@ def _plan(draft: model.Document, observed: kinds.Observed) -> transition.Plan:
     )
 
 
-def _findings(
-    draft: model.Document, goal: model.Document, observed: kinds.Observed
-) -> tuple[transition.Refusal, ...]:
+def _findings(draft: model.Document, pair: _Pair, observed: kinds.Observed) -> tuple[transition.Refusal, ...]:
     """Validate an intermediate document of a migration, and return its errors as rejections. The goal document is
     skipped, because it was validated when it was read.
     """
+    goal = pair.goal.document
     if draft == goal:
         return ()
-    errors = [item for item in validation.validate(draft, observed.catalogue) if item.severity == "error"]
+    result = validation.validate(draft, observed.catalogue, memo=pair.validated)
+    errors = [item for item in result if item.severity == "error"]
     shared = tuple(_address_conflicts(draft, goal)) if any(item.rule == "S14" for item in errors) else ()
     return shared or tuple(_invalid(item) for item in errors)
 

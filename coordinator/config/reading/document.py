@@ -15,7 +15,7 @@ import msgspec
 
 from coordinator import limits, role
 from coordinator.config import findings, model, notation, rollout_settings, shape, shape_hints, validation
-from coordinator.config.compiler import flatten, running, source
+from coordinator.config.compiler import flatten, running, site_memo, source
 from coordinator.config.reading import document_stream, merge, positions, repair, scalars, variable_numbers
 from coordinator.support import decoding
 
@@ -76,22 +76,43 @@ class Traced(msgspec.Struct, frozen=True):
         return _part_with(self.parts, path).place(path)
 
 
+class Memo(msgspec.Struct, frozen=True):
+    """What one call of `check` leaves for the next, so that only the changed sites are compiled and validated."""
+
+    compiled: site_memo.Memo = msgspec.field(default_factory=site_memo.Memo)
+    validated: validation.Memo = msgspec.field(default_factory=validation.Memo)
+
+
+class _Setting(msgspec.Struct, frozen=True):
+    """The inputs of the compiler and the static rules, besides the document."""
+
+    catalogue: role.Catalogue | None
+    system: running.System
+    memo: Memo | None
+
+
 def read(sources: Sequence[Source], basis: running.Running = running.NONE) -> Reading:
     """Parse and compile the document in these files, without checking the static rules."""
     return traced(sources, None, basis).reading
 
 
 def check(
-    sources: Sequence[Source], catalogue: role.Catalogue, basis: running.Running = running.NONE
+    sources: Sequence[Source],
+    catalogue: role.Catalogue,
+    basis: running.Running = running.NONE,
+    memo: Memo | None = None,
 ) -> Reading:
     """Parse and compile the document in these files, and check all static rules. Every error and warning has a
-    file, line and column.
+    file, line and column. With a `memo`, the result is equal, but the keys of its document are sorted.
     """
-    return traced(sources, catalogue, basis).reading
+    return traced(sources, catalogue, basis, memo).reading
 
 
 def traced(
-    sources: Sequence[Source], catalogue: role.Catalogue | None = None, basis: running.Running = running.NONE
+    sources: Sequence[Source],
+    catalogue: role.Catalogue | None = None,
+    basis: running.Running = running.NONE,
+    memo: Memo | None = None,
 ) -> Traced:
     """Parse and compile a document, and keep the mapping from its values to their source positions. The static
     rules are checked only if `catalogue` is given. `basis` is the system from which the defaults come.
@@ -110,7 +131,9 @@ def traced(
         if len(texts) < len(sources) or len(parts) < len(parsed):
             lost.parts.append(())
         written, compiled, document = (
-            _checked(parts, catalogue, collector, lost, system) if parts else (None, None, None)
+            _checked(parts, collector, lost, _Setting(catalogue, system, memo))
+            if parts
+            else (None, None, None)
         )
         document = None if document is None else rollout_settings.portable(document)
         return Traced(
@@ -162,10 +185,9 @@ def _texts(sources: Sequence[Source], collector: findings.Findings) -> dict[str,
 
 def _checked(
     parts: Sequence[merge.Part],
-    catalogue: role.Catalogue | None,
     collector: findings.Findings,
     lost: document_stream.Lost,
-    system: running.System,
+    setting: _Setting,
 ) -> tuple[model.Document | None, flatten.Compiled | None, model.Document | None]:
     """Merge, compile and validate the parsed files, and report all errors to `collector`. Return the document as
     written, the compiler's result and the flat document. Each of the three is None if it could not be built.
@@ -186,13 +208,19 @@ def _checked(
     faulty = [*missing, *(fault.path for fault in mended.faults if not fault.at_key and not fault.missing)]
     document, compiled = mended.document, None
     if isinstance(document, source.SourceDocument):
-        compiled, errors = _compiled(parts, document, numbers, catalogue, collector, system)
+        compiled, errors = _compiled(parts, document, numbers, collector, setting)
         if compiled is None:
             return mended.document, None, None
         document, broken, faulty = compiled.document, broken or bool(errors), [*faulty, *errors]
     origin = compiled.origins.of if compiled else None
+    catalogue, memo = setting.catalogue, setting.memo.validated if setting.memo else None
+    if memo is not None:
+        with contextlib.suppress(RecursionError, ValueError):  # rule S19 reports the cause
+            document = model.normalised(document, memo.last.document)
     for finding in (
-        () if catalogue is None else validation.validate(document, catalogue, lost=missing, origin=origin)
+        ()
+        if catalogue is None
+        else validation.validate(document, catalogue, lost=missing, origin=origin, memo=memo)
     ):
         if finding.path in lost.stand_ins:
             collector.without_hint(finding.path)
@@ -232,15 +260,18 @@ def _compiled(
     parts: Sequence[merge.Part],
     document: source.SourceDocument,
     numbers: source.Numbers,
-    catalogue: role.Catalogue | None,
     collector: findings.Findings,
-    system: running.System,
+    setting: _Setting,
 ) -> tuple[flatten.Compiled | None, list[findings.Path]]:
     """Compile a `tiercast/2` source document. Return the compiler's result and the paths at which the compiler
     found errors.
     """
+    catalogue, memo = setting.catalogue or {}, setting.memo.compiled if setting.memo else None
     of_compiler = findings.Findings()
-    compiled = flatten.compiled(document, of_compiler, catalogue or {}, numbers, system)
+    compiled = flatten.compiled(document, of_compiler, catalogue, numbers, setting.system, memo)
+    if compiled is None and memo is not None and memo.forget():
+        # Only a full compilation shows whether and where a limit is exceeded.
+        return _compiled(parts, document, numbers, collector, setting)
     for finding in _unwritten_removals(parts, document):
         collector.add(_add_position(parts, finding, key=True))
     reported = of_compiler.result()

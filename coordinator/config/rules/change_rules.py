@@ -133,7 +133,11 @@ def _dialling(between: document_pair.Pair, *servers: names.ServerName) -> frozen
 
 
 def _addresses(between: document_pair.Pair) -> Iterator[Obstacle]:
-    for name in sorted((between.old_places.keys() & between.new_places.keys()) - _exchanged(between)):
+    servers = between.old.document.servers
+    changed = {name for name, server in between.new.document.servers.items() if servers.get(name) != server}
+    for name in sorted(
+        (changed & between.old_places.keys() & between.new_places.keys()) - _exchanged(between)
+    ):
         old, new = between.old.document.servers[name], between.new.document.servers[name]
         if old.interfaces == new.interfaces and old.control == new.control:
             continue
@@ -214,9 +218,10 @@ def _site_names(between: document_pair.Pair) -> Iterator[Obstacle]:
 
 def _ids(between: document_pair.Pair) -> Iterator[Obstacle]:
     old_roles, new_roles = between.old.document.roles, between.new.document.roles
-    for name in sorted(old_roles.keys() & new_roles.keys()):
+    with_id = {name for name, role in old_roles.items() if role.id is not None}
+    for name in sorted(with_id & new_roles.keys()):
         before, after = old_roles[name].id, new_roles[name].id
-        if before is None or before == after:
+        if before == after:
             continue
         yield Obstacle(
             "D6",
@@ -279,7 +284,8 @@ def _master_domain(between: document_pair.Pair) -> Iterator[Obstacle]:
 
 
 def _other_site(between: document_pair.Pair) -> Iterator[Obstacle]:
-    for name in sorted(between.old_places.keys() & between.new_places.keys()):
+    moved = [name for name, site in between.new_places.items() if between.old_places.get(name, site) != site]
+    for name in sorted(between.old_places.keys() & between.new_places.keys() if between.renamed else moved):
         old, new = between.old_places[name], between.new_places[name]
         if between.renamed.get(old, old) == new:
             continue

@@ -53,17 +53,17 @@ def of(
     )
 
 
-def of_changed_sites(scope: Scope, earlier: model.Document) -> Scope:
-    """Narrow the roles and servers to check to those of the sites that differ from `earlier`. Everything without a
-    site counts as one more site.
+def of_changed_servers(scope: Scope, earlier: model.Document) -> Scope:
+    """Narrow the scope to the servers that differ from `earlier` in any way, with all their roles. The roles without a
+    server count as one more server.
     """
-    before, places = expansion.expand(earlier).roles, scope.places
-    sites = {placed.site for name, placed in scope.roles.items() if before.get(name) is not placed}
-    sites |= {places.get(name) for name, one in scope.servers.items() if earlier.servers.get(name) is not one}
+    before = expansion.expand(earlier).roles
+    changed = {placed.server for name, placed in scope.roles.items() if before.get(name) is not placed}
+    changed |= {name for name, server in scope.servers.items() if earlier.servers.get(name) is not server}
     return msgspec.structs.replace(
         scope,
-        roles={name: placed for name, placed in scope.roles.items() if placed.site in sites},
-        servers={name: server for name, server in scope.servers.items() if places.get(name) in sites},
+        roles={name: placed for name, placed in scope.roles.items() if placed.server in changed},
+        servers={name: server for name, server in scope.servers.items() if name in changed},
     )
 
 

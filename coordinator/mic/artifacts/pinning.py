@@ -3,10 +3,9 @@ Also rejects a document that refers to a missing artifact.
 """
 
 import anyio.to_thread
-import msgspec
 
 from coordinator import errors
-from coordinator.config import artifact_references, expansion, model
+from coordinator.config import artifact_references, expansion
 from coordinator.mic.artifacts import catalogue
 from coordinator.mic.config import document_source
 from coordinator.mic.request import context
@@ -31,9 +30,9 @@ async def resolve(
     digests |= {name: record.digest for name, record in catalogue.of(ctx).records.items()}
 
     def pin() -> document_source.Prepared:
-        pinned = artifact_references.pinned(document.document, digests)
-        body = model.canonical(pinned)
-        return msgspec.structs.replace(document, document=pinned, body=body, digest=model.digest(body))
+        return document_source.with_pins(
+            ctx, document, artifact_references.pinned(document.document, digests)
+        )
 
     return await anyio.to_thread.run_sync(pin)
 
@@ -45,7 +44,7 @@ def check(ctx: context.RequestContext, document: document_source.Prepared) -> No
     if not artifact_references.may_be_in(document.body):
         return
     known, active = catalogue.of(ctx), _active_references(ctx)
-    for placed, reference in artifact_references.in_use(expansion.expand(document.document, referring=False)):
+    for placed, reference in artifact_references.in_use(expansion.expand(document.document)):
         if reference in active:
             continue
         record = known.records.get(reference.name)

@@ -1,7 +1,10 @@
 """Reads and validates the files of a document without blocking the coordinator.
 
 A large document, or one with file templates, is read in a child process with limits on CPU time and memory. The limit
-on a template's steps normally ends the work much earlier. These limits catch whatever the steps do not count.
+on a template's steps normally ends the work much earlier. These limits catch whatever the steps do not count. Any
+other document is read in a thread, because even a short source can describe 10,000 servers.
+
+The process that reads a document remembers it, and next time compiles and validates only the changed sites.
 """
 
 import math
@@ -11,13 +14,14 @@ from collections.abc import Callable, Sequence
 
 import anyio
 import anyio.to_process
+import anyio.to_thread
+import msgspec
 
 from coordinator import limits, role
-from coordinator.config import findings, reading
+from coordinator.config import findings, model, reading
 from coordinator.config.compiler import running
 
-INLINE_BYTES = 64 * 1024  # about 50 ms of YAML; starting a child process takes longer
-_FLAT_PER_YAML = 16  # bytes of the running document that take as long to decode as one byte of YAML
+INLINE_BYTES = 256 * 1024  # below this, parsing needs less memory than a child process
 _JINJA_TAG = re.compile(rb"\{[%{#]|\\[xuU\r\n]")
 """Matches the start of a tag or comment, and the escape sequences with which YAML or JSON could spell one."""
 
@@ -30,22 +34,53 @@ def may_have_templates(files: Files) -> bool:
     return any(_JINJA_TAG.search(data) for _name, data in files)
 
 
-def judged(files: Files, catalogues: Catalogues, basis: running.Running = running.NONE) -> reading.Reading:
+class Workspace:
+    """What a coordinator keeps from one document to the next."""
+
+    def __init__(self) -> None:
+        self.memo = reading.Memo()
+        self.received: model.Document | None = None
+        """The last document from a child process."""
+        self.threads = anyio.CapacityLimiter(1)  # a second thread would only take more memory
+
+
+def judged(
+    files: Files,
+    catalogues: Catalogues,
+    basis: running.Running = running.NONE,
+    memo: reading.Memo | None = None,
+) -> reading.Reading:
     """Read and validate the files of a document. The function can run in this process or in a child process."""
-    return reading.check([reading.Source(name, data) for name, data in files], catalogues(), basis)
+    sources = [reading.Source(name, data) for name, data in files]
+    result = reading.check(sources, catalogues(), basis, memo)
+    if result.document is None:
+        return result
+    try:
+        document = model.normalised(result.document, memo.validated.last.document if memo else None)
+    except (RecursionError, ValueError):  # rule S19 has reported the cause
+        document = None
+    return msgspec.structs.replace(result, document=document)
 
 
 async def checked(
-    files: Files, catalogues: Catalogues, basis: running.Running = running.NONE
+    files: Files,
+    catalogues: Catalogues,
+    basis: running.Running = running.NONE,
+    workspace: Workspace | None = None,
 ) -> reading.Reading:
     """Read and validate the files of a document. If the work exceeds a limit, the result is a validation error."""
-    size_bytes = sum(len(data) for _name, data in files) + len(basis.body) // _FLAT_PER_YAML
+    workspace = workspace or Workspace()
+    size_bytes = sum(len(data) for _name, data in files)
     if size_bytes < INLINE_BYTES and not may_have_templates(files):
-        return judged(files, catalogues, basis)
+        workspace.received = None
+        return await anyio.to_thread.run_sync(
+            judged, files, catalogues, basis, workspace.memo, limiter=workspace.threads
+        )
+    workspace.memo = reading.Memo()
     cpu_s = limits.COMPILE_CPU_S + size_bytes // limits.COMPILE_BYTES_PER_S
     memory_bytes = limits.COMPILE_MEMORY_BYTES + size_bytes * limits.COMPILE_MEMORY_PER_BYTE
     try:
-        return await anyio.to_process.run_sync(
+        result, body = await anyio.to_process.run_sync(
             _limited, files, catalogues, basis, cpu_s, memory_bytes, cancellable=True
         )
     except (anyio.BrokenWorkerProcess, MemoryError):
@@ -55,12 +90,21 @@ async def checked(
         )
         hint = "simplify the file templates, and check that the coordinator's server has free memory"
         return reading.Reading(None, (findings.Finding("S19", "error", (), message, hint),), {})
+    if body is None:
+        return result
+    workspace.received = await anyio.to_thread.run_sync(model.from_canonical, body, workspace.received)
+    return msgspec.structs.replace(result, document=workspace.received)
+
+
+_MEMO_OF_CHILD = reading.Memo()
 
 
 def _limited(
     files: Files, catalogues: Catalogues, basis: running.Running, cpu_s: int, memory_bytes: int
-) -> reading.Reading:
-    """Read a document in the child process. The process is reused, so the limit is added to the CPU time used so far."""
+) -> tuple[reading.Reading, bytes | None]:
+    """Read a document in the child process, and return the flat document separately in its canonical form. The process
+    is reused, so the limit is added to the CPU time used so far.
+    """
     usage = resource.getrusage(resource.RUSAGE_SELF)
     for kind, limit in (
         (resource.RLIMIT_CPU, math.ceil(usage.ru_utime + usage.ru_stime) + cpu_s),
@@ -69,4 +113,6 @@ def _limited(
     ):
         hard = resource.getrlimit(kind)[1]
         resource.setrlimit(kind, (limit if hard == resource.RLIM_INFINITY else min(limit, hard), hard))
-    return judged(files, catalogues, basis)
+    result = judged(files, catalogues, basis, _MEMO_OF_CHILD)
+    body = None if result.document is None else model.canonical(result.document)
+    return msgspec.structs.replace(result, document=None), body

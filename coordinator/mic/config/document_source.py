@@ -1,9 +1,9 @@
 """Reads and validates the document that a request refers to: uploaded files, a draft or a revision."""
 
 import collections
+import functools
 from collections.abc import Mapping, Sequence
 
-import anyio.to_process
 import anyio.to_thread
 import msgspec
 
@@ -20,6 +20,7 @@ from coordinator.config import (
     validation,
 )
 from coordinator.config.changes import rendering
+from coordinator.config.compiler import running
 from coordinator.host import compatibility
 from coordinator.mic.config import compiling, kept_source, recompiled, running_system
 from coordinator.mic.request import context, rollout
@@ -86,13 +87,29 @@ def _fault(finding: findings.Finding, text: str) -> base.Fault:
     )
 
 
+class _LastRead:
+    """The last valid upload. An apply usually follows its plan, and need not read the same files again."""
+
+    files: compiling.Files = ()
+    basis: "running.Running | None" = None
+    """The running system, if the result depends on it."""
+    reading: "reading.Reading | None" = None
+
+
 async def read(ctx: context.RequestContext, files: Sequence[base.File]) -> reading.Reading:
     """Parse the files of a document and validate the document. Raises `UsageError` if the file names are not unique
     or not printable.
     """
     _check_names([file.name for file in files])
     data = tuple((file.name, file.text.encode(errors="surrogatepass")) for file in files)
-    return await compiling.checked(data, ctx.deps.catalogues, await running_system.of(ctx))
+    basis, last = await running_system.of(ctx), ctx.component(_LastRead)
+    if last.reading is not None and last.files == data and last.basis in (None, basis):
+        return last.reading
+    result = await compiling.checked(data, ctx.deps.catalogues, basis, ctx.component(compiling.Workspace))
+    # Free memory or a newly installed role type (rule S18) can change the result for the same files.
+    if result.valid and all(finding.rule != "S18" for finding in result.findings):
+        last.files, last.basis, last.reading = data, basis if result.uses_defaults else None, result
+    return result
 
 
 def _check_names(file_names: Sequence[str]) -> None:
@@ -123,14 +140,11 @@ async def prepared(ctx: context.RequestContext, source: base.Source) -> Prepared
     `NotFoundError` if the draft or revision does not exist, and `UsageError` if the request is malformed.
     """
     ready = await _load_source(ctx, source)
-    if not source.revision and any(
-        kind.may_be_in(ready.body) for kind in (artifact_references, secret_references)
-    ):
-        ready = await anyio.to_thread.run_sync(_with_active_pins, ctx, ready)
-    if len(ready.body) < compiling.INLINE_BYTES:
-        ready = as_written_now(ctx, ready)
+    compare = as_written_now if source.revision else _like_active
+    if len(ready.body) < context.LARGE_BYTES:
+        ready = compare(ctx, ready)
     else:
-        ready = await anyio.to_thread.run_sync(as_written_now, ctx, ready)
+        ready = await anyio.to_thread.run_sync(compare, ctx, ready)
     ready = await _compare_with_source(ctx, ready, is_revision=bool(source.revision))
     if not ctx.compatible:
         return ready
@@ -202,16 +216,35 @@ def _compatibility_warnings(document: model.Document) -> list[findings.Finding]:
     ]
 
 
+def _like_active(ctx: context.RequestContext, ready: Prepared) -> Prepared:
+    expansion.expand(ready.document, earlier=ctx.state.document)
+    if any(kind.may_be_in(ready.body) for kind in (artifact_references, secret_references)):
+        ready = _with_active_pins(ctx, ready)
+    return as_written_now(ctx, ready)
+
+
 def _with_active_pins(ctx: context.RequestContext, ready: Prepared) -> Prepared:
     """Add the active revision's secret versions and artifact digests to a document. Without them, a repeated upload
     of the active revision's files would count as a change.
     """
     active, document = ctx.state.expanded, ready.document
-    if digests := dict(reference for _role, reference in artifact_references.in_use(active)):
-        document = artifact_references.pinned(document, digests)
     if pins := {name: reference.pin for name, reference in secret_references.newest(active).items()}:
         document = secret_references.pinned(expansion.expand(document), pins, ctx.catalogue)
-    return msgspec.structs.replace(of_document(document, ready.texts), warnings=ready.warnings)
+    if digests := dict(reference for _role, reference in artifact_references.in_use(active)):
+        document = artifact_references.pinned(document, digests)
+    return with_pins(ctx, ready, document)
+
+
+def with_pins(ctx: context.RequestContext, ready: Prepared, pinned: model.Document) -> Prepared:
+    """Replace a document with `pinned`, which differs at most in the versions of secrets and artifacts."""
+    return ready if pinned == ready.document else _with_document(ctx, ready, pinned)
+
+
+def _with_document(ctx: context.RequestContext, ready: Prepared, document: model.Document) -> Prepared:
+    document = model.normalised(document, ctx.state.document)
+    expansion.expand(document, earlier=ctx.state.document)
+    body = model.canonical(document)
+    return msgspec.structs.replace(ready, document=document, body=body, digest=model.digest(body))
 
 
 def as_written_now(ctx: context.RequestContext, ready: Prepared) -> Prepared:
@@ -221,10 +254,7 @@ def as_written_now(ctx: context.RequestContext, ready: Prepared) -> Prepared:
     document's notation.
     """
     document = equivalence.kept(ctx.state.document, ready.document, (file.text for file in ready.texts))
-    if document is ready.document:
-        return ready
-    body = model.canonical(document)
-    return msgspec.structs.replace(ready, document=document, body=body, digest=model.digest(body))
+    return ready if document is ready.document else _with_document(ctx, ready, document)
 
 
 async def _load_source(ctx: context.RequestContext, source: base.Source) -> Prepared:
@@ -251,12 +281,18 @@ async def of_draft(ctx: context.RequestContext, draft_id: str) -> Prepared:
     body = await chunks.read(ctx.store, keys.draft_body(draft_id)) if record.valid else None
     if body is None or model.digest(body) != record.digest:
         return valid(await read(ctx, files))
-    document = model.decode(body)
-    result = await anyio.to_thread.run_sync(validation.validate, document, ctx.catalogue)
-    if result:
+    document = await ctx.decoded(body)
+    if await _validated(ctx, document):
         return valid(await read(ctx, files))
     uploaded_files = tuple(records.Text(file.name, file.text) for file in files)
     return Prepared(document, body, record.digest, (), uploaded_files)
+
+
+async def _validated(ctx: context.RequestContext, document: model.Document) -> tuple[findings.Finding, ...]:
+    memo = ctx.component(compiling.Workspace).memo.validated
+    return await anyio.to_thread.run_sync(
+        functools.partial(validation.validate, document, ctx.catalogue, memo=memo)
+    )
 
 
 async def draft(ctx: context.RequestContext, draft_id: str) -> tuple[base.File, ...]:
@@ -286,7 +322,7 @@ async def kept_revision(ctx: context.RequestContext, revision: int) -> Prepared:
             f"there is no revision {revision}, or it is no longer kept",
             hint="run `tiercast history` to see the stored revisions",
         )
-    document = await anyio.to_thread.run_sync(model.decode_by_parts, body)
+    document = await ctx.decoded(body)
     return Prepared(document, body, model.digest(body), (), await kept_source.of_revision(ctx, revision))
 
 
@@ -310,8 +346,8 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> Prepared:
             f"revision {revision} was withdrawn before it became active",
             hint="apply the document of that revision again",
         )
-    document = model.decode(body)
-    result = await anyio.to_thread.run_sync(validation.validate, document, ctx.catalogue)
+    document = await ctx.decoded(body)
+    result = await _validated(ctx, document)
     if findings.invalid(result):
         raise InvalidError(f"revision {revision} is no longer valid", faults(result))
     return Prepared(

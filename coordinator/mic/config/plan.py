@@ -12,8 +12,8 @@ The plan ignores an older revision in only three cases:
 
 import datetime as dt
 import functools
-from collections.abc import Callable
-from typing import ParamSpec, TypeVar
+from collections.abc import Awaitable, Callable
+from typing import Any, ParamSpec, TypeVar
 
 import anyio.to_thread
 import msgspec
@@ -34,13 +34,35 @@ from coordinator.store import membership
 _Result = TypeVar("_Result")
 _Arguments = ParamSpec("_Arguments")
 
-LARGE_BYTES = 64 * 1024  # planning for 1,000 servers takes most of a second
+LARGE_BYTES = context.LARGE_BYTES
 
 
 class _Outlines(dict[names.Digest, names.Digest]):
     """Maps the digest of a document to the digest of its outline. The outline is the part of a document that the
     change rules read.
     """
+
+
+class _LastResults(dict[str, tuple[object, Any]]):
+    """The inputs and the result of the last computation of each kind. An apply usually follows its plan."""
+
+
+async def once(
+    ctx: context.RequestContext, kind: str, inputs: object, compute: Callable[[], Awaitable[_Result]]
+) -> _Result:
+    """Return the result of `compute`, or its earlier result if the last computation of this kind had equal inputs.
+    Name a document by its digest in `inputs`, because equal documents can differ in 1 and `true`.
+    """
+    results, inputs = ctx.component(_LastResults), (ctx.state.content.digest, inputs)
+    earlier = results.pop(kind, None)
+    result: _Result = earlier[1] if earlier is not None and earlier[0] == inputs else await compute()
+    results[kind] = (inputs, result)
+    return result
+
+
+def forget(ctx: context.RequestContext) -> None:
+    """Free the results that `once` has kept. They are useless after the active document has changed."""
+    ctx.component(_LastResults).clear()
 
 
 def ranges(ctx: context.RequestContext) -> dict[int, frozenset[names.ServerName]]:
@@ -236,7 +258,8 @@ async def plan(
         older=known_versions.older(ctx),
         stepping=ctx.state.latest_rollout.migration is not None,
     )
-    return await beside(prepared_document, compute)
+    inputs = (prepared_document.digest, compute.args[0], compute.keywords)
+    return await once(ctx, "plan", inputs, lambda: beside(prepared_document, compute))
 
 
 async def beside(

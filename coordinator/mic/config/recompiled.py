@@ -52,7 +52,11 @@ async def _rendered_differently(ctx: context.RequestContext, active: expansion.E
     files = tuple((file.name, file.text.encode(errors="surrogatepass")) for file in texts)
     if not kept_source.is_source(texts) or not compiling.may_have_templates(files):
         return ()
-    document = (await compiling.checked(files, ctx.deps.catalogues, await running_system.of(ctx))).document
+    document = (
+        await compiling.checked(
+            files, ctx.deps.catalogues, await running_system.of(ctx), ctx.component(compiling.Workspace)
+        )
+    ).document
     return () if document is None else await anyio.to_thread.run_sync(_differing, active, document)
 
 

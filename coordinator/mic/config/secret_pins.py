@@ -78,16 +78,13 @@ def _pin_versions(
     if errors := [problem for problem in problems if problem.severity == "error"]:
         message = wording.listing((error.message for error in errors), separator="; ")
         raise document_source.InvalidError(message, document_source.faults(errors), hint=errors[0].hint)
-    document = secret_references.pinned(expanded, pins, ctx.catalogue)
-    body = model.canonical(document)
+    ready = document_source.with_pins(ctx, ready, secret_references.pinned(expanded, pins, ctx.catalogue))
     problems += () if rotations else tuple(_newer_than_written(roles, pins))
     if missing:
         message = f"this change generates {wording.count(len(missing), 'missing secret')}: {wording.listing(missing)}"
         problems += (findings.Finding(rule=RULE, severity="warning", path=(), message=message),)
     warnings: tuple[base.Fault, ...] = (*ready.warnings, *document_source.faults(problems))
-    return msgspec.structs.replace(
-        ready, document=document, body=body, digest=model.digest(body), warnings=warnings, generated=generated
-    )
+    return msgspec.structs.replace(ready, warnings=warnings, generated=generated)
 
 
 def _problems(

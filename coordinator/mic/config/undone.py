@@ -22,20 +22,27 @@ async def warnings(
     ctx: context.RequestContext, document: document_source.Prepared
 ) -> tuple[transition.Warned, ...]:
     """Return one warning for each recent revision whose changes the new document would partly or wholly undo."""
+    inputs = (ctx.state.version, document.digest)
+    return await plan.once(ctx, RULE, inputs, functools.partial(_warnings, ctx, document))
+
+
+async def _warnings(
+    ctx: context.RequestContext, document: document_source.Prepared
+) -> tuple[transition.Warned, ...]:
     by_revision: dict[int, undone.Found] = {}
-    number, current = ctx.state.version.revision, ctx.state
+    number = ctx.state.version.revision
+    change = await plan.beside(document, undone.Change, ctx.state.body, document.body)
+    after = change.active
     for _ in range(LOOKED_AT):
         parent = request_rollout.parent(ctx, number)
-        before, after = await ctx.body(parent), await ctx.body(number)
-        if before is None or after is None:
+        if (body := await ctx.body(parent)) is None:
             break
-        add_revision = functools.partial(
-            _add_revision, by_revision, number, (before, after, current.body, document.body)
-        )
-        by_revision = await plan.beside(document, add_revision)
+        before = await plan.beside(document, change.narrowed, body)
+        bodies = (before, after, change.active, change.target)
+        by_revision = await plan.beside(document, _add_revision, by_revision, number, bodies)
         if number not in by_revision:
             break
-        number = parent
+        number, after = parent, before
     return tuple(
         _build_warning(ctx, number, changes.undone)
         for number, changes in by_revision.items()

@@ -17,7 +17,7 @@ import anyio.to_thread
 import msgspec
 
 from coordinator import effects, errors, limits, names, role
-from coordinator.config import document_pair, model
+from coordinator.config import document_pair, expansion, model
 from coordinator.domains import accounts, password_workers
 from coordinator.host import compatibility, logs
 from coordinator.mic.keyspace import transactions
@@ -42,6 +42,7 @@ from coordinator.trust import authority, passwords, signing
 
 _DETAIL_BYTES = 480  # keeps an audit entry below limits.AUDIT_ENTRY_BYTES
 BODIES_SERVED = 4  # documents kept as bases for deltas: the active one and its predecessors
+LARGE_BYTES = 64 * 1024  # from this size on, work on a document runs in a thread
 _LOG = logs.Log("mic")
 _Component = TypeVar("_Component")
 _Authority = authority.Authority  # from Python 3.14 on, a field hides the module of its name
@@ -242,7 +243,20 @@ class RequestContext:
     async def document(self, revision: int) -> model.Document | None:
         """Return the document of a revision, or None if it has been pruned."""
         data = await self.body(revision)
-        return None if data is None else model.decode(data)
+        return None if data is None else await self.decoded(data)
+
+    async def decoded(self, body: bytes) -> model.Document:
+        """Decode and expand a stored document without blocking the event loop. The result shares its unchanged parts
+        with the active document.
+        """
+        active = self.state.document
+        if body == self.state.body:
+            return active
+
+        def decode() -> model.Document:
+            return expansion.expand(model.from_canonical(body, active), earlier=active).document
+
+        return decode() if len(body) < LARGE_BYTES else await anyio.to_thread.run_sync(decode)
 
     async def body(self, revision: int) -> bytes | None:
         record = self.state.records.get(revision)

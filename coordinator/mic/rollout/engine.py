@@ -409,4 +409,7 @@ async def way_to(
 ) -> steps.Way:
     """Return the steps of a migration from the active document to `goal`."""
     observed = await observe.observe(ctx, goal, frozenset(stranded), None if caller is None else caller.entry)
-    return await plan.beside(ctx.state, steps.way, ctx.state.document, goal, observed)
+    inputs = (await plan.beside(ctx.state, model.canonical, goal), observed)
+    return await plan.once(
+        ctx, "way", inputs, lambda: plan.beside(ctx.state, steps.way, ctx.state.document, goal, observed)
+    )

@@ -331,6 +331,7 @@ class Transaction:
         unchanged_target = (commands.compare_mod(keys.TARGET, before.target_mod),)
         change = context.Change(tuple(operations), after, unchanged_target, self.caller, self.detail, publish)
         await change_events.commit(ctx, change, tuple(self._events))
+        plan.forget(ctx)
         ctx.rollout_progress.follow(after.latest_rollout.in_progress, ctx.clock)
         if self._moves_store:
             ctx.moves()

@@ -6,6 +6,7 @@ active document.
 
 from collections.abc import Mapping
 
+import anyio.to_thread
 import msgspec
 
 from coordinator import errors, names
@@ -67,7 +68,7 @@ async def _document(store: port.Store, wanted: names.Digest) -> model.Document:
     body = await chunks.read(store, keys.migration_document(_BODY, wanted))
     if body is None:
         raise errors.DamagedError(f"document {wanted[:12]} of the migration is missing from the store")
-    return model.decode(body)
+    return await anyio.to_thread.run_sync(model.from_canonical, body)
 
 
 def writes(before: Documents | None, after: Documents | None) -> tuple[commands.Operation, ...]:

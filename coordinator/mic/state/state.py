@@ -6,6 +6,7 @@ Invariant: after a commit, the state in memory equals the result of reloading th
 
 from collections.abc import Mapping, Sequence
 
+import anyio.to_thread
 import msgspec
 
 from coordinator import errors, limits, names
@@ -99,7 +100,7 @@ async def load(store: port.Store, cluster: names.ClusterId) -> State | None:
         content=content,
         target_mod=target.mod_revision,
         body=data,
-        expanded=expansion.expand(model.decode(data)),
+        expanded=await expanded(data),
         records=records,
         rollouts=await _rollouts(store),
         drafts=await _drafts(store),
@@ -110,6 +111,11 @@ async def load(store: port.Store, cluster: names.ClusterId) -> State | None:
         latest_rollout=await rollout_store.load(store, content.target.content),
         holds=await _holds(store),
     )
+
+
+async def expanded(data: bytes) -> expansion.Expanded:
+    """Decode and expand a stored document without blocking the event loop."""
+    return await anyio.to_thread.run_sync(lambda: expansion.expand(model.from_canonical(data)))
 
 
 async def _prepared(store: port.Store, content: mirror.Content, keyring: signing.Keyring) -> Prepared | None:
@@ -131,10 +137,10 @@ def unloaded(content: mirror.Content, data: bytes | None) -> State:
     """Build the coordinator's state from a configuration that does not come from the store, such as this server's
     local configuration cache. That state is served while the store needs recovery, and is never stored.
     """
-    expanded = NOBODY if data is None else expansion.expand(model.decode(data))
+    active = NOBODY if data is None else expansion.expand(model.from_canonical(data))
     record = content.record
     records = {} if record is None else {record.content.revision: record.content}
-    return State(content, 0, data or b"", expanded, records, {}, {}, {}, 0)
+    return State(content, 0, data or b"", active, records, {}, {}, {}, 0)
 
 
 async def body(store: port.Store, digest: names.Digest) -> bytes | None:

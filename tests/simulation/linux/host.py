@@ -44,8 +44,8 @@ def install():
     _stamp_artifacts()
 
 
-async def _compile_without_process(*arguments):
-    return compiling.judged(*arguments)
+async def _compile_without_process(files, catalogues, basis, workspace):
+    return compiling.judged(files, catalogues, basis, workspace.memo)
 
 
 def _install_processes():

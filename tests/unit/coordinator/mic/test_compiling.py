@@ -27,7 +27,7 @@ async def test_a_plan_explains_why_the_same_source_changes_a_file(monkeypatch):
     world = mic_world.World()
     served, _tree = await world.open()
 
-    async def as_the_previous_release(_files, catalogues, *_basis):
+    async def as_the_previous_release(_files, catalogues, *_rest):
         return compiling.judged([("system.json", source("ssl onport 80").encode())], catalogues)
 
     with monkeypatch.context() as patch:
