@@ -369,7 +369,7 @@ def control_interface(server: model.Server) -> str:
     """Return the interface on which the server agent listens, which is also the default for the server's roles."""
     if server.control is not None:
         return server.control
-    return min(server.interfaces, default="")
+    return min(server.interfaces or ("",))
 
 
 def control_address(server: model.Server) -> str:

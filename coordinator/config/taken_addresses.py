@@ -17,10 +17,8 @@ def waits(old: model.Document, new: model.Document) -> Waits:
         (private.get(name), address): name
         for name, server in old.servers.items()
         if name in new.servers
-        for address in (
-            *server.interfaces.values(),
-            *(former_address for addresses in server.former.values() for former_address in addresses),
-        )
+        for addresses in (server.interfaces.values(), *server.former.values())
+        for address in addresses
     }
     return {
         name: holder

@@ -144,6 +144,15 @@ class Layout(msgspec.Struct, frozen=True):
     defaults: set[Path] = set()
     """The source paths that stand for default values, and at which nothing is written."""
 
+    def dissolve(self) -> None:
+        """Break the reference cycles between sites, servers and roles, so that their memory is freed without a full
+        garbage collection. The layout must not be used afterwards.
+        """
+        for site in self.sites.values():
+            site.servers, site.roles = {}, {}
+        for server in self.servers.values():
+            server.roles, server.selected = [], {}
+
 
 class LimitError(Exception):
     """The document expands beyond a limit, so compilation stops."""

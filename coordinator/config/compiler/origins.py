@@ -20,6 +20,10 @@ class Origins:
         self.templates: dict[str, Path] = {}
         """The role definitions from which the compiler has created role templates."""
 
+    def dissolve(self) -> None:
+        """Free the memory of the mapping, which must not be used afterwards."""
+        self._layout.dissolve()
+
     def of(self, path: Path) -> Path:
         """Return the source path for a path of the flat document."""
         section, name, below = path[:1], str(path[1]) if len(path) > 1 else "", path[2:]

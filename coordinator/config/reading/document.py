@@ -105,7 +105,13 @@ def check(
     """Parse and compile the document in these files, and check all static rules. Every error and warning has a
     file, line and column. With a `memo`, the result is equal, but the keys of its document are sorted.
     """
-    return traced(sources, catalogue, basis, memo).reading
+    with _without_collections():
+        result = traced(sources, catalogue, basis, memo)
+        reading = result.reading
+        if result.compiled is not None:
+            result.compiled.origins.dissolve()
+        del result  # the first collection after the pause would examine all of it
+    return reading
 
 
 def traced(

@@ -8,7 +8,7 @@ Each rule is a function of a `document_pair.Pair`, so its result depends only on
 state of the system. The module `transition` applies overrides and decides whether the change is allowed.
 """
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Literal, get_args
 
 import msgspec
@@ -112,12 +112,9 @@ def _mic_site(between: document_pair.Pair) -> Iterator[Obstacle]:
     )
 
 
-def _exchanged(between: document_pair.Pair) -> frozenset[names.ServerName]:
-    return taken_addresses.exchanged(taken_addresses.waits(between.old.document, between.new.document))
-
-
-def _exchanged_addresses(between: document_pair.Pair) -> Iterator[Obstacle]:
-    servers = sorted(_exchanged(between))
+def _exchanged_addresses(
+    between: document_pair.Pair, servers: Sequence[names.ServerName]
+) -> Iterator[Obstacle]:
     if servers:
         yield Obstacle(
             "D3",
@@ -133,11 +130,11 @@ def _dialling(between: document_pair.Pair, *servers: names.ServerName) -> frozen
 
 
 def _addresses(between: document_pair.Pair) -> Iterator[Obstacle]:
+    exchanged = taken_addresses.exchanged(taken_addresses.waits(between.old.document, between.new.document))
+    yield from _exchanged_addresses(between, sorted(exchanged))
     servers = between.old.document.servers
     changed = {name for name, server in between.new.document.servers.items() if servers.get(name) != server}
-    for name in sorted(
-        (changed & between.old_places.keys() & between.new_places.keys()) - _exchanged(between)
-    ):
+    for name in sorted((changed & between.old_places.keys() & between.new_places.keys()) - exchanged):
         old, new = between.old.document.servers[name], between.new.document.servers[name]
         if old.interfaces == new.interfaces and old.control == new.control:
             continue
@@ -350,7 +347,6 @@ _CHECKS: tuple[Callable[[document_pair.Pair], Iterator[Obstacle]], ...] = (
     _mic_servers,
     _mic_without_store,
     _mic_site,
-    _exchanged_addresses,
     _addresses,
     _old_addresses,
     _stateful_moves,
