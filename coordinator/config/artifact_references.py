@@ -80,7 +80,7 @@ def check(declared: Mapping[str, str]) -> None:
 def of(kind: str, params: Params) -> tuple[Reference, ...]:
     """Return the sorted artifact references in the parameters of a role."""
     declared = params.get(PARAMETER) if kind in TYPES else None
-    if not isinstance(declared, Mapping):
+    if declared is None or not isinstance(declared, Mapping):  # the first test is much faster
         return ()
     return tuple(sorted({reference for text in declared.values() if (reference := parse(text))}))
 

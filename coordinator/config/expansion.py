@@ -98,6 +98,13 @@ class Expanded(msgspec.Struct, frozen=True):
     """
 
 
+class _Listed(msgspec.Struct, frozen=True, gc=False):
+    """The sorted references in the parameters of a program, and the roles that they name."""
+
+    references: tuple[str, ...]
+    roles: tuple[names.RoleName, ...]
+
+
 class _Kept(msgspec.Struct, frozen=True, gc=False):
     """The expansion that a document keeps. It does not refer to the document."""
 
@@ -105,8 +112,8 @@ class _Kept(msgspec.Struct, frozen=True, gc=False):
     """The fields of `Expanded`, without the first."""
     unresolved: Mapping[names.RoleName, PlacedRole]
     """The roles without the values that depend on other roles: references and leases."""
-    referring: Mapping[names.RoleName, tuple[str, ...]]
-    """The sorted references of each program that has any."""
+    referring: Mapping[names.RoleName, _Listed]
+    """The references of each program that has any."""
 
 
 def expand(
@@ -136,7 +143,9 @@ def with_unresolved_references(document: model.Document) -> list[PlacedRole]:
     roles, kept = expand(document).roles, _kept(document)
     assert kept is not None
     incomplete = (
-        name for name, listed in kept.referring.items() if len(roles[name].references) < len(listed)
+        name
+        for name, listed in kept.referring.items()
+        if len(roles[name].references) < len(listed.references)
     )
     return [roles[name] for name in sorted(incomplete)]
 
@@ -156,47 +165,62 @@ def _expanded(
         for spot in [(site, server)]
         for name in placed
     }
-    same = {} if earlier is None or before is None else _unchanged(document, spots, earlier, before)
-    unresolved = {
-        name: same.get(name) or expander.role(name, definition, spots.get(name))
-        for name, definition in document.roles.items()
+    similar = {} if earlier is None or before is None else _with_same_params(document, spots, earlier, before)
+    moved = _replaced_entries(earlier.servers, document.servers) if earlier and similar else set()
+    unresolved, changed = {}, set()
+    for name, definition in document.roles.items():
+        placed, spot = similar.get(name), spots.get(name)
+        if placed is None or placed.server in moved or (spot or _NO_SPOT) != (placed.site, placed.server):
+            placed = expander.role(name, definition, spot, None if placed is None else placed.params)
+            changed.add(name)
+        unresolved[name] = placed
+    found = dict(_references(unresolved[name] for name in changed - similar.keys())) if referring else {}
+    found |= {name: one for name, one in before.referring.items() if name in similar} if before else {}
+    outdated = changed | (before.unresolved.keys() - unresolved.keys() if before and found else set())
+    resolved = {
+        name: msgspec.structs.replace(unresolved[name], references=before.fields[0][name].references)
+        if before and name not in changed and outdated.isdisjoint(listed.roles)
+        else _resolved(unresolved, name, listed.references, document)
+        for name, listed in found.items()
     }
-    changed = (placed for name, placed in unresolved.items() if name not in same)
-    found = dict(_references(changed)) if referring else {}
-    found |= {name: listed for name, listed in before.referring.items() if name in same} if before else {}
-    resolved = {name: _resolved(unresolved, name, listed, document) for name, listed in found.items()}
     roles = unresolved | resolved
     resolved |= {placed.name: placed for placed in _rivals(roles)}
     if document.schema != model.SCHEMA:
         resolved |= {placed.name: placed for placed in _following_jobs(roles | resolved, document)}
     for name, placed in resolved.items():
-        old = before.fields[0][name] if before and name in same else None
+        old = before.fields[0][name] if before and name not in changed else None
         roles[name] = old if old == placed else placed
     return _Kept(_indexed(document, roles, spots), unresolved if resolved else roles, found)
 
 
-def _unchanged(
+def _with_same_params(
     document: model.Document, spots: Mapping[names.RoleName, _Spot], earlier: model.Document, before: _Kept
-) -> dict[names.RoleName, PlacedRole]:
-    """Return the roles of `earlier` that `document` expands in the same way. The parts of the documents are compared
-    by identity, because equality does not distinguish 1 from `true`.
+) -> Mapping[names.RoleName, PlacedRole]:
+    """Return the roles of `earlier` that have the same definition, template and aliases in `document`. Definitions
+    and templates are compared by identity, because equality does not distinguish 1 from `true`.
     """
     if document.aliases != earlier.aliases:
         return {}
-    templates = _replaced_entries(earlier.templates, document.templates)
-    servers = _replaced_entries(earlier.servers, document.servers)
+    templates, definitions = _replaced_entries(earlier.templates, document.templates), document.roles
+    result = {
+        name: before.unresolved[name]
+        for name, definition in earlier.roles.items()
+        if definition is definitions.get(name) and not (templates and (definition.like or "") in templates)
+    }
+    old, new = (
+        {name: one.paths for name, one in it.servers.items() if one.paths} for it in (earlier, document)
+    )
+    if not old and not new:
+        return result
     return {
         name: placed
-        for name, placed in before.unresolved.items()
-        if (definition := earlier.roles[name]) is document.roles.get(name)
-        and (definition.like or "") not in templates
-        and (placed.server or "") not in servers
-        and spots.get(name, (None, None)) == (placed.site, placed.server)
+        for name, placed in result.items()
+        if old.get(placed.server or _NO_SERVER) == new.get(spots[name][1] if name in spots else _NO_SERVER)
     }
 
 
 def _replaced_entries(old: Mapping[Any, object], new: Mapping[Any, object]) -> set[str]:
-    return {name for name in old.keys() | new.keys() if old.get(name) is not new.get(name)}
+    return {name for name, entry in new.items() if old.get(name) is not entry} | (old.keys() - new.keys())
 
 
 def _indexed(
@@ -308,15 +332,16 @@ def programs(expanded: Expanded) -> Iterator[PlacedRole]:
     return (placed for kind in references.PROGRAMS for placed in expanded.by_type.get(kind, ()))
 
 
-def _references(roles: Iterable[PlacedRole]) -> Iterator[tuple[names.RoleName, tuple[str, ...]]]:
-    """Yield each program that contains references such as `{address:redis1}`, with its sorted references."""
-    of_params: dict[int, tuple[str, ...]] = {}  # equal roles share their parameters
+def _references(roles: Iterable[PlacedRole]) -> Iterator[tuple[names.RoleName, _Listed]]:
+    """Yield each program that contains references such as `{address:redis1}`, with those references."""
+    of_params: dict[int, _Listed] = {}  # equal roles share their parameters
     for placed in roles:
         if placed.type in references.PROGRAMS:
             listed = of_params.get(id(placed.params))
             if listed is None:
-                listed = of_params[id(placed.params)] = tuple(sorted(references.of(placed.params)))
-            if listed:
+                found = tuple(sorted(references.of(placed.params)))
+                listed = of_params[id(placed.params)] = _Listed(found, tuple(map(references.role_of, found)))
+            if listed.references:
                 yield placed.name, listed
 
 
@@ -413,6 +438,8 @@ def replaced(value: object, paths: Mapping[str, str]) -> object:
     return value
 
 
+_NO_SERVER = names.ServerName("")
+_NO_SPOT = (None, None)
 _NOWHERE = model.Server(interfaces={})
 _NO_TEMPLATE = model.Template(type=names.RoleTypeName(""))
 
@@ -431,17 +458,19 @@ class _Expander:
         name: names.RoleName,
         role: model.Role,
         spot: _Spot | None,
+        params: Params | None,
     ) -> PlacedRole:
+        """Expand one role. `params` are its final parameters, if they are known."""
         template = self._document.templates.get(role.like or "", _NO_TEMPLATE)
         site, server_name = spot or (None, None)
-        server = self._document.servers.get(server_name or names.ServerName(""), _NOWHERE)
+        server = self._document.servers.get(server_name or _NO_SERVER, _NOWHERE)
         interface = role.interface or template.interface or control_interface(server)
         enabled = template.enabled if role.enabled is None else role.enabled
         separate = template.separate if role.separate is None else role.separate
         return PlacedRole(
             name=name,
             type=template.type if role.type is None else role.type,
-            params=self._params(role, server, server_name),
+            params=self._params(role, server, server_name) if params is None else params,
             interface=interface,
             address=_listening_address(server, interface),
             order=role.order,

@@ -111,6 +111,8 @@ def filled(params: Params, values: Mapping[str, str]) -> Params:
     """Return a copy of the parameters with references replaced. `values` gives the replacement for each reference."""
     result: Any = params
     for path, text in texts(params) if values else ():
+        if "{" not in text:
+            continue
         changed = _REFERENCE.sub(
             lambda match: values.get(match[1], match[0]) if _alone(match) else match[0], text
         )
@@ -143,7 +145,8 @@ def _words(path: Path, words: object) -> Iterator[tuple[Path, str]]:
 
 def _alone(match: re.Match[str]) -> bool:
     """Return whether a matched `{...}` is a real reference, rather than part of `${...}`, `%{...}` or `{{...}}`."""
-    before, after = match.string[: match.start()][-1:], match.string[match.end() :][:1]
+    start, end = match.span()
+    before, after = match.string[start - 1 : start] if start else "", match.string[end : end + 1]
     return before not in {"$", "%"} and (before, after) != ("{", "}")
 
 

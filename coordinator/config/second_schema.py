@@ -31,7 +31,9 @@ def features(document: model.Document, *, has_own_job_type: bool = False) -> Ite
     for name, template in document.templates.items():
         keys = by_type.get(template.type, ())
         yield from (("templates", name, "params", key) for key in keys if key in template.params)
+    known = {key for keys in PARAMETERS.values() for key in keys}
     for role_name, role in document.roles.items():
-        like = document.templates.get(role.like or "")
-        keys = by_type.get(role.type or (like.type if like else ""), ())
-        yield from (("roles", role_name, "params", key) for key in keys if key in role.params)
+        if not known.isdisjoint(role.params):
+            like = document.templates.get(role.like or "")
+            keys = PARAMETERS.get(role.type or (like.type if like else ""), ())
+            yield from (("roles", role_name, "params", key) for key in keys if key in role.params)

@@ -12,6 +12,7 @@ to its parent, never the reverse. Roles are assigned to worker processes as foll
 
 import hashlib
 import itertools
+import operator
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Literal
 
@@ -24,6 +25,7 @@ PARENTS = 64  # more than are tried before the back-off reaches its maximum
 _TAIL_CHARACTERS = 16
 _PORTS = {"mic": limits.PORT_MIC, "ic": limits.PORT_IC}
 _ORDER_LAST = 2**63
+_by_name = operator.attrgetter("name")
 
 
 class Node(msgspec.Struct, frozen=True):
@@ -60,9 +62,9 @@ def nodes(expanded: expansion.Expanded, server: names.ServerName) -> tuple[Node,
     address = _control_address(expanded.document, server)
     result = []
     for roles in groups.values():
-        ordered = tuple(sorted(roles, key=_by_name))
-        result.append(Node(node_name((role.name for role in ordered), address), ordered))
-    return tuple(sorted(result, key=lambda node: node.name))
+        roles.sort(key=_by_name)
+        result.append(Node(node_name(map(_by_name, roles), address), tuple(roles)))
+    return tuple(sorted(result, key=_by_name))
 
 
 def node_name(roles: Iterable[names.RoleName], address: str) -> names.NodeName:
@@ -227,10 +229,6 @@ def _group(role: expansion.PlacedRole) -> tuple[str, str]:
     if role.type in core_params.SHARED_NODE:
         return ("core", "")
     return ("alone", role.name)
-
-
-def _by_name(role: expansion.PlacedRole) -> str:
-    return role.name
 
 
 def _by_order(role: expansion.PlacedRole) -> tuple[int, str]:

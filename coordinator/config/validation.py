@@ -6,7 +6,8 @@ however invalid the document is.
 """
 
 import functools
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
 
 import msgspec
 
@@ -84,6 +85,8 @@ class _Validated(msgspec.Struct, frozen=True):
     catalogue: role.Catalogue = {}
     passed: frozenset[_Rule] = frozenset()
     """The local rules that found nothing in the document, not even a reason for a warning."""
+    checks: Mapping[tuple[str, int], Any] = {}
+    """See `rule_input.Scope.checks`. The document keeps the maps alive, so their identities stay unique."""
 
 
 class Memo:
@@ -120,6 +123,9 @@ def validate(
     ):  # of nesting, or of invalid Unicode; no other rule can be checked then
         message = f"the document is nested deeper than {limits.NESTING} levels or contains invalid Unicode"
         return (findings.Finding("S19", "error", (), message),)
+    if last.checks and last.catalogue == catalogue:
+        in_use = {id(placed.params) for placed in scope.roles.values()}
+        scope.checks.update((key, check) for key, check in last.checks.items() if key[1] in in_use)
     collector = findings.Findings(functools.partial(rule_input.located, scope, origin))
     # A fault in `structure`, such as a server on two sites, makes it unclear where a role belongs.
     is_divisible = not lost and _is_well_placed(scope)
@@ -132,7 +138,7 @@ def validate(
             passed.add(rule)
     result = collector.result()
     if is_divisible and not findings.invalid(result):
-        memo.last = _Validated(scope.document, catalogue, frozenset(passed))
+        memo.last = _Validated(scope.document, catalogue, frozenset(passed), scope.checks)
     return result
 
 

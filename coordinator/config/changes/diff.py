@@ -254,7 +254,8 @@ class _Comparer:
         assert spots[1] is not None
         params = (id(old.params), id(new.params))
         if params not in self._changes:
-            self._changes[params] = tuple(changed(old.params, new.params, "params"))
+            is_same = old.params is new.params
+            self._changes[params] = () if is_same else tuple(changed(old.params, new.params, "params"))
         changes = tuple(_changed_fields(old, new, (spots[0], spots[1]))) + self._changes[params]
         action = self._action(old, new, renamed=spots[0].node != spots[1].node)
         keeps = _data_folder(old, self._catalogue) if action is Action.MOVE else ""
@@ -267,8 +268,10 @@ class _Comparer:
             return Action.RESTART
         key = (new.type, _running_key(old), _running_key(new))
         if key not in self._is_hot:
-            is_same = old.running_params == new.running_params
-            self._is_hot[key] = is_same or _reloads_in_place(old, new, self._catalogue)
+            before, after = old.running_params, new.running_params
+            self._is_hot[key] = before == after or _reloads_in_place(
+                before, after, self._catalogue.get(new.type)
+            )
         return Action.HOT if self._is_hot[key] else Action.RESTART
 
 
@@ -293,14 +296,11 @@ def _changed_fields(
             yield Change(f"{{{reference}}}", before, after)
 
 
-def _reloads_in_place(
-    old: expansion.PlacedRole, new: expansion.PlacedRole, catalogue: role.Catalogue
-) -> bool:
-    role_type = catalogue.get(new.type)
+def _reloads_in_place(old: expansion.Params, new: expansion.Params, role_type: role.RoleType | None) -> bool:
     if role_type is None:
         return False
     try:
-        return role_type.hot(role_type.read(old.running_params), role_type.read(new.running_params))
+        return role_type.hot(role_type.read(old), role_type.read(new))
     except msgspec.ValidationError:
         return False
 

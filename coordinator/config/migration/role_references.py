@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from coordinator import names
 from coordinator.config import expansion, model, references, topology
 from coordinator.config.migration import kinds
 
@@ -23,21 +24,24 @@ def propose(turn: kinds.Turn, draft: model.Document) -> kinds.Proposal:
     goal = turn.goal.roles.values()
     if not any(placed.references or "standby_on" in placed.params for placed in goal):
         return kinds.Proposal(draft)
-    roles, sites = dict(draft.roles), topology.places(draft)
-    for name, placed in expansion.expand(draft).roles.items():
-        if placed.type not in references.PROGRAMS:
-            continue
+    draft = model.normalised(draft, turn.active.document)
+    expanded, sites = expansion.expand(draft, earlier=turn.active.document), topology.places(draft)
+    roles: dict[names.RoleName, model.Role] = {}
+    for placed in expansion.with_unresolved_references(draft):
         unresolved = references.of(placed.params) - placed.references.keys()
         known = {
             reference: value for reference in sorted(unresolved) if (value := _value(turn, placed, reference))
         }
         if known:
-            roles[name] = _written(roles[name], placed.params, references.filled(placed.params, known))
+            filled = references.filled(placed.params, known)
+            roles[placed.name] = _written(draft.roles[placed.name], placed.params, filled)
+    for name, placed in expanded.roles.items():
         second_server = placed.params.get("standby_on", "")
-        if second_server != "" and second_server not in sites:
-            params = {**roles[name].params, "standby_on": None}  # a template may have it
-            roles[name] = msgspec.structs.replace(roles[name], params=params)
-    return kinds.Proposal(draft if roles == draft.roles else msgspec.structs.replace(draft, roles=roles))
+        if second_server != "" and second_server not in sites and placed.type in references.PROGRAMS:
+            role = roles.get(name, draft.roles[name])
+            params = {**role.params, "standby_on": None}  # a template may have it
+            roles[name] = msgspec.structs.replace(role, params=params)
+    return kinds.Proposal(msgspec.structs.replace(draft, roles={**draft.roles, **roles}) if roles else draft)
 
 
 def _value(turn: kinds.Turn, placed: expansion.PlacedRole, reference: str) -> str:

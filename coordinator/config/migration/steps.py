@@ -110,7 +110,7 @@ def next_step(
     if active == goal:
         return Done()
     left_out, observed = _reduced(active, goal, observed)
-    pair = _pair(left_out.reduced(active), left_out.reduced(goal))
+    pair, observed = _pair(left_out.reduced(active), left_out.reduced(goal), observed)
     outcome = _next(pair, observed, table, ideal=False)
     return _restored(outcome, left_out, goal) if isinstance(outcome, Step) else outcome
 
@@ -172,8 +172,8 @@ def _plan_steps(
     active: model.Document, goal: model.Document, observed: kinds.Observed, table: Mapping[str, kinds.Kind]
 ) -> Way:
     steps: list[Step] = []
-    pair = _pair(active, goal)
-    while pair.active.document != goal:
+    pair, observed = _pair(active, goal, observed)
+    while pair.active.document != pair.goal.document:
         outcome = _next(pair, observed, table, ideal=False)
         if isinstance(outcome, Wait):
             observed = _settled(observed)
@@ -214,8 +214,18 @@ class _Pair(msgspec.Struct, frozen=True):
     validated: validation.Memo
 
 
-def _pair(active: model.Document, goal: model.Document) -> _Pair:
-    return _Pair(expansion.expand(active), expansion.expand(goal, earlier=active), validation.Memo())
+def _pair(
+    active: model.Document, goal: model.Document, observed: kinds.Observed
+) -> tuple[_Pair, kinds.Observed]:
+    """Expand both ends of a migration, so that they and all steps between them share their equal parts."""
+    active = model.normalised(active)
+    goal = model.normalised(goal, active)
+    pair = _Pair(expansion.expand(active), expansion.expand(goal, earlier=active), validation.Memo())
+    live = (
+        msgspec.structs.replace(one, document=active) if one.document == active else one
+        for one in observed.live
+    )
+    return pair, msgspec.structs.replace(observed, live=tuple(live))
 
 
 def _after(step: Step, observed: kinds.Observed) -> kinds.Observed:

@@ -169,7 +169,7 @@ def params(judged: rule_input.Scope, collector: findings.Findings) -> None:
     port_owners: dict[tuple[str, int], str] = {
         (server, limits.PORT_SHELL): "the server agent" for server in judged.servers
     }
-    checks: dict[tuple[str, int], _Check] = {}  # the roles of a template share their parameters
+    checks: dict[tuple[str, int], _Check] = judged.checks
     for placed in rule_input.enabled(judged):
         role_type = judged.catalogue.get(placed.type)
         if role_type is None:

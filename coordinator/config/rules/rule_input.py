@@ -28,6 +28,8 @@ class Scope(msgspec.Struct, frozen=True):
     """The roles to check. A rule that looks up other roles uses `expanded`."""
     servers: Mapping[names.ServerName, model.Server]
     """The servers to check."""
+    checks: dict[tuple[str, int], Any] = {}
+    """The result of checking a map of parameters, by role type and the map's identity. Equal roles share their map."""
 
 
 def of(

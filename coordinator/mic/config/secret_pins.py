@@ -187,10 +187,13 @@ def _exposures(expanded: expansion.Expanded) -> Iterator[tuple[str, names.RoleNa
     """
     for roles in expanded.by_server.values():
         enabled = [placed for placed in roles if placed.enabled]
-        for placed in enabled:
+        has_coordinator = core_params.MIC in [placed.type for placed in enabled]
+        with_secrets = [placed.params for placed in enabled if secret_references.PARAMETER in placed.params]
+        has_secrets = any(map(secret_references.of_params, with_secrets))
+        for placed in enabled if has_coordinator or has_secrets else ():
             if placed.type not in parameters.PROGRAM_TYPES or placed.params.get("user") not in {None, "root"}:
                 continue
-            if any(other.type == core_params.MIC for other in enabled):
+            if has_coordinator:
                 yield "the CA key and all secrets on a coordinator's server", placed.name
-            elif any(secret_references.of_params(other.params) for other in enabled):
+            else:
                 yield "the private key and all secrets of its server", placed.name
