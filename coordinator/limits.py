@@ -11,6 +11,7 @@ COMPILE_MEMORY_PER_BYTE = 200  # parsed YAML with its positions, for each byte o
 DOCUMENT_WARN_BYTES = 8 * 1024 * 1024
 SITES = 1_000
 SERVERS = 10_000
+SERVERS_PER_TURN = 1_000  # that a request examines before it lets the event loop serve others
 ROLES = 100_000
 NESTING = 32
 STRING_BYTES = 64 * 1024

@@ -96,9 +96,22 @@ def on_server(expanded: expansion.Expanded, server: names.ServerName) -> ByRole:
 
 def in_use(expanded: expansion.Expanded) -> Iterator[tuple[expansion.PlacedRole, Reference]]:
     """Yield every artifact reference of the roles that are enabled and placed on a server."""
+    known: dict[int, tuple[Reference, ...]] = {}  # equal roles share their parameters
     for kind in TYPES:
         for placed in expanded.by_type.get(names.RoleTypeName(kind), ()):
-            yield from ((placed, reference) for reference in of(kind, placed.params))
+            if id(placed.params) not in known:
+                known[id(placed.params)] = of(kind, placed.params)
+            for reference in known[id(placed.params)]:
+                yield placed, reference
+
+
+@model.derived
+def first_users(document: model.Document) -> Mapping[Reference, names.RoleName]:
+    """Return each artifact reference that `in_use` yields, with the first role that has it."""
+    result: dict[Reference, names.RoleName] = {}
+    for placed, reference in in_use(expansion.expand(document)):
+        result.setdefault(reference, placed.name)
+    return result
 
 
 def may_be_in(body: bytes) -> bool:
@@ -125,12 +138,16 @@ def pinned(document: model.Document, known: Mapping[str, str]) -> model.Document
         name: msgspec.structs.replace(template, params=_pinned(template.type, template.params, known))
         for name, template in document.templates.items()
     }
-    roles = dict(document.roles)
+    roles, done = dict(document.roles), dict[int, model.Role]()  # equal roles are one object
     for name, role in document.roles.items():
-        if PARAMETER in role.params:
+        if id(role) in done:
+            roles[name] = done[id(role)]
+        elif PARAMETER in role.params:
             template = templates.get(role.like or "")
             kind = role.type or ("" if template is None else template.type)
-            roles[name] = msgspec.structs.replace(role, params=_pinned(kind, role.params, known))
+            roles[name] = done[id(role)] = msgspec.structs.replace(
+                role, params=_pinned(kind, role.params, known)
+            )
     return msgspec.structs.replace(document, templates=templates, roles=roles)
 
 

@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 
 from coordinator import names
-from coordinator.config import expansion, standby, topology
+from coordinator.config import expansion, model, standby, topology
 from coordinator.support import units
 
 SYSTEM, SITE = "system", "site"
@@ -72,6 +72,15 @@ def postpones_s(role: expansion.PlacedRole) -> float:
     """Return for how long a role may postpone a planned restart (`restart_when`), or 0."""
     check = role.params.get("restart_when") if role.type == _PROCESS else None
     return units.seconds(check.get("give_up", GIVE_UP)) if isinstance(check, Mapping) else 0.0
+
+
+@model.derived
+def postponing(document: model.Document) -> frozenset[names.RoleName]:
+    """Return the roles that may postpone a planned restart."""
+    roles = [role for role in expansion.expand(document).roles.values() if "restart_when" in role.params]
+    distinct = {(role.type, id(role.params)): role for role in roles}
+    keys = {key for key, role in distinct.items() if postpones_s(role)}
+    return frozenset(role.name for role in roles if (role.type, id(role.params)) in keys)
 
 
 def keys(name: str, site: str, keep_per: str) -> tuple[Key, ...]:

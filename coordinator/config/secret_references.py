@@ -5,7 +5,7 @@ document, so a rotation is an ordinary revision, and the signature of that revis
 """
 
 import re
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
@@ -66,6 +66,8 @@ def entries(params: Mapping[str, Any]) -> Iterator[tuple[str, str, str]]:
 
 def of_params(params: Mapping[str, Any]) -> frozenset[Reference]:
     """Return the secret versions that are recorded in one role's parameters."""
+    if PARAMETER not in params:
+        return frozenset()
     return frozenset(Reference(name, pin) for _key, name, pin in entries(params) if pin)
 
 
@@ -91,18 +93,27 @@ def of_server(expanded: expansion.Expanded, server: names.ServerName) -> frozens
 
 def users(expanded: expansion.Expanded) -> Iterator[tuple[Reference, expansion.PlacedRole]]:
     """Yield each secret version in the document, paired with each running role instance that uses it."""
+    known: dict[int, frozenset[Reference]] = {}  # equal roles share their parameters
     for roles in expanded.by_server.values():
         for placed in roles:
             if placed.enabled and PARAMETER in placed.params:
-                yield from ((reference, placed) for reference in of_params(placed.params))
+                if id(placed.params) not in known:
+                    known[id(placed.params)] = of_params(placed.params)
+                for reference in known[id(placed.params)]:
+                    yield reference, placed
 
 
 def newest(expanded: expansion.Expanded) -> dict[str, Reference]:
     """Return the version of each secret that the document uses. If roles use different versions, as they may
     during a migration, return the newest.
     """
-    references = {reference for reference, _placed in users(expanded)}
-    return {reference.name: reference for reference in sorted(references, key=lambda item: item.version)}
+    return {reference.name: reference for reference in _in_use(expanded.document)}
+
+
+@model.derived
+def _in_use(document: model.Document) -> Sequence[Reference]:
+    references = {reference for reference, _placed in users(expansion.expand(document))}
+    return sorted(references, key=lambda item: item.version)
 
 
 def pinned(
@@ -123,26 +134,35 @@ def pinned(
         for name, template in document.templates.items()
         if PARAMETER in template.params and are_taken(catalogue, template.type)
     }
-    roles = {}
+    roles, known = {}, dict[tuple[int, int], model.Role]()  # equal roles are one object
     for name, placed in expanded.roles.items():
-        if PARAMETER not in placed.params or not are_taken(catalogue, placed.type):
-            continue
-        written = document.roles[name]
-        template = templates.get(written.like or "") or document.templates.get(written.like or "")
-        inherited = {key: pin for key, _name, pin in entries(template.params)} if template else {}
-        params = _with_pins(written.params, {}, dropped)
-        for key, secret, _pin in entries(placed.params):
-            if pins.get(secret, "") not in {"", inherited.get(key)}:
-                declared = params.get(PARAMETER, {})
-                params = {
-                    **params,
-                    PARAMETER: {**declared, key: {**declared.get(key, {}), PIN: pins[secret]}},
-                }
-        if params is not written.params:
-            roles[name] = msgspec.structs.replace(written, params=params)
+        if PARAMETER in placed.params and are_taken(catalogue, placed.type):
+            written = document.roles[name]
+            key = (id(written), id(placed.params))
+            if key not in known:
+                template = templates.get(written.like or "") or document.templates.get(written.like or "")
+                known[key] = _pinned_role(written, placed.params, template, pins, dropped)
+            roles[name] = known[key]
     return msgspec.structs.replace(
         document, templates={**document.templates, **templates}, roles={**document.roles, **roles}
     )
+
+
+def _pinned_role(
+    written: model.Role,
+    final: Mapping[str, Any],
+    template: model.Template | None,
+    pins: Mapping[str, str],
+    dropped: Collection[str],
+) -> model.Role:
+    """Return a role with the pins that its template lacks. `final` holds the role's merged parameters."""
+    inherited = {key: pin for key, _name, pin in entries(template.params)} if template else {}
+    params = _with_pins(written.params, {}, dropped)
+    for key, secret, _pin in entries(final):
+        if pins.get(secret, "") not in {"", inherited.get(key)}:
+            declared = params.get(PARAMETER, {})
+            params = {**params, PARAMETER: {**declared, key: {**declared.get(key, {}), PIN: pins[secret]}}}
+    return written if params is written.params else msgspec.structs.replace(written, params=params)
 
 
 def _with_pins(

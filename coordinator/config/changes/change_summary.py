@@ -4,6 +4,7 @@ server.
 A line is never longer than `CHARACTERS`. Changes that do not fit are replaced with a count, such as `and 3 more`.
 """
 
+import functools
 from collections.abc import Iterable, Iterator
 
 import msgspec
@@ -80,7 +81,12 @@ def _by_server(difference: diff.Difference) -> dict[names.ServerName, list[str]]
 def _paths(change: diff.RoleChange) -> str:
     if not change.changes or change.action is diff.Action.MOVE:
         return ""
-    return f": {wording.listing((item.path for item in change.changes), PATHS)}"
+    return _listed(tuple([item.path for item in change.changes]))
+
+
+@functools.lru_cache(256)  # most roles of a change have the same paths
+def _listed(paths: tuple[str, ...]) -> str:
+    return f": {wording.listing(paths, PATHS)}"
 
 
 def _joined(parts: Iterable[str]) -> str:
@@ -89,7 +95,7 @@ def _joined(parts: Iterable[str]) -> str:
     """
     all_parts = list(parts)
     line = "; ".join(all_parts)
-    part_count = len(all_parts)
+    part_count = min(len(all_parts), CHARACTERS)  # more parts never fit
     while len(line) > CHARACTERS and part_count > 1:
         part_count -= 1
         line = "; ".join([*all_parts[:part_count], wording.and_more(len(all_parts) - part_count)])

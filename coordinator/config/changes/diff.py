@@ -5,6 +5,7 @@ is not listed. Applying the difference to the running roles of the old document 
 """
 
 import enum
+import functools
 import operator
 from collections.abc import Hashable, Iterable, Iterator, Mapping
 from typing import Any, Literal, TypeVar
@@ -93,7 +94,7 @@ class ItemChange(msgspec.Struct, frozen=True):
     changes: tuple[Change, ...] = ()
 
 
-class Difference(msgspec.Struct, frozen=True):
+class Difference(msgspec.Struct, frozen=True, dict=True):
     """All differences between two documents, sorted by name."""
 
     sites: tuple[ItemChange, ...] = ()
@@ -113,6 +114,14 @@ class Difference(msgspec.Struct, frozen=True):
         """Return the changed templates that affect no running role."""
         used = {change.template for change in self.roles}
         return tuple(item for item in self.templates if item.name not in used)
+
+    @functools.cached_property
+    def affected_servers(self) -> frozenset[names.ServerName]:
+        """Return the servers that are changed themselves, or on which a changed role runs before or afterwards."""
+        servers = {names.ServerName(item.name) for item in self.servers}
+        servers.update([change.old.server for change in self.roles if change.old is not None])
+        servers.update([change.new.server for change in self.roles if change.new is not None])
+        return frozenset(servers)
 
     def count(self, action: Action) -> int:
         """Return the number of roles with this action."""

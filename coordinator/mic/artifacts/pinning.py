@@ -5,7 +5,7 @@ Also rejects a document that refers to a missing artifact.
 import anyio.to_thread
 
 from coordinator import errors
-from coordinator.config import artifact_references, expansion
+from coordinator.config import artifact_references
 from coordinator.mic.artifacts import catalogue
 from coordinator.mic.config import document_source
 from coordinator.mic.request import context
@@ -15,7 +15,7 @@ def _active_references(ctx: context.RequestContext) -> set[artifact_references.R
     """Return the artifact references of the active document. These references stay valid even if the store was
     restored from a backup that lacks these artifacts.
     """
-    return {reference for _, reference in artifact_references.in_use(ctx.state.expanded)}
+    return set(artifact_references.first_users(ctx.state.document))
 
 
 async def resolve(
@@ -44,21 +44,21 @@ def check(ctx: context.RequestContext, document: document_source.Prepared) -> No
     if not artifact_references.may_be_in(document.body):
         return
     known, active = catalogue.of(ctx), _active_references(ctx)
-    for placed, reference in artifact_references.in_use(expansion.expand(document.document)):
+    for reference, role in artifact_references.first_users(document.document).items():
         if reference in active:
             continue
         record = known.records.get(reference.name)
         if record is None or record.removed:
-            raise known.not_found(reference.name, placed.name)
+            raise known.not_found(reference.name, role)
         if not reference.digest:
             raise errors.RefusedError(
-                f"the role {placed.name} refers to the artifact {reference.name} through an alias (alias://), "
+                f"the role {role} refers to the artifact {reference.name} through an alias (alias://), "
                 "so the digest of the artifact cannot be recorded in the document",
                 hint="replace the alias with the name of the artifact, or use a variable",
             )
         if reference.digest != record.digest:
             raise errors.RefusedError(
-                f"the role {placed.name} expects {reference.name} to have the digest {reference.digest[:12]}, "
+                f"the role {role} expects {reference.name} to have the digest {reference.digest[:12]}, "
                 f"but the stored artifact has the digest {record.digest[:12]}",
                 hint=f"to use the stored artifact, write its name without {artifact_references.PINNED} and the digest",
             )

@@ -55,15 +55,16 @@ async def layout(ctx: context.RequestContext, revision: int) -> Layout:
         return {}
     if record.digest not in cache:
         body = await ctx.body(revision) or b""
-        result = await anyio.to_thread.run_sync(_layout, body) if artifact_references.may_be_in(body) else {}
+        has_any = artifact_references.may_be_in(body)
+        result = await anyio.to_thread.run_sync(_layout, await ctx.decoded(body)) if has_any else {}
         for digest in cache.keys() - {stored_record.digest for stored_record in ctx.state.records.values()}:
             del cache[digest]
         cache[record.digest] = result
     return cache[record.digest]
 
 
-def _layout(body: bytes) -> Layout:
-    expanded = expansion.expand(model.decode(body), referring=False)
+def _layout(document: model.Document) -> Layout:
+    expanded = expansion.expand(document)
     return {
         server: roles
         for server in expanded.by_server

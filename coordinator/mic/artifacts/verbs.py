@@ -9,7 +9,7 @@ import msgspec
 from coordinator import errors
 from coordinator.apitypes import artifacts
 from coordinator.artifacts import pack, worker
-from coordinator.config import artifact_references, expansion
+from coordinator.config import artifact_references
 from coordinator.config.artifact_references import Reference
 from coordinator.mic.artifacts import catalogue, uploads, usage
 from coordinator.mic.config import prepare_status
@@ -160,7 +160,7 @@ async def _reason_in_use(ctx: context.RequestContext, reference: Reference) -> s
             return f"revision {revision} ({purpose}) uses it for {wording.listing(roles, 3)}"
     documents = ctx.state.latest_rollout.documents if ctx.state.latest_rollout.in_progress else None
     for document in () if documents is None else (documents.base, documents.goal):
-        if any(reference == used for _, used in artifact_references.in_use(expansion.expand(document))):
+        if reference in await anyio.to_thread.run_sync(artifact_references.first_users, document):
             return "the migration in progress uses it"
     if servers := sorted({use.server for use in await usage.uses(ctx) if reference in use.runs}):
         return f"it still runs on {wording.listing(servers, 3)}"

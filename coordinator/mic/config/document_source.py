@@ -230,7 +230,7 @@ def _with_active_pins(ctx: context.RequestContext, ready: Prepared) -> Prepared:
     active, document = ctx.state.expanded, ready.document
     if pins := {name: reference.pin for name, reference in secret_references.newest(active).items()}:
         document = secret_references.pinned(expansion.expand(document), pins, ctx.catalogue)
-    if digests := dict(reference for _role, reference in artifact_references.in_use(active)):
+    if digests := dict(list(artifact_references.first_users(active.document))):
         document = artifact_references.pinned(document, digests)
     return with_pins(ctx, ready, document)
 

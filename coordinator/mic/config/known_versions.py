@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator
 
 from coordinator import errors, features, names
 from coordinator.config import maintenance_windows, topology
-from coordinator.config.changes import change_summary, diff, transition
+from coordinator.config.changes import diff, transition
 from coordinator.config.rules import versions
 from coordinator.mic.holds import freezes
 from coordinator.mic.request import context
@@ -106,7 +106,7 @@ def _of_rollout(
     is_urgent = policy.kind == restarts.URGENT and policy.respects_windows
     if not (policy.window or frozen or is_urgent):
         return
-    changed = {server for _, servers in change_summary.summary(difference).servers for server in servers}
+    changed = difference.affected_servers
     if policy.window:
         is_daily = (
             policy.window != maintenance_windows.PER_SITE

@@ -19,7 +19,16 @@ import anyio.to_thread
 import msgspec
 
 from coordinator import names
-from coordinator.config import document_pair, model, outline, topology
+from coordinator.config import (
+    artifact_references,
+    document_pair,
+    expansion,
+    model,
+    outline,
+    replica_sets,
+    secret_references,
+    topology,
+)
 from coordinator.config.changes import transition
 from coordinator.mic.config import document_source, known_versions
 from coordinator.mic.members import prepare
@@ -35,6 +44,7 @@ _Result = TypeVar("_Result")
 _Arguments = ParamSpec("_Arguments")
 
 LARGE_BYTES = context.LARGE_BYTES
+PAUSE_S = 0.001  # a request needs several turns of the event loop
 
 
 class _Outlines(dict[names.Digest, names.Digest]):
@@ -259,7 +269,26 @@ async def plan(
         stepping=ctx.state.latest_rollout.migration is not None,
     )
     inputs = (prepared_document.digest, compute.args[0], compute.keywords)
-    return await once(ctx, "plan", inputs, lambda: beside(prepared_document, compute))
+    result = await once(ctx, "plan", inputs, lambda: beside(prepared_document, compute))
+    await beside(prepared_document, _derive, ctx.state.document, prepared_document, result)
+    return result
+
+
+def _derive(active: model.Document, target: document_source.Prepared, result: transition.Plan) -> None:
+    """Compute the values that the documents and the difference keep, so that the checks of a change find them ready
+    and do not block the event loop.
+    """
+    _ = result.difference.affected_servers, replica_sets.postponing(active)
+    if artifact_references.may_be_in(target.body):
+        artifact_references.first_users(target.document)
+    if secret_references.may_be_in(target.body):
+        secret_references.newest(expansion.expand(target.document))
+
+
+async def pause(document: document_source.Prepared | state.State) -> None:
+    """Let the event loop serve other requests between two phases of the work on a large document."""
+    if len(document.body) >= LARGE_BYTES:
+        await anyio.sleep(PAUSE_S)
 
 
 async def beside(

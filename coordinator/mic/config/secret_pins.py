@@ -64,22 +64,25 @@ def _pin_versions(
     roles = [
         placed
         for placed in expanded.roles.values()
-        if placed.running and secret_references.are_taken(ctx.catalogue, placed.type)
+        if secret_references.PARAMETER in placed.params
+        and placed.running
+        and secret_references.are_taken(ctx.catalogue, placed.type)
     ]
+    distinct = list({id(placed.params): placed for placed in roles}.values())
     missing = sorted(
-        secret_references.to_generate(roles) - pins.keys() - {one.secret.name for one in rotations}
+        secret_references.to_generate(distinct) - pins.keys() - {one.secret.name for one in rotations}
     )
     versions.check_count(len(missing), "add the roles in several changes")
     generated = tuple(versions.generated(ctx, author, name) for name in missing)
     versions.check_quota(stored, generated)
     for rotation in (*rotations, *generated):
         stored[rotation.secret.name], pins[rotation.secret.name] = rotation.secret, rotation.version.pin
-    problems = tuple(_problems(roles, stored, pins))
+    problems = tuple(_problems(roles, stored, pins)) if any(_problems(distinct, stored, pins)) else ()
     if errors := [problem for problem in problems if problem.severity == "error"]:
         message = wording.listing((error.message for error in errors), separator="; ")
         raise document_source.InvalidError(message, document_source.faults(errors), hint=errors[0].hint)
     ready = document_source.with_pins(ctx, ready, secret_references.pinned(expanded, pins, ctx.catalogue))
-    problems += () if rotations else tuple(_newer_than_written(roles, pins))
+    problems += () if rotations else tuple(_newer_than_written(distinct, pins))
     if missing:
         message = f"this change generates {wording.count(len(missing), 'missing secret')}: {wording.listing(missing)}"
         problems += (findings.Finding(rule=RULE, severity="warning", path=(), message=message),)

@@ -90,7 +90,7 @@ class Grants:
 async def _read(body: bytes | None) -> _Listed:
     if body is None or b'"etcd_tokens"' not in body:
         return {}
-    return await anyio.to_thread.run_sync(lambda: _listed(expansion.expand(model.decode(body))))
+    return await anyio.to_thread.run_sync(lambda: _listed(expansion.expand(model.decode_by_parts(body))))
 
 
 def _relays(expanded: expansion.Expanded) -> list[expansion.PlacedRole]:

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from coordinator import limits, names, program
 from coordinator.apitypes import views
 from coordinator.mic.backup import export
+from coordinator.mic.config import plan
 from coordinator.mic.jobs import listing
 from coordinator.mic.programs import places
 from coordinator.mic.request import context, server_requests
@@ -50,6 +51,7 @@ async def metrics(
     await _count(ctx)
     roles = await lists.roles(ctx, caller, views.Roles(limit=1))
     store = await ctx.store.status()
+    await plan.pause(ctx.state)
     return views.MetricsView(
         (
             *_of_mic(ctx),

@@ -4,10 +4,9 @@ a staged rollout has given to some servers.
 
 from collections.abc import Container, Mapping
 
-import anyio.to_thread
 import msgspec
 
-from coordinator.config import expansion, model, standby
+from coordinator.config import expansion, standby
 from coordinator.mic.request import context
 
 
@@ -32,9 +31,9 @@ class LiveGroups:
             active, staged = self._ctx.state.expanded, self._staged()
             contests = dict(standby.contests(active))
             new = [name for name in contests if name not in formed]
-            if new and (previous := await _expanded(await self._previous_body())) is not None:
+            if new and (previous := await self._expanded(await self._previous_body())) is not None:
                 contests |= {name: standby.following(contests[name], previous) for name in new}
-            if staged is not None and b'"standby"' in staged and (early := await _expanded(staged)):
+            if staged is not None and b'"standby"' in staged and (early := await self._expanded(staged)):
                 for name, contest in standby.contests(early).items():
                     known = contests.get(name)
                     contests[name] = (
@@ -55,11 +54,8 @@ class LiveGroups:
         parents = [one.revision for one in state.records.values() if active and one.digest == active.parent]
         return await self._ctx.body(max(parents)) if parents else None
 
-
-async def _expanded(body: bytes | None) -> expansion.Expanded | None:
-    if body is None:
-        return None
-    return await anyio.to_thread.run_sync(lambda: expansion.expand(model.decode_by_parts(body)))
+    async def _expanded(self, body: bytes | None) -> expansion.Expanded | None:
+        return None if body is None else expansion.expand(await self._ctx.decoded(body))
 
 
 def _joined(active: standby.Contest, staged: standby.Contest) -> standby.Contest:

@@ -22,7 +22,7 @@ def of_server(ctx: context.RequestContext, server: names.ServerId) -> str:
 def of_servers(ctx: context.RequestContext, servers: Iterable[names.ServerId]) -> str:
     """Describe the restarts that the servers of one site owe. If they differ, each is preceded by its servers."""
     asked, by_text = ctx.master.convergence.asked, dict[str, list[str]]()
-    for server in servers:
+    for server in servers if pending.exists(ctx) else ():
         if (restart := pending.restart_of(ctx, server)) is not None:
             by_text.setdefault(_describe(ctx, restart, asked[server].site), []).append(asked[server].name)
     if len(by_text) == 1:

@@ -119,6 +119,11 @@ def runs(ctx: context.RequestContext, server: names.ServerId) -> int:
     return oldest.revision if oldest.generation == ctx.state.version.generation else 0
 
 
+def exists(ctx: context.RequestContext) -> bool:
+    """Return whether any server may owe a restart with conditions."""
+    return bool(_decoded(ctx, ctx.state).by_server)
+
+
 def restart_of(
     ctx: context.RequestContext, server: names.ServerId, state: mic_state.State | None = None
 ) -> Restart | None:

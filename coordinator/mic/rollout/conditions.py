@@ -15,7 +15,7 @@ from coordinator.config import (
     rollout_settings,
     topology,
 )
-from coordinator.config.changes import change_summary, diff
+from coordinator.config.changes import diff
 from coordinator.mic.config import known_versions
 from coordinator.mic.holds import freezes
 from coordinator.mic.request import context
@@ -189,17 +189,16 @@ def _affected(ctx: context.RequestContext, change: Change) -> list[names.ServerI
 
 def changed_servers(difference: diff.Difference) -> set[names.ServerName]:
     """Return the servers that a change affects."""
-    return {server for _, servers in change_summary.summary(difference).servers for server in servers}
+    return set(difference.affected_servers)
 
 
 def postponing_servers(ctx: context.RequestContext, difference: diff.Difference) -> set[names.ServerName]:
     """Return the servers on which a change stops or restarts a program that has `restart_when`."""
+    postponing = replica_sets.postponing(ctx.state.document)
     return {
         change.old.server
-        for change in difference.roles
-        if change.old
-        and change.action is not diff.Action.HOT
-        and replica_sets.postpones_s(ctx.state.expanded.roles[change.role])
+        for change in (difference.roles if postponing else ())
+        if change.role in postponing and change.old and change.action is not diff.Action.HOT
     }
 
 

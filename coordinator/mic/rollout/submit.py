@@ -128,7 +128,9 @@ async def _submit(
             if document is None:
                 change, document = await _resolve_rollback(ctx, change)
             proposal = await _propose(ctx, caller, change, document)
+            await planning.pause(proposal.document)
             guards.check(ctx, proposal)
+            await planning.pause(proposal.document)
             for rotation in (*change.rotations, *proposal.requested.generated):
                 txn.operations += rotation.operations
             response = await _start(txn, proposal)
@@ -137,6 +139,7 @@ async def _submit(
                 response, version=ctx.state.version, rollout="", traceparent="", migration="", staged=False
             )
         if not change.dry_run:
+            await planning.pause(txn.state)
             await txn.commit()
             idempotency.keep_response(ctx, caller, response)
         return response
@@ -438,6 +441,7 @@ async def _start(txn: transaction.Transaction, proposal: request.Proposal) -> ba
         else:
             record = await _begin(txn, proposal, revision)
             response = _response(proposal.caller, record, txn.state.rollout)
+            await planning.pause(document)
             lines = strategy.describe(ctx, record, document.document, proposal.plan.difference)
     if proposal.way is not None:
         page, _ = await plan_pages.page(ctx, proposal.way, full=False)
@@ -455,6 +459,7 @@ async def _begin(
     txn: transaction.Transaction, proposal: request.Proposal, revision: transaction.Revision
 ) -> rollout_record.Record:
     ctx, record = txn.ctx, _record(txn.ctx, proposal)
+    await planning.pause(revision.document)
     if record.migration is None:
         record = await engine.begin(txn, record, revision)
         if record.is_staged or record.current or record.confirmation:  # otherwise the history says everything

@@ -237,7 +237,7 @@ class Transaction:
             version,
             digest,
             self.ctx.clock.wall(),
-            roles=sum(role.running for role in expanded.roles.values()),
+            roles=sum(map(len, expanded.by_type.values())),
             sites=len(expanded.document.sites),
             asked=len(membership.asked(self.state.content, expanded)),
             author="" if self.caller is None else self.caller.name,

@@ -128,7 +128,7 @@ def _obstacles(ctx: context.RequestContext, proposal: request.Proposal) -> Itera
             change.placed or active.roles[change.role]
         ).type == core_params.MIC and change.action is not diff.Action.HOT:
             yield f"{change.role} is a coordinator"
-        if change.old is None or change.new is None:
+        if change.old is None or change.new is None or change.old.server == change.new.server:
             continue
         old_zone = rollout_settings.zone_name(active.document, change.old.site)
         if old_zone != rollout_settings.zone_name(proposal.document.document, change.new.site):

@@ -3,7 +3,7 @@
 import anyio.to_thread
 
 from coordinator import names
-from coordinator.config import expansion, model, secret_references
+from coordinator.config import expansion, secret_references
 from coordinator.mic.request import context
 from coordinator.propagation.protocol import effective
 
@@ -28,10 +28,8 @@ async def expanded(ctx: context.RequestContext, revision: int) -> expansion.Expa
     """Return a revision's document with its roles expanded, or None if the revision is no longer stored."""
     if revision == ctx.state.version.revision:
         return ctx.state.expanded
-    body = await ctx.body(revision)
-    return (
-        None if body is None else await anyio.to_thread.run_sync(lambda: expansion.expand(model.decode(body)))
-    )
+    document = await ctx.document(revision)
+    return None if document is None else expansion.expand(document)
 
 
 async def distributed(ctx: context.RequestContext) -> tuple[expansion.Expanded, ...]:

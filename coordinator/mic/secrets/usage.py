@@ -8,6 +8,8 @@ explicitly.
 import collections
 from collections.abc import Iterator, Mapping
 
+import anyio.lowlevel
+
 from coordinator import limits, names
 from coordinator.apitypes import secrets
 from coordinator.config import expansion, secret_references
@@ -60,7 +62,9 @@ async def status(
     has_pins = any(role.secrets for one in facts.values() if one.ack is not None for role in one.ack.roles)
     stored = await records.load(ctx) if has_pins else {}
     rows: list[secrets.Use] = []
-    for server in {*active.by_server, *facts}:
+    for number, server in enumerate({*active.by_server, *facts}, 1):
+        if number % limits.SERVERS_PER_TURN == 0:
+            await anyio.lowlevel.checkpoint()
         known = facts.get(server)
         running = documents.get(known.ack.version.revision) if known and known.ack else None
         rows += _uses(server, known, _pins(active, server), _pins(running, server), stored)

@@ -34,7 +34,7 @@ _Key = tuple[str, str, str]
 """The sort key of a list entry: its site, its server and its name."""
 
 
-class _Place(msgspec.Struct, frozen=True):
+class _Place(msgspec.Struct, frozen=True, gc=False):
     """One server of the active document with its state."""
 
     site: names.SiteName
@@ -172,14 +172,15 @@ def _state(place: _Place, trouble: messages.RoleAck | None) -> tuple[str, str]:
 async def roles(ctx: context.RequestContext, caller: context.Caller, request: views.Roles) -> views.RolesView:
     """Return one page of the matching roles, and the number of matching roles by type and state."""
     uses: dict[tuple[str, ...], usage.Use] = {(use.server, use.role): use for use in await usage.uses(ctx)}
+    await placement_index.update(ctx)
     places = _places(ctx, caller, request)
-    counts: dict[str, collections.Counter[str]] = {}
+    counts: dict[str, collections.Counter[str]] = collections.defaultdict(collections.Counter)
     for place in places:
         if place.only is None:
             _count_roles(placement_index.on(ctx, place.server), place, request.type, counts)
         else:
             for row in _roles(ctx, place, request.type):
-                counts.setdefault(row.type, collections.Counter())[row.state] += 1
+                counts[row.type][row.state] += 1
     rows = (row for place in _from_cursor(places, request.after) for row in _roles(ctx, place, request.type))
     page, next_cursor = _paged(rows, _role_key, request.after, request.limit)
     counted = {kind: dict(by_state) for kind, by_state in sorted(counts.items())}
@@ -220,8 +221,8 @@ def _count_roles(
     """
     state, troubles = _state(place, None)[0], _reported_problems(place)
     for kind, number in laid.types.items():
-        if name_lists.admits(wanted, kind):
-            counts.setdefault(kind, collections.Counter())[state] += number
+        if not wanted or name_lists.admits(wanted, kind):
+            counts[kind][state] += number
     for role, kind, _ in laid.roles if troubles else ():
         if role in troubles and name_lists.admits(wanted, kind):
             counts[kind][state] -= 1
@@ -257,6 +258,7 @@ def _roles(ctx: context.RequestContext, place: _Place, wanted: str) -> Iterator[
 
 async def nodes(ctx: context.RequestContext, caller: context.Caller, request: views.Nodes) -> views.NodesView:
     """Return one page of the matching worker processes, and the number of matching worker processes by state."""
+    await placement_index.update(ctx)
     places = _places(ctx, caller, request)
     counts: collections.Counter[str] = collections.Counter()
     for place in places:

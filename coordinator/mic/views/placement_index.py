@@ -1,7 +1,7 @@
 """Indexes the active document by site, server, worker process and role, in the order in which lists show them.
 
-The index is computed once per revision, because deriving the worker processes of 10,000 servers takes most of a
-second.
+Deriving the worker processes of 10,000 servers takes most of a second. After a new revision, only the changed servers
+are therefore indexed again, and `update` does that in a thread.
 """
 
 import collections
@@ -11,10 +11,11 @@ import msgspec
 
 from coordinator import names
 from coordinator.config import expansion, topology
+from coordinator.mic.config import plan
 from coordinator.mic.request import context
 
 
-class Laid(msgspec.Struct, frozen=True):
+class Laid(msgspec.Struct, frozen=True, gc=False):
     """A server with its worker processes and roles."""
 
     site: names.SiteName
@@ -25,6 +26,7 @@ class Laid(msgspec.Struct, frozen=True):
     types: Mapping[names.RoleTypeName, int]
 
 
+_Index = tuple[Sequence[Laid], Mapping[names.ServerName, Laid]]
 _NOTHING = Laid(names.SiteName(""), names.ServerName(""), (), (), {})
 
 
@@ -41,17 +43,37 @@ class _Cache:
     """Caches the servers, worker processes and roles of the active document in list order."""
 
     expanded: expansion.Expanded | None = None
-    index: tuple[Sequence[Laid], Mapping[names.ServerName, Laid]] = ((), {})
+    index: _Index = ((), {})
 
 
-def _cached_index(ctx: context.RequestContext) -> tuple[Sequence[Laid], Mapping[names.ServerName, Laid]]:
-    expanded = ctx.state.expanded
+async def update(ctx: context.RequestContext) -> None:
+    """Index the active document without blocking the event loop. Call this before `of` and `on`."""
     cache = ctx.component(_Cache)
-    if cache.expanded is not expanded:
-        places = sorted((site, server) for server, site in topology.places(expanded.document).items())
-        every = [_index_server(expanded, site, server) for site, server in places]
-        cache.expanded, cache.index = expanded, (every, {laid.server: laid for laid in every})
+    while cache.expanded is not (expanded := ctx.state.expanded):
+        cache.index = await plan.beside(ctx.state, _indexed, expanded, cache.expanded, cache.index[1])
+        cache.expanded = expanded
+
+
+def _cached_index(ctx: context.RequestContext) -> _Index:
+    cache = ctx.component(_Cache)
+    assert cache.expanded is ctx.state.expanded, "the index is outdated"
     return cache.index
+
+
+def _indexed(
+    expanded: expansion.Expanded, earlier: expansion.Expanded | None, known: Mapping[names.ServerName, Laid]
+) -> _Index:
+    def is_unchanged(site: names.SiteName, server: names.ServerName) -> bool:
+        return (
+            earlier is not None
+            and known.get(server, _NOTHING).site == site
+            and earlier.by_server.get(server) == expanded.by_server.get(server)
+            and earlier.document.servers[server] == expanded.document.servers[server]
+        )
+
+    places = sorted((site, server) for server, site in topology.places(expanded.document).items())
+    every = [known[place[1]] if is_unchanged(*place) else _index_server(expanded, *place) for place in places]
+    return every, {laid.server: laid for laid in every}
 
 
 def _index_server(expanded: expansion.Expanded, site: names.SiteName, server: names.ServerName) -> Laid:
