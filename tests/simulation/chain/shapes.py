@@ -39,7 +39,7 @@ def draw_chain(rng):
     window = rng.choice(("", "", "", "22:00-05:00"))
     secrets, artifacts, share = rng.randrange(2), rng.randrange(2), rng.random()
     is_public = 0.2 < share < 0.5
-    coordinators = 3 if share < 0.015 or share > 0.975 else 1  # their store makes a run five times as costly
+    coordinators = 3 if share < 0.02 or share > 0.96 else 1  # their store makes a run five times as costly
     return Chain(secrets, artifacts, int(share < 0.3), window, int(is_public), coordinators)
 
 

@@ -5,8 +5,12 @@ from tests.simulation.chain import registry
 
 @registry.action(weight=3, site=registry.site)
 def carry_bundle(world, site):
-    name = f"{site}.bundle"
-    if world.tiercast("bundle", "create", "--site", site, "-o", name).status:
+    carry_to(world, world.servers_of(site)[0])
+
+
+def carry_to(world, server):
+    name = f"{server.site}.bundle"
+    if world.tiercast("bundle", "create", "--site", server.site, "-o", name).status:
         return
-    if world.servers_of(site)[0].tiercast("server", "import", name, "--timeout", "10s").status in {0, 5, 6}:
+    if server.tiercast("server", "import", name, "--timeout", "10s").status in {0, 5, 6}:
         world.tiercast("bundle", "receipt", f"{name}.receipt")

@@ -1,6 +1,7 @@
 """Faults of machines, processes and disks."""
 
 from tests.simulation.chain import programs, registry
+from tests.simulation.chain.actions import bundles
 from tests.simulation.linux.kernel import KERNEL
 
 SECONDS = (2, 12, 45, 1000)
@@ -62,3 +63,12 @@ def wipe(world, server, folder):
     world.disturb("wipe", wiped, 5)
     wiped.delete(folder)
     wiped.disk = KERNEL.number()
+    if (
+        folder == "ledger" and world.chain.public
+    ):  # the server was enrolled before the head office went behind NAT
+        world.at_end(lambda: _bring_addresses(world, wiped))
+
+
+def _bring_addresses(world, server):
+    world.wait(3.0)
+    bundles.carry_to(world, server)
