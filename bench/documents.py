@@ -123,15 +123,22 @@ def _operations(before: model.Document, path: pathlib.Path) -> Mapping[str, _Act
         "read_yaml": lambda: reading.read(as_yaml),
         "read_json": lambda: reading.read(as_json),
         "decode": lambda: model.decode(body),
-        "expand": lambda: expansion.expand(before),
+        "expand": lambda: expansion.expand(_fresh(before)),
         "validate": lambda: validation.validate(before, known),
-        "difference": lambda: diff.difference(before, after, known),
-        "plan": lambda: transition.plan(live, after, known, today=TODAY),
+        "difference": lambda: diff.difference(_fresh(before), _fresh(after), known),
+        "plan": lambda: transition.plan(
+            (transition.Live(None, _fresh(before)),), _fresh(after), known, today=TODAY
+        ),
         "steps": functools.partial(_steps, before, _with_moved(before), known),
         "canonical": lambda: model.canonical(after),
         "answer": lambda: excerpt.plan(everywhere, full=False),
     }
     return {name: functools.partial(_timed, act) for name, act in acts.items()}
+
+
+def _fresh(document: model.Document) -> model.Document:
+    """Return a copy of a document that keeps no results of earlier rounds."""
+    return msgspec.structs.replace(document)
 
 
 def _of_source(servers: int, folder: pathlib.Path) -> Mapping[str, _Act]:
@@ -162,6 +169,7 @@ def _of_source(servers: int, folder: pathlib.Path) -> Mapping[str, _Act]:
 
 def _steps(before: model.Document, after: model.Document, known: role.Catalogue) -> steps.Way:
     """Plan all steps of a migration."""
+    before, after = _fresh(before), _fresh(after)
     migration = steps.way(before, after, kinds.Observed(known, (transition.Live(None, before),), today=TODAY))
     assert migration.steps, migration.refusals
     assert not migration.refusals, migration.refusals

@@ -9,14 +9,18 @@ import msgspec
 
 from coordinator.config import addresses, expansion, model, topology
 
-_SOURCE = re.compile(r"""^[^#\n]*?\bschema["']?\s*:\s*["']?tiercast/2""", re.MULTILINE)
+_SOURCE = re.compile(r"""schema(?<!\wschema)["']?\s*:\s*["']?tiercast/2""")
 _EXPANDED = frozenset(("aliases", "templates", "servers", "roles", "structure"))
 """The document sections that are compared only after templates and aliases have been expanded."""
 
 
 def is_source(texts: Iterable[str]) -> bool:
     """Return whether the files of a valid document declare `schema: tiercast/2`."""
-    return any(model.SOURCE_SCHEMA in text and _SOURCE.search(text) for text in texts)
+    return any(
+        text.find("#", text.rfind("\n", 0, match.start()) + 1, match.start()) < 0
+        for text in texts
+        for match in _SOURCE.finditer(text)
+    )
 
 
 def kept(old: model.Document, new: model.Document, texts: Iterable[str]) -> model.Document:

@@ -112,7 +112,7 @@ async def _document(
         return None
 
     def prepare() -> document_source.Prepared:
-        original = model.decode(body)
+        original = model.decode_by_parts(body)
         document = addresses.with_control_address(original, ctx.deps.server, expansion.control_address(own))
         encoded = body if document is original else model.canonical(document)
         return document_source.Prepared(document, encoded, model.digest(encoded), (), ())

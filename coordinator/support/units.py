@@ -5,6 +5,7 @@ A duration is one or more numbers with a unit: `500ms`, `1.5h`, `1m30s`, `1d`. A
 bits per second with decimal prefixes, as network providers quote it: `256kbit`, `2Mbit/s`, `2Mbps`.
 """
 
+import functools
 import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
@@ -29,6 +30,7 @@ PROTOCOL: Final = 4
 _OLD_DURATION_OR_SIZE = re.compile(r"[0-9]{1,9}(\.[0-9]{1,3})?(ms|s|m|h)|[1-9][0-9]{0,8}[KMG]")
 
 
+@functools.lru_cache(64)  # the roles of a large document have the same few durations
 def seconds(text: str) -> float:
     """Parse a duration into seconds. Raises `ValueError` if the text is not a duration."""
     if re.match(DURATION_PATTERN, text) is None:

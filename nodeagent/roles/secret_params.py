@@ -33,6 +33,8 @@ class Secret(role.Secret, frozen=True, forbid_unknown_fields=True, kw_only=True)
 
 def inserted_keys(text: str) -> frozenset[str]:
     """Return the keys of the secrets whose values a text inserts, in any encoding."""
+    if "{secret" not in text:
+        return frozenset()
     return frozenset(key for kind in secret_references.INSERTED for key in placeholders.named(text, kind))
 
 

@@ -158,7 +158,7 @@ def standing(way: Way, refusals: tuple[transition.Refusal, ...]) -> tuple[transi
 
 
 def _restored(step: Step, left_out: reduction.Reduction, goal: model.Document) -> Step:
-    document = left_out.restored(step.document)
+    document = msgspec.structs.replace(left_out.restored(step.document))  # a copy keeps no derived values
     plan = step.plan
     if plan is not None:
         unchanged = plan.difference.unchanged + len(left_out.roles)

@@ -363,6 +363,21 @@ def of_document(document: model.Document, files: tuple[records.Text, ...] = ()) 
     return Prepared(document, body, model.digest(body), (), files)
 
 
+async def generated(
+    ctx: context.RequestContext, document: model.Document, files: tuple[records.Text, ...]
+) -> Prepared:
+    """Do what `of_document` does without blocking the event loop. The result shares its unchanged parts with the active
+    document.
+    """
+    active = ctx.state.document
+
+    def prepare() -> Prepared:
+        expanded = expansion.expand(model.normalised(document, active), earlier=active)
+        return of_document(expanded.document, files)
+
+    return prepare() if len(ctx.state.body) < context.LARGE_BYTES else await anyio.to_thread.run_sync(prepare)
+
+
 def valid(read_: reading.Reading) -> Prepared:
     """Convert the result of parsing and validation into a document that is ready for planning. Raises
     `InvalidError` if the document has errors.

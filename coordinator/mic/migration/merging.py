@@ -57,12 +57,11 @@ async def merged(
         requested = document_source.with_warning(
             requested, warning, "apply your complete source again when the migration has ended"
         )
-    after = _updated(migration, result, origin_texts, destination_texts)
+    after = await plan.beside(requested, _updated, migration, result, origin_texts, destination_texts)
     if result.active == requested.document:
         return after, requested
-    return after, msgspec.structs.replace(
-        document_source.of_document(result.active, after.texts_of(result.active)), warnings=requested.warnings
-    )
+    document = await document_source.generated(ctx, result.active, after.texts_of(result.active))
+    return after, msgspec.structs.replace(document, warnings=requested.warnings)
 
 
 async def _sources(
@@ -124,9 +123,10 @@ def _updated(
     origin_texts: kept_source.Texts,
     destination_texts: kept_source.Texts,
 ) -> migrations.Documents:
+    origin, destination = map(model.normalised, (result.base, result.goal))  # each is then encoded only once
     if migration.back:
-        return migrations.Documents(result.base, result.goal, origin_texts, destination_texts)
-    return migrations.Documents(result.goal, result.base, destination_texts, origin_texts)
+        return migrations.Documents(origin, destination, origin_texts, destination_texts)
+    return migrations.Documents(destination, origin, destination_texts, origin_texts)
 
 
 async def adopt_older_changes(ctx: context.RequestContext) -> None:

@@ -47,7 +47,7 @@ async def begin_migration_step(
     migration = record.migration
     assert migration is not None
     assert step.plan is not None
-    document = document_source.of_document(step.document, documents.texts_of(step.document))
+    document = await document_source.generated(txn.ctx, step.document, documents.texts_of(step.document))
     number = migration.done + 1
     direction = f" back to revision {record.base.revision}" if migration.back else ""
     subject = record.message or "; ".join(step.notes[:2]) or rendering.text(step)

@@ -82,7 +82,7 @@ async def _with_source(
     for candidate in filter(None, candidates):
         if not texts and await merging.describes(candidate, document):
             texts = candidate.texts
-    return document_source.of_document(document, texts)
+    return await document_source.generated(ctx, document, texts)
 
 
 def _with_pins(

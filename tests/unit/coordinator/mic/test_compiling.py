@@ -1,13 +1,15 @@
 """The coordinator compiles file templates in a child process, and explains what a new version renders differently."""
 
 import json
+import threading
 
 import msgspec
 import pytest
 
 from coordinator import limits
 from coordinator.apitypes import base
-from coordinator.config import model
+from coordinator.config import model, reading
+from coordinator.config.changes import transition
 from coordinator.host import role_types
 from coordinator.mic.config import compiling
 from tests.support import builders, mic_world, source_documents
@@ -49,3 +51,37 @@ async def test_a_template_that_needs_too_much_time_is_a_validation_error(monkeyp
     document = source_documents.data(source_documents.shop(files={"a": {"template": slow}}))
     result = await compiling.checked([("system.json", json.dumps(document).encode())], role_types.load)
     assert [(finding.rule, finding.path) for finding in result.findings] == [("S19", ())]
+
+
+def counted(monkeypatch, module, name):
+    """Return a list that receives the thread of each call."""
+    threads, real = [], getattr(module, name)
+    monkeypatch.setattr(
+        module, name, lambda *given, **named: threads.append(threading.get_ident()) or real(*given, **named)
+    )
+    return threads
+
+
+async def test_an_apply_repeats_neither_the_reading_nor_the_comparison_of_its_plan(monkeypatch):
+    world = mic_world.World()
+    served, _tree = await world.open()
+    first, second = (base.Source(files=(base.File("system.json", source(text)),)) for text in ("a", "b"))
+    assert (await world.ask(served, base.Verb.APPLY, base.Apply(source=first)))[0] == ""
+    readings, plans = counted(monkeypatch, reading, "check"), counted(monkeypatch, transition, "plan")
+    _, plan = await world.ask(served, base.Verb.PLAN, base.Plan(source=second))
+    _, applied = await world.ask(served, base.Verb.APPLY, base.Apply(source=second))
+    assert (applied["digest"], applied["unchanged"]) == (plan["digest"], False)
+    assert (len(readings), len(plans)) == (1, 1)
+    assert threading.get_ident() not in readings  # a short source can describe a large system
+    _, again = await world.ask(served, base.Verb.PLAN, base.Plan(source=second))
+    assert again["verdict"] == "unchanged"
+
+
+async def test_a_plan_is_computed_again_after_a_server_has_connected():
+    world = mic_world.World()
+    served, tree = await world.open()
+    request = base.Plan(source=base.Source(files=(base.File("system.json", source("a")),)))
+    _, before = await world.ask(served, base.Verb.PLAN, request)
+    tree.connect(mic_world.FIRST)
+    _, after = await world.ask(served, base.Verb.PLAN, request)
+    assert before["plan"]["absent"] != after["plan"]["absent"]
