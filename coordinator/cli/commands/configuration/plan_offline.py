@@ -9,6 +9,7 @@ import msgspec
 
 from coordinator.apitypes import listed_steps
 from coordinator.cli import session, sources
+from coordinator.cli.commands.configuration import defaults
 from coordinator.cli.output import findings, plan_text, printing
 from coordinator.config import equivalence, model, reading
 from coordinator.config.changes import excerpt, rendering, transition
@@ -29,7 +30,10 @@ def show(
     is printed now.
     """
     catalogue, (base, source) = shown.catalogue(), documents
-    old = _document(reading.read(sources.read(tuple(base))))
+    origin = reading.read(sources.read(tuple(base)))
+    old = _document(origin)
+    if origin.uses_defaults:
+        shown.message(defaults.ASSUMED)
     target = reading.check(sources.read(tuple(source)), catalogue, running.Running(model.canonical(old)))
     new = equivalence.kept(old, _document(target), target.texts.values())
     today = dt.datetime.fromtimestamp(shown.clock.wall(), dt.UTC).date()

@@ -7,10 +7,12 @@ import yaml
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from coordinator import errors
+from coordinator.apitypes import base
 from coordinator.config import expansion, initial_document, model, reading
 from coordinator.config.compiler import running
 from coordinator.config.reading import explanation
-from tests.support import source_documents
+from tests.support import source_documents, terminal
 
 NEW = initial_document.basic_document(
     server="c1", address="10.1.0.11", site="central", master_domain="acme", fqdn="acme.test"
@@ -246,6 +248,18 @@ def test_explain_tells_defaults_from_written_values():
     assert values == {
         "site": ("north", 3), "server": ("n1", 0), "address": ("10.2.0.21", 5), "type": ("ic", 0), "order": (1, 0)
     }  # fmt: skip
+
+
+def test_compile_asks_the_system_for_defaults_and_says_so_if_it_cannot(tmp_path):
+    driven = terminal.Terminal(tmp_path)
+    driven.system.answers[base.Verb.BASIS] = base.Basis(model.canonical(NEW).decode())
+    online = driven.run("compile", "-", "-o", "json", stdin=SHORT.encode())
+    assert (model.decode(online.out.encode()), online.talk) == (compiled(), "")
+    driven.system.answers[base.Verb.BASIS] = errors.NoCoordinatorError("there is no coordinator")
+    offline = driven.run("compile", "-", "-o", "json", stdin=SHORT.encode())
+    assert model.decode(offline.out.encode()) == compiled(on=None)
+    assert "new system" in offline.talk
+    assert driven.run("compile", "-", stdin=source_documents.TEXT.encode()).talk == ""
 
 
 LAYOUTS = st.dictionaries(
