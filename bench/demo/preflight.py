@@ -14,8 +14,12 @@ def check(kind: engine.Kind = engine.Kind.RAFT) -> None:
     storage backend is not installed.
     """
     engine.check(kind)
-    endpoints = sorted(needed() | engine.endpoints(kind))
-    refused = {endpoint: reason for endpoint in endpoints if (reason := _refusal(endpoint))}
+    check_free(needed() | engine.endpoints(kind))
+
+
+def check_free(endpoints: set[observe.Endpoint], user: str = "demo") -> None:
+    """Raise `InUseError` if one of the addresses and ports is not available. `user` names what needs them."""
+    refused = {endpoint: reason for endpoint in sorted(endpoints) if (reason := _refusal(endpoint))}
     if not refused:
         return
     listeners = observe.holders(refused)
@@ -24,7 +28,9 @@ def check(kind: engine.Kind = engine.Kind.RAFT) -> None:
         for (address, port), reason in refused.items()
     ]
     more = f", and {len(lines) - 5} more" if len(lines) > 5 else ""
-    raise errors.InUseError(f"the demo cannot listen on {', '.join(lines[:5])}{more}", hint=_hint(listeners))
+    raise errors.InUseError(
+        f"the {user} cannot listen on {', '.join(lines[:5])}{more}", hint=_hint(listeners, user)
+    )
 
 
 def needed() -> set[observe.Endpoint]:
@@ -56,10 +62,8 @@ def _owner(process: observe.Process | None) -> str:
     return f": pid {process.pid}, {b' '.join(words).decode(errors='replace').strip()[:100]}"
 
 
-def _hint(listeners: dict[observe.Endpoint, observe.Process]) -> str:
+def _hint(listeners: dict[observe.Endpoint, observe.Process], user: str) -> str:
     if not listeners:
         return "find the processes that use these ports with `ss -lntp`"
     pids = " ".join(str(pid) for pid in sorted({process.pid for process in listeners.values()}))
-    return (
-        f"check whether another demo is running; if one was killed, remove its processes with: kill -9 {pids}"
-    )
+    return f"check whether another {user} is running; if one was killed, remove its processes with: kill -9 {pids}"

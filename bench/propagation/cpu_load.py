@@ -34,11 +34,11 @@ class Watch:
         )
         return self._share(own)
 
-    def beside_children(self) -> float:
+    def beside_children(self, running_s: float = 0.0) -> float:
         """Return the share of all cores that unrelated programs have used. Use this instead of `foreign` if the
-        benchmark's child processes have already exited.
+        benchmark's child processes have already exited. `running_s` is the CPU time of those that have not.
         """
-        return self._share(time.process_time() - self._own + _children_s() - self._children)
+        return self._share(time.process_time() - self._own + _children_s() - self._children + running_s)
 
     def _share(self, own_s: float) -> float:
         """Return the share of all cores that unrelated programs used, given the benchmark's own CPU time `own_s`.

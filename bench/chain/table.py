@@ -1,0 +1,46 @@
+"""Arranges the figures of `bench chain` as a table with one column for each system and size."""
+
+from collections.abc import Iterable, Sequence
+
+from bench import measures
+from coordinator.cli.output import printing
+
+BENCH = "chain"
+TITLES = {
+    "servers_count": "Servers in the document",
+    "document_bytes": "Size of the compiled document",
+    "apply_ms": "From the start of `apply` to the last acknowledgement",
+    "rollout_ms": "From the activation to the last acknowledgement",
+    "command_cpu_us": "Command line: CPU time",
+    "office_cpu_us": "Head office: CPU time",
+    "office_memory_bytes": "Head office: memory",
+    "relay_cpu_us": "Relay's server at another site: CPU time",
+    "relay_memory_bytes": "Relay's server at another site: memory",
+    "server_cpu_us": "Branch server at another site: CPU time",
+    "server_memory_bytes": "Branch server at another site: memory",
+    "changed_server_cpu_us": "Branch server at the changed site: CPU time",
+    "changed_server_memory_bytes": "Branch server at the changed site: memory",
+    "site_bytes": "Traffic of another site",
+    "changed_site_bytes": "Traffic of the changed site",
+}
+
+
+def case(system: str, sites: int) -> str:
+    return f"{system}, {sites:,} sites"
+
+
+def arranged(figures: Sequence[measures.Measure], names: Iterable[str] = TITLES) -> list[list[str]]:
+    """Return the head and the rows of the table of medians. `names` selects the rows."""
+    cells = {(measure.case, measure.figure): _words(measure) for measure in measures.medians(figures)}
+    cases = sorted(dict.fromkeys(measure.case for measure in figures), key=lambda one: one.startswith("etcd"))
+    rows = [[TITLES[name], *(cells.get((one, name), "-") for one in cases)] for name in names]
+    return [["One changed variable", *cases], *rows]
+
+
+def _words(measure: measures.Measure) -> str:
+    if measure.figure.endswith("_bytes"):
+        return printing.size(round(measure.value))
+    if measure.figure.endswith("_count"):
+        return f"{measure.value:,.0f}"
+    value_ms = measure.value / 1000 if measure.figure.endswith("_us") else measure.value
+    return f"{value_ms:,.{int(value_ms < 10)}f} ms"
