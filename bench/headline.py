@@ -10,9 +10,10 @@ import pathlib
 import re
 import sys
 import textwrap
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from bench import markdown, measures, saved
+from bench.chain import table as chain_table
 from bench.propagation.report import results
 from coordinator import errors
 
@@ -27,6 +28,10 @@ PEERS = {
     TREE: "Bare tree in Python",
     "tree-c": "Bare tree in C",
 }
+HEADLINE = (
+    *("servers_count", "apply_ms", "rollout_ms", "office_cpu_us", "office_memory_bytes"),
+    *("server_cpu_us", "server_memory_bytes", "site_bytes"),
+)
 MEMORY = {
     "agent_bytes": "The server agent",
     "worker_bytes": "Each worker process",
@@ -65,6 +70,15 @@ class Folder:
                 return row
         raise UnusableError(f"{name}.jsonl has no figures for {system} with the transport {transport}")
 
+    def chain(self) -> Sequence[measures.Measure]:
+        """Return the figures of `bench chain`. Raises `UnusableError` if they are missing or were measured on a
+        loaded machine.
+        """
+        figures = self.read(chain_table.BENCH).figures
+        if any(measure.loaded for measure in figures):
+            raise UnusableError(f"{chain_table.BENCH}.jsonl was measured on a loaded machine")
+        return figures
+
 
 def _paragraph(text: str) -> str:
     return textwrap.fill(text, 120, break_on_hyphens=False)
@@ -79,13 +93,18 @@ def _task(row: results.Row) -> str:
     return f"a {results.size(kind.document_bytes)} change to {kind.agents:,} servers at {kind.sites} sites"
 
 
-def _readme(folder: Folder) -> str:
+def _chain(folder: Folder, names: Iterable[str] = chain_table.TITLES) -> str:
+    head, *rows = chain_table.arranged(folder.chain(), names)
+    return markdown.table(head, rows)
+
+
+def _transport(folder: Folder) -> str:
     tiercast_row = folder.row(PRODUCT, tls=True)
     table = markdown.table(
         ("Tiercast with mutual TLS, as in production", "etcd without TLS", "A bare relay tree in Python"),
         [map(_ms, (tiercast_row, folder.row(PRODUCT, "etcd"), folder.row(PRODUCT, TREE)))],
     )
-    before = f"""The table shows the time to deliver {_task(tiercast_row)} and collect all acknowledgements, with all
+    before = f"""The next table measures only the transport. It shows the time to deliver {_task(tiercast_row)} and collect all acknowledgements, with all
 components on one machine with two cores. Tiercast's agents run the product's connection and subscriber code. Like the
 minimal clients of the other systems, they do not verify signatures or write to disk in this comparison."""
     return f"{_paragraph(before)}\n\n{table}"
@@ -141,7 +160,9 @@ def _memory(folder: Folder) -> str:
 
 
 BLOCKS: Mapping[str, Callable[[Folder], str]] = {
-    "headline": _readme,
+    "headline": functools.partial(_chain, names=HEADLINE),
+    "chain": _chain,
+    "transport": _transport,
     "agents": _agents,
     "full": _full,
     "memory": _memory,

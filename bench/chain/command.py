@@ -59,7 +59,9 @@ def _measure(sizes: Sequence[int], changes: int) -> Iterator[showing.Item]:
             samples = [running.change(sites) for _ in range(changes)]
             foreign = load.beside_children(counters.growth(before, running.cpu_s()))
             size = {"servers_count": len(model.decode(body).servers), "document_bytes": len(body)}
-            yield from _figures(table.case("Tiercast", sites), [size, *samples, running.memory()], foreign)
+            yield from _figures(
+                table.case(table.TIERCAST, sites), [size, *samples, running.memory()], foreign
+            )
     if shutil.which("etcd") is None:
         yield results.Missing(system="etcd", missing="not installed; on Debian, install etcd-server")
         return
@@ -68,7 +70,7 @@ def _measure(sizes: Sequence[int], changes: int) -> Iterator[showing.Item]:
             showing.progress(f"starting etcd with {sites:,} sites")
             load = cpu_load.Watch()
             samples = asyncio.run(etcd_peer.measure(bodies[sites], changes, world.root / str(sites)))
-            yield from _figures(table.case("etcd", sites), samples, load.beside_children())
+            yield from _figures(table.case(table.ETCD, sites), samples, load.beside_children())
 
 
 def _figures(case: str, samples: Sequence[Mapping[str, float]], foreign: float) -> Iterator[measures.Measure]:

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from bench import measures
 from coordinator.cli.output import printing
 
-BENCH = "chain"
+BENCH, TIERCAST, ETCD = "chain", "Tiercast", "etcd"
 TITLES = {
     "servers_count": "Servers in the document",
     "document_bytes": "Size of the compiled document",
@@ -23,6 +23,8 @@ TITLES = {
     "site_bytes": "Traffic of another site",
     "changed_site_bytes": "Traffic of the changed site",
 }
+COMPARED = frozenset(("office_memory_bytes", "relay_memory_bytes", "server_cpu_us", "server_memory_bytes"))
+"""The figures that are also shown as a multiple of the figure for the smallest document."""
 
 
 def case(system: str, sites: int) -> str:
@@ -31,9 +33,18 @@ def case(system: str, sites: int) -> str:
 
 def arranged(figures: Sequence[measures.Measure], names: Iterable[str] = TITLES) -> list[list[str]]:
     """Return the head and the rows of the table of medians. `names` selects the rows."""
-    cells = {(measure.case, measure.figure): _words(measure) for measure in measures.medians(figures)}
-    cases = sorted(dict.fromkeys(measure.case for measure in figures), key=lambda one: one.startswith("etcd"))
-    rows = [[TITLES[name], *(cells.get((one, name), "-") for one in cases)] for name in names]
+    medians = {(measure.case, measure.figure): measure for measure in measures.medians(figures)}
+    cases = list(dict.fromkeys(measure.case for measure in figures))
+
+    def cell(column: str, name: str) -> str:
+        measure, first = medians.get((column, name)), medians.get((cases[0], name))
+        if measure is None:
+            return "-"
+        if name in COMPARED and column.startswith(TIERCAST) and first and first is not measure:
+            return f"{_words(measure)} ({measure.value / first.value:.2f} times)"
+        return _words(measure)
+
+    rows = [[TITLES[name], *(cell(column, name) for column in cases)] for name in names]
     return [["One changed variable", *cases], *rows]
 
 

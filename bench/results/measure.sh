@@ -23,12 +23,14 @@ if [ "${1:-}" = quick ]; then
   growth="--servers 10,20,40 --sites 1,2,4 --document-sizes 1KiB,4KiB,16KiB --at-servers 20 --at-sites 2 --revisions 1"
   herd="--servers 40 --rounds 1" idle="--servers 40 --sites 4 --seconds 2" documents="--servers 20,40 --rounds 1"
   convergence="--revisions 1" kv="--seconds 0.2 --events 50 --watchers 50 --changes 2 --failovers 0" store="--rounds 1 --seconds 0.1"
+  chain="--sites 3 --sites 5 --changes 1"
   lines="--servers 4 --sites 2 --only change --revisions 1 --line 80ms,256kbit" lines_large=$lines
 else
   tree="--servers 1000 --sites 10" small=1KiB middle=64KiB large=1MiB revisions="30 10 3 8" many=10000
   growth="--revisions 8"
   herd="--servers 1000 --rounds 2" idle="--servers 1000 --sites 10 --seconds 15" documents="--rounds 2"
   convergence="--revisions 10" kv="--seconds 3 --failovers 3" store="--rounds 1 --seconds 1"
+  chain="--changes 5"
   lines="--servers 100 --sites 10"
   lines_large="--servers 1000 --sites 10 --only change --line 80ms --line 80ms,256kbit --line 600ms,256kbit"
 fi
@@ -39,6 +41,7 @@ declare -A arguments
 section() {  # NAME ARGUMENTS...: `tiercast bench ARGUMENTS` produces NAME.jsonl
   sections+=("$1"); arguments[$1]=${*:2}
 }
+section chain             chain $chain
 section product-1KiB      propagation $tree --document-size $small --revisions $of_small --peers all --also-tls --rounds 2
 section propagation-1KiB  propagation $tree --document-size $small --revisions $of_small --mode lean --peers tree-python --also-tls --rounds 2
 section full-1KiB         propagation $tree --document-size $small --revisions $of_ours --mode full --tls --rounds 1

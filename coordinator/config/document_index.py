@@ -49,7 +49,8 @@ def standby_tag(server: str) -> str:
     return f"standby on {server}"
 
 
-def _role_tags(entry: model.Role | model.Template) -> Iterator[str]:
+def role_tags(entry: model.Role | model.Template) -> Iterator[str]:
+    """Yield the tags of a role or a template. A role's tags do not include those of its template."""
     if entry.type == core_params.MIC:
         yield COORDINATOR
     if entry.group:
@@ -78,10 +79,10 @@ class _Kind:
 
 
 _KINDS = {
-    "templates": _Kind(model.Template, _role_tags),
+    "templates": _Kind(model.Template, role_tags),
     "sites": _Kind(model.Site, _site_tags),
     "servers": _Kind(model.Server),
-    "roles": _Kind(model.Role, _role_tags),
+    "roles": _Kind(model.Role, role_tags),
     "structure": _Kind(dict[str, tuple[str, ...]]),
 }
 

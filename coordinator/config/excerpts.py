@@ -91,11 +91,22 @@ def of_worker(expanded: expansion.Expanded, node: topology.Node) -> model.Docume
 
 
 def _tagged_roles(index: document_index.Index, tags: set[str]) -> dict[names.RoleName, model.Role]:
-    """Return the roles that have one of the tags, or whose template has one."""
+    """Return the roles that have one of the tags, directly or through a template that they do not override."""
     if not tags:
         return {}
-    inherited = {document_index.like_tag(name) for name, _ in index.templates.tagged(tags)}
-    return dict(index.roles.tagged(tags | inherited))
+    templates = dict(index.templates.tagged(tags))
+    return {
+        name: role
+        for name, role in index.roles.tagged(tags.union(map(document_index.like_tag, templates)))
+        if not tags.isdisjoint(document_index.role_tags(_inheriting(role, templates.get(role.like or ""))))
+    }
+
+
+def _inheriting(role: model.Role, template: model.Template | None) -> model.Role:
+    if template is None:
+        return role
+    group = template.group if role.group is None else role.group
+    return model.Role(type=role.type or template.type, group=group, params={**template.params, **role.params})
 
 
 def _reachable_servers(

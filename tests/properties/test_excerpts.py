@@ -160,3 +160,17 @@ def test_a_change_to_one_role_replaces_one_block_and_keeps_the_others():
     kept = set(map(id, before.roles.blocks))
     assert len(kept) > 5
     assert sum(id(block) not in kept for block in after.roles.blocks) == 1
+
+
+def test_a_site_does_not_decode_the_standbys_of_other_sites_that_share_its_template():
+    template = {"type": "process", "group": "a", "params": {"standby": ["true"], "standby_on": "a2"}}
+    content = {
+        "schema": model.SCHEMA,
+        "general": {"master_domain": "acme"},
+        "templates": {"db": template},
+        "servers": {name: {"interfaces": {"lan": "10.0.0.1"}} for name in ("a1", "a2", "b1", "b2")},
+        "roles": {"dba": {"like": "db"}, "dbb": {"like": "db", "group": "b", "params": {"standby_on": "b2"}}},
+        "structure": {"a": {"a1": ["dba"], "a2": []}, "b": {"b1": ["dbb"], "b2": []}},
+    }
+    index = document_index.build(model.canonical(msgspec.convert(content, model.Document)))
+    assert list(excerpts.of_sites(index, {"a"}).roles) == ["dba"]

@@ -5,7 +5,7 @@ import shutil
 
 import msgspec
 
-from bench import headline, saved
+from bench import headline, measures, saved
 from bench.propagation.report import results
 
 ROOT = pathlib.Path(headline.__file__).parents[1]
@@ -22,6 +22,19 @@ def save(folder, name, times_ms, foreign=0.0):
     (folder / f"{name}.jsonl").write_text("\n".join(map(results.line, lines)))
 
 
+def save_chain(folder, foreign=0.0):
+    figures = (
+        ("Tiercast, 3 sites", "server_cpu_us", 20_000),
+        *(("Tiercast, 100 sites", "server_cpu_us", value) for value in (29_000, 30_000, 90_000)),
+        ("etcd, 100 sites", "rollout_ms", 2.5),
+    )
+    lines = [
+        measures.line(measures.Measure(bench="chain", case=case, figure=name, value=value, foreign=foreign))
+        for case, name, value in figures
+    ]
+    (folder / "chain.jsonl").write_text("\n".join(lines))
+
+
 def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     peers = {(name, "plain"): 20.0 for name in headline.PEERS}
     ours = {("tiercast", "tls"): 58.0, ("tiercast", "plain"): 44.0}
@@ -29,6 +42,7 @@ def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     save(tmp_path, headline.MINIMAL, ours | {(headline.TREE, "plain"): 40.0})
     save(tmp_path, headline.FULL, {("tiercast", "tls"): 777.0})
     shutil.copy(ROOT / "bench/results/two-cores/footprint.jsonl", tmp_path)
+    save_chain(tmp_path)
     pages = [pathlib.Path(shutil.copy(ROOT / name, tmp_path)) for name in ("README.md", "docs/bench.md")]
     assert headline.update(tmp_path, pages) == []
     readme, manual = (page.read_text() for page in pages)
@@ -36,15 +50,20 @@ def test_every_block_is_rendered_and_each_ratio_comes_from_one_run(tmp_path):
     assert "| The product's agents, mutual TLS | 58 ms | 2.9 |" in manual
     assert "| Minimal agents, no TLS | 44 ms | 1.1 |" in manual
     assert "777 ms" in manual
+    assert "| Branch server at another site: CPU time | 20 ms | 30 ms (1.50 times) | - |" in readme
+    assert "| From the activation to the last acknowledgement | - | - | 2.5 ms |" in manual
     assert all(f"<!-- figures: {name} -->" in readme + manual for name in headline.BLOCKS)
 
 
 def test_figures_that_are_missing_or_from_a_loaded_machine_leave_the_page_unchanged(tmp_path):
-    text = "".join(f"<!-- figures: {name} -->\nold\n<!-- end of figures -->\n" for name in ("full", "memory"))
+    names = ("full", "memory", "chain")
+    text = "".join(f"<!-- figures: {name} -->\nold\n<!-- end of figures -->\n" for name in names)
+    save_chain(tmp_path, foreign=0.5)
     page = tmp_path / "page.md"
     page.write_text(text)
     save(tmp_path, headline.FULL, {("tiercast", "tls"): 777.0}, foreign=0.5)
-    loaded, missing = headline.update(tmp_path, [page])
+    loaded, missing, chain = headline.update(tmp_path, [page])
     assert "loaded machine" in loaded
+    assert "loaded machine" in chain
     assert "footprint.jsonl does not exist" in missing
     assert page.read_text() == text
