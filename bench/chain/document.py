@@ -19,7 +19,7 @@ RUNNING_SITES = 3
 SITE_SERVERS = 10
 PROGRAM = "sleep"
 _PROGRAMS = 4
-_SETTINGS = "store={var:store}\ntax={var:tax}\nlisten={address}\n" + "".join(
+_SETTINGS = "tax={var:tax}\nlisten={address}\n" + "".join(
     f"option{number}=value{number}\n" for number in range(20)
 )
 
@@ -33,9 +33,10 @@ def text(sites: int, tax: int) -> str:
     core = {"mic1": "mic", "dc1": "dc", "ws1": "ws", "ic1": "ic"}
     params = {
         "command": [PROGRAM, "1000000"],
-        "environment": {"STORE": "{var:store}"},
+        "environment": {"STORE": "{var:store}", "SITE": "{site}", "RELAY": "{address:ic}"},
         "files": {"app.conf": _SETTINGS},
         "reload": "SIGCONT",
+        "ready": {"after": "0s"},
     }
     return json.dumps(
         {
