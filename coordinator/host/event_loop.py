@@ -10,6 +10,8 @@ from collections.abc import Awaitable, Callable
 
 import anyio
 
+from coordinator.support import syscalls
+
 COLLECT_AFTER = 20_000
 """The number of new objects after which the garbage collector runs. Decoding the combined acks of a large site
 creates thousands of long-lived objects. With Python's default of 700, the collector took half of the time and
@@ -17,10 +19,11 @@ freed nothing.
 """
 
 
-REUSED_BYTES = 1024 * 1024
+REUSED_BYTES = 2 * 1024 * 1024
 """The size up to which glibc reuses freed buffers. uvloop allocates 256 KiB for every TLS record. By default,
 glibc requests each such buffer from the kernel and then returns it, which took two thirds of a connection's CPU
-time.
+time. The size is fixed, because glibc would otherwise raise it to that of a large document, and then keep every
+temporary copy of the document.
 """
 
 
@@ -36,9 +39,7 @@ def factory() -> Callable[[], asyncio.AbstractEventLoop]:
 def tune() -> None:
     """Tune this process's garbage collection and memory reuse."""
     gc.set_threshold(COLLECT_AFTER, 20, 20)
-    bytes(
-        REUSED_BYTES
-    )  # glibc takes the largest freed block as the new threshold, see M_MMAP_THRESHOLD in mallopt(3)
+    syscalls.fix_allocation_thresholds(REUSED_BYTES)
 
 
 def run(main: Callable[[], Awaitable[None]]) -> None:

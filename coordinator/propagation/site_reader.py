@@ -11,7 +11,7 @@ from coordinator.config import document_index, excerpts, expansion
 from coordinator.propagation.protocol import events
 from coordinator.support import redaction
 
-_KEPT = 3  # the running, the active and the prepared revision
+_KEPT = 2  # the documents that the process holds anyway: its current one, and the next or the previous one
 NO_SERVER = names.ServerName("")
 """The server for a reader that needs only the coordinators."""
 
@@ -32,7 +32,8 @@ def _entry(body: bytes) -> _Entry:
     recent = list(_recent)
     entry = next((one for one in recent if one.body == body), None)
     if entry is None:
-        entry = _Entry(body, document_index.build(body, recent[0].index if recent else None), {}, {})
+        similar = min(recent, key=lambda one: abs(len(one.body) - len(body)), default=None)
+        entry = _Entry(body, document_index.build(body, None if similar is None else similar.index), {}, {})
     _recent[:] = [entry, *(one for one in recent if one is not entry)][:_KEPT]
     return entry
 

@@ -64,8 +64,9 @@ IC = role.RoleType(
     _load_ic,
     stateful=_stateful,
     ports=_ic_ports,
+    reads_document=False,
 )
-DC = role.RoleType(core_params.DC, core_params.DcParams, _load_dc, stateful=_stateful)
+DC = role.RoleType(core_params.DC, core_params.DcParams, _load_dc, stateful=_stateful, reads_document=False)
 WS = role.RoleType(
     core_params.WS,
     core_params.WsParams,

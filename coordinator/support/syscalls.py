@@ -12,6 +12,7 @@ import signal
 P_PIDFD = 3
 _MFD_CLOEXEC = 1
 _PR_SET_PDEATHSIG = 1
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
 _CLONE_NEWNET, _CLONE_NEWNS = 0x40000000, 0x20000
 _MS_RDONLY, _MS_REMOUNT, _MS_BIND, _MS_SLAVE = 0x1, 0x20, 0x1000, 0x80000
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = (
@@ -26,6 +27,15 @@ def memfd_create(name: str) -> int:
     if hasattr(os, "memfd_create"):
         return os.memfd_create(name, _MFD_CLOEXEC)
     return _checked(_LIBC.memfd_create(name.encode(), _MFD_CLOEXEC))
+
+
+def fix_allocation_thresholds(mapped_bytes: int) -> None:
+    """Make glibc return freed buffers of at least this size to the kernel, and reuse smaller ones; see mallopt(3).
+    Other C libraries do not need the setting, and ignore or lack it.
+    """
+    if hasattr(_LIBC, "mallopt"):
+        _LIBC.mallopt(_M_MMAP_THRESHOLD, mapped_bytes)
+        _LIBC.mallopt(_M_TRIM_THRESHOLD, 2 * mapped_bytes)
 
 
 def pidfd_open(pid: int) -> int:

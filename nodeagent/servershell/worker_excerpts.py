@@ -1,7 +1,7 @@
 """Keeps the excerpt of the document that the server agent works with, and cuts the excerpts for its worker processes."""
 
 from coordinator import limits, names
-from coordinator.config import document_keys, excerpts, expansion, model, topology
+from coordinator.config import core_params, document_keys, excerpts, expansion, model, topology
 from coordinator.propagation import site_reader
 from coordinator.propagation.protocol import messages, objects, versions
 from coordinator.propagation.transfer import encoding
@@ -32,14 +32,15 @@ class Excerpts:
         self, digest: names.Digest, own: objects.Admission | None, hello: messages.Hello
     ) -> bytes | None:
         """Return the encoded excerpt for a worker process, or None if the process must get the whole document. That
-        is the case if it has a core role, if it runs an older release, or if the excerpt does not fit into a frame.
+        is the case if it has a coordinator or a web role, if it runs an older release, or if the excerpt does not fit into a frame.
         """
         if hello.speaks < versions.since("frame", messages.Excerpt.__name__):
             return None
         site, node = self.of_site(digest, own), self._nodes.get(hello.name)
-        if site is None or node is None or any(placed.type in model.CORE_TYPES for placed in node.roles):
+        core_types = () if node is None else {placed.type for placed in node.roles} & set(model.CORE_TYPES)
+        if site is None or node is None or core_params.MIC in core_types or core_params.WS in core_types:
             return None
-        encoded = model.canonical(excerpts.of_worker(site, node))
+        encoded = model.canonical(site.document if core_types else excerpts.of_worker(site, node))
         return encoded if len(encoded) <= limits.CHUNK_BYTES else None
 
     def unknown_keys(self, digest: names.Digest, protocol: int) -> tuple[str, ...]:

@@ -33,6 +33,7 @@ _LOCAL_WORTH_IT = (
     2  # the same of compression, between two processes of one machine: decoding takes longer than copying
 )
 _BASE_BYTES_MIN = 8  # zstd takes no shorter prefix
+_BUCKET_LOG = 6  # with fewer candidates, the copies of a file at a thousand sites hide the one long match
 _WINDOW_LOG_MIN = 17
 _WINDOW_LOG_MAX = 27  # 128 MiB covers prefix and body at the bound of a document (2 x 32 MiB)
 
@@ -59,6 +60,7 @@ def encode(body: bytes, base: bytes | None) -> bytes:
         return packed if len(packed) < len(body) else body
     options[parameter.window_log] = _window_log(len(body) + len(base))
     options[parameter.enable_long_distance_matching] = 1
+    options[parameter.ldm_bucket_size_log] = _BUCKET_LOG
     return zstd.compress(body, options=options, zstd_dict=zstd.ZstdDict(base, is_raw=True).as_prefix)
 
 
