@@ -95,7 +95,9 @@ def _task(row: results.Row) -> str:
 
 def _chain(folder: Folder, names: Iterable[str] = chain_table.TITLES) -> str:
     head, *rows = chain_table.arranged(folder.chain(), names)
-    return markdown.table(head, rows)
+    machine = folder.read(chain_table.BENCH).where
+    caption = "" if machine is None else f"\n\nThe machine had {machine.cores} cores ({machine.machine})."
+    return markdown.table(head, rows) + caption
 
 
 def _transport(folder: Folder) -> str:

@@ -41,10 +41,10 @@ declare -A arguments
 section() {  # NAME ARGUMENTS...: `tiercast bench ARGUMENTS` produces NAME.jsonl
   sections+=("$1"); arguments[$1]=${*:2}
 }
-section chain             chain $chain
 section product-1KiB      propagation $tree --document-size $small --revisions $of_small --peers all --also-tls --rounds 2
 section propagation-1KiB  propagation $tree --document-size $small --revisions $of_small --mode lean --peers tree-python --also-tls --rounds 2
 section full-1KiB         propagation $tree --document-size $small --revisions $of_ours --mode full --tls --rounds 1
+section chain             chain $chain
 section footprint         footprint
 headline=("${sections[@]}")
 section propagation-64KiB propagation $tree --document-size $middle --change both --revisions $of_middle --mode lean --peers all --also-tls
