@@ -98,6 +98,8 @@ def moved_between(
     before: expansion.Expanded, after: expansion.Expanded
 ) -> Iterator[tuple[expansion.PlacedRole, expansion.PlacedRole]]:
     """Yield the old and the new definition of each running role that changes its server, sorted by name."""
+    if before.document.structure == after.document.structure:
+        return
     roles = before.roles
     for name in sorted(
         [name for name, new in after.roles.items() if roles.get(name, new).server != new.server]

@@ -133,6 +133,8 @@ Running = Mapping[names.RoleName, expansion.PlacedRole]
 
 def running(expanded: expansion.Expanded) -> Running:
     """Return the roles of a document that are enabled and placed on a server."""
+    if sum(map(len, expanded.by_type.values())) == len(expanded.roles):
+        return expanded.roles
     return {
         name: placed
         for name, placed in expanded.roles.items()

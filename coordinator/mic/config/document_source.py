@@ -141,7 +141,7 @@ async def prepared(ctx: context.RequestContext, source: base.Source) -> Prepared
     """
     ready = await _load_source(ctx, source)
     compare = as_written_now if source.revision else _like_active
-    if len(ready.body) < context.LARGE_BYTES:
+    if max(len(ready.body), len(ctx.state.body)) < context.LARGE_BYTES:
         ready = compare(ctx, ready)
     else:
         ready = await anyio.to_thread.run_sync(compare, ctx, ready)

@@ -269,8 +269,8 @@ async def plan(
         stepping=ctx.state.latest_rollout.migration is not None,
     )
     inputs = (prepared_document.digest, compute.args[0], compute.keywords)
-    result = await once(ctx, "plan", inputs, lambda: beside(prepared_document, compute))
-    await beside(prepared_document, _derive, ctx.state.document, prepared_document, result)
+    result = await once(ctx, "plan", inputs, lambda: beside(larger(ctx, prepared_document), compute))
+    await beside(larger(ctx, prepared_document), _derive, ctx.state.document, prepared_document, result)
     return result
 
 
@@ -283,6 +283,13 @@ def _derive(active: model.Document, target: document_source.Prepared, result: tr
         artifact_references.first_users(target.document)
     if secret_references.may_be_in(target.body):
         secret_references.newest(expansion.expand(target.document))
+
+
+def larger(
+    ctx: context.RequestContext, document: document_source.Prepared
+) -> document_source.Prepared | state.State:
+    """Return the active document or `document`, whichever is larger. Its size decides where the two are compared."""
+    return document if len(document.body) > len(ctx.state.body) else ctx.state
 
 
 async def pause(document: document_source.Prepared | state.State) -> None:

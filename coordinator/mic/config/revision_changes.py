@@ -34,7 +34,7 @@ async def of_revision(ctx: context.RequestContext, revision: int) -> change_summ
     if revision not in ctx.state.records:
         return None
     before, after = await ctx.body(rollout.parent(ctx, revision)), await ctx.body(revision)
-    if before is None or after is None or len(after) > plan.LARGE_BYTES:
+    if before is None or after is None or max(len(before), len(after)) > plan.LARGE_BYTES:
         return None
     compare = functools.partial(_summarise_difference, ctx, before, after)
     return await anyio.to_thread.run_sync(compare)

@@ -30,16 +30,16 @@ async def _warnings(
     ctx: context.RequestContext, document: document_source.Prepared
 ) -> tuple[transition.Warned, ...]:
     by_revision: dict[int, undone.Found] = {}
-    number = ctx.state.version.revision
-    change = await plan.beside(document, undone.Change, ctx.state.body, document.body)
+    number, larger = ctx.state.version.revision, plan.larger(ctx, document)
+    change = await plan.beside(larger, undone.Change, ctx.state.body, document.body)
     after = change.active
     for _ in range(LOOKED_AT):
         parent = request_rollout.parent(ctx, number)
         if (body := await ctx.body(parent)) is None:
             break
-        before = await plan.beside(document, change.narrowed, body)
+        before = await plan.beside(larger, change.narrowed, body)
         bodies = (before, after, change.active, change.target)
-        by_revision = await plan.beside(document, _add_revision, by_revision, number, bodies)
+        by_revision = await plan.beside(larger, _add_revision, by_revision, number, bodies)
         if number not in by_revision:
             break
         number, after = parent, before

@@ -256,7 +256,11 @@ class RequestContext:
         def decode() -> model.Document:
             return expansion.expand(model.from_canonical(body, active), earlier=active).document
 
-        return decode() if len(body) < LARGE_BYTES else await anyio.to_thread.run_sync(decode)
+        return (
+            decode()
+            if max(len(body), len(self.state.body)) < LARGE_BYTES
+            else await anyio.to_thread.run_sync(decode)
+        )
 
     async def body(self, revision: int) -> bytes | None:
         record = self.state.records.get(revision)

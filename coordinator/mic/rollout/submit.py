@@ -164,7 +164,7 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
         proposal = await _propose(ctx, caller, change, document)
     state, change_plan, migration = ctx.state, proposal.plan, proposal.way
     exposures = await planning.beside(
-        document, secret_pins.root_warnings, state.expanded, proposal.document.document
+        planning.larger(ctx, document), secret_pins.root_warnings, state.expanded, proposal.document.document
     )
     warnings = (*change_plan.warnings, *guards.warnings(ctx, proposal), *exposures)
     change_plan = msgspec.structs.replace(change_plan, warnings=warnings, refusals=proposal.refusals)
@@ -176,7 +176,9 @@ async def plan(ctx: context.RequestContext, caller: context.Caller, arguments: b
     )
     if _opens_window(ctx, proposal):
         lines = "".join(outlook.opening(ctx))
-    content = await planning.beside(document, excerpt.plan, change_plan, full=arguments.full)
+    content = await planning.beside(
+        planning.larger(ctx, document), excerpt.plan, change_plan, full=arguments.full
+    )
     planned = base.Planned(
         verdict=change_plan.verdict,
         base=state.version,
@@ -446,7 +448,7 @@ async def _start(txn: transaction.Transaction, proposal: request.Proposal) -> ba
     if proposal.way is not None:
         page, _ = await plan_pages.page(ctx, proposal.way, full=False)
     else:
-        page = await planning.beside(document, rendering.plan_page, proposal.plan)
+        page = await planning.beside(planning.larger(ctx, document), rendering.plan_page, proposal.plan)
     return msgspec.structs.replace(
         response,
         plan_text=SOURCE_ONLY if proposal.stores_only_source else _joined(page.text, lines),

@@ -213,7 +213,7 @@ class Transaction:
         signed = mirror.SignedRecord(ctx.sign(objects.Kind.RECORD, record), record)
         self._update(records={**self.state.records, record.revision: record})
         forgotten, self.state = state.forget_unused(self.state, self.state.version.revision, record.revision)
-        summary = await plan.beside(document, change_summary.summary, revision.difference)
+        summary = await plan.beside(plan.larger(ctx, document), change_summary.summary, revision.difference)
         self.operations += (
             *forgotten,
             commands.put(keys.record(record.revision), signed.raw),
