@@ -59,6 +59,8 @@ SYSTEM_EDITS = (
     "roles: {log: {type: process, run_on: {site_labels: {ring: pilot}}, params: {command: ['{var:tax}']}}}",
     "roles: {ws1: {params: {port: 8444}}}",
     "roles: {d: {type: process, params: {command: [d]}}}",
+    "{servers: {a: {interfaces: {lan: 10.8.0.1}}}, roles: {s: {like: shop}}, structure: {b001: {a: [s]}}}",
+    "servers: {a: {variables: {tax: '4'}}}",
     "structure: {b001: {hq1: []}}",
     "structure: {hq: {b001-a: []}}",
     "servers: {hq1: {interfaces: {lan: 10.0.0.12}}}",

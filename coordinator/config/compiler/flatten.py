@@ -170,7 +170,7 @@ class _Flattener:
             shared.add(work.account)
         result = []
         for role in shared.layout.roles.values():
-            site = role.site.name if role.site else values.EVERY_SITE
+            site = role.site.name if role.site else None
             if site in reused:
                 result.append(next(reused[site]))
                 continue

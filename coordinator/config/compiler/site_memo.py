@@ -30,19 +30,19 @@ class Fingerprints(msgspec.Struct, frozen=True):
 
     shared: bytes = b""
     """The digest of everything that any site can use, such as the templates and the top-level variables."""
-    sites: Mapping[str, bytes] = {}
+    sites: Mapping[str | None, bytes] = {}
     """For each site, the digest of everything that its own roles can use."""
-    outlines: Mapping[str, bytes] = {}
-    """For each site and for `values.EVERY_SITE`, the digest of what the roles of other sites can look up."""
+    outlines: Mapping[str | None, bytes] = {}
+    """For each site, and under None for the whole system, the digest of what the roles of other sites can look up."""
 
 
 class Memo:
     """The work of the last compilation that had no errors."""
 
     def __init__(self) -> None:
-        self._last: tuple[Fingerprints, Mapping[str, Work]] = (Fingerprints(), {})
+        self._last: tuple[Fingerprints, Mapping[str | None, Work]] = (Fingerprints(), {})
 
-    def reusable(self, now: Fingerprints) -> dict[str, Work]:
+    def reusable(self, now: Fingerprints) -> dict[str | None, Work]:
         """Return the work of each site whose inputs are unchanged."""
         before, sites = self._last
         return {
@@ -57,7 +57,7 @@ class Memo:
         last, self._last = self._last, (Fingerprints(), {})
         return bool(last[1])
 
-    def keep(self, now: Fingerprints, sites: Mapping[str, Work]) -> None:
+    def keep(self, now: Fingerprints, sites: Mapping[str | None, Work]) -> None:
         """Remember a compilation. A site with warnings is left out, so that its warnings are reported again."""
         kept = {name: work for name, work in sites.items() if name in now.sites and not work.has_findings}
         self._last = (now, kept)
@@ -73,7 +73,7 @@ def fingerprints(shared: values.Shared, others: object) -> Fingerprints:
     visible = {one: _digest(one.key, *map(one.field, ("like", "type", "enabled"))) for one in definitions}
     complete = {one: _digest(one.layers) for one in definitions}
     numbers = _by_site(shared.numbers)
-    sites, outlines = {}, {}
+    sites, outlines = dict[str | None, bytes](), dict[str | None, bytes]()
     for name, site in generated.sites.items():
         roles = by_site[site]
         if not _is_separate(site, roles):
@@ -86,8 +86,10 @@ def fingerprints(shared: values.Shared, others: object) -> Fingerprints:
         )
         scopes = (site.scopes, [server.scopes for server in site.servers.values()])
         own = b"".join([complete[role.definition] for role in roles])
-        sites[name] = _digest(outlines[name], scopes, numbers.get(name), own)
-    outlines[values.EVERY_SITE] = _digest(outlines, _outline(by_site[None], visible))
+        sites[name] = _digest(
+            outlines[name], scopes, numbers.get(name), own, site.blueprint.pattern("role", "")
+        )
+    outlines[None] = _digest(outlines, _outline(by_site[None], visible))
     common = _digest(document.variables, document.templates, others, numbers.get(None))
     return Fingerprints(common, sites, outlines)
 
@@ -100,11 +102,11 @@ def _outline(roles: Iterable[layout.Role], visible: Mapping[layout.Definition, b
 
 
 def _is_separate(site: layout.Site, roles: Iterable[layout.Role]) -> bool:
-    """Return whether a site shares no server and no role with another site. Only an invalid document does that."""
+    """Return whether a site lists all its servers, and shares no server and no role with another site."""
+    servers = {None, *site.servers.values()}
     placed = [role for server in site.servers.values() for role in server.roles]
-    return all(role.site is site for role in (*placed, *site.roles.values())) and all(
-        role.server is None or role.server.site is site for role in roles
-    )
+    is_own = all(role.site is site for role in (*placed, *site.roles.values()))
+    return is_own and all(role.server in servers for role in roles)
 
 
 def _by_site(numbers: source.Numbers) -> Mapping[object, list[object]]:

@@ -21,17 +21,14 @@ VALUES = 5_000_000  # fifty for each of the most roles that a document may have
 _ESCAPE = "to pass the braces to the program, write {{literal:{0}}}"
 
 
-EVERY_SITE = "*"
-
-
 class Account(msgspec.Struct, eq=False):
     """What the roles of one site have used up of the compiler's limits, and the sites on which they depend."""
 
     values: int = 0
     template_steps: int = 0
     texts: dict[Hashable, str] = {}
-    consulted: set[str] = set()
-    """The sites on which the roles have looked something up. `EVERY_SITE` stands for the whole system."""
+    consulted: set[str | None] = set()
+    """The sites on which the roles have looked something up. None stands for the whole system."""
 
 
 class Shared:
@@ -65,7 +62,7 @@ class Shared:
 
     def consult(self, site: layout.Site | None) -> None:
         """Note that the current role depends on a site, or on the whole system if `site` is None."""
-        self.account.consulted.add(EVERY_SITE if site is None else site.name)
+        self.account.consulted.add(None if site is None else site.name)
 
     def join(self, text: placeholders.Text, values: tuple[str, ...], path: Callable[[], Path]) -> str:
         """Return the text with its placeholders filled in. Equal results share one string. Raises `LimitError` if
