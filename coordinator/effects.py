@@ -89,6 +89,10 @@ class Command(msgspec.Struct, frozen=True):
     log_path: str
     """The file to which the program's output is appended."""
     bounds: Bounds = Bounds()
+    output: int = -1
+    """A descriptor that receives the output in place of the log. Such a program is signalled when its parent exits.
+    If the descriptor is a terminal, it is also the program's standard input and controlling terminal.
+    """
 
 
 class ProcessId(msgspec.Struct, frozen=True):

@@ -205,6 +205,20 @@ KV_ETCD_IDLE_S = 600.0  # a connection without a request or a stream is closed; 
 
 LOCAL_WATCHERS = 2048  # programs that watch their server's own view; a descriptor and about 12 KiB each
 
+# `tiercast exec` and `tiercast cp`
+EXEC_COMMAND_BYTES = 8 * 1024  # the audit log records the whole command, in up to about 20 entries
+EXEC_OUTPUT_BYTES = 1024 * 1024  # of one server; a minute on a line with 128 kbit/s
+EXEC_INPUT_BYTES = 4096  # keystrokes in one request, which is what a terminal buffers
+EXEC_TIMEOUT_S = 300.0  # the default, which is enough to install a package
+EXEC_TERMINAL_TIMEOUT_S = 8 * 3600.0  # the default with a terminal: one working day
+EXEC_TIMEOUT_MAX_S = 86400.0  # longer work belongs in a job, which survives a cut line
+EXEC_ORDER_S = 30.0  # from the server's ticket to the order that uses it; as long as any request may take
+EXEC_CALLER_S = 15.0  # the caller reads every two seconds, and may have to try another web role
+EXEC_SILENT_S = 60.0  # a session outlasts a line that is cut for less, including the time to reconnect
+EXEC_AT_ONCE = 100  # servers of one command, so that two such commands fit into the next limit
+EXEC_SESSIONS = 256  # in the whole system; the coordinator buffers up to 320 KiB for each
+EXEC_SERVER_SESSIONS = 16  # the server agent buffers up to EXEC_OUTPUT_BYTES for each
+
 # Artifacts.
 ARTIFACT_BYTES = 8 * 1024**3  # unpacked; a server needs room for two versions and a pack
 ARTIFACT_ENTRIES = 500_000  # files, links and folders; each costs a worker about 1 KiB of memory

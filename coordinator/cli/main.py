@@ -61,6 +61,8 @@ COMMANDS: dict[str, Listed] = {
     "restart": Listed("daily", f"{_COMMANDS}.restart:restart", "Restart roles one after another"),
     "jobs": Listed("daily", f"{_COMMANDS}.jobs:jobs", "List jobs with their last and next runs"),
     "run": Listed("daily", f"{_COMMANDS}.run:run", "Run jobs now and print their output"),
+    "exec": Listed("daily", f"{_COMMANDS}.remote.execute:execute", "Run a command on servers"),
+    "cp": Listed("daily", f"{_COMMANDS}.remote.copy:copy", "Copy a file from a role's state directory"),
     "web": Listed("daily", f"{_COMMANDS}.web:web", "Open the web UI"),
     "sites": Listed("look", f"{_COMMANDS}.lists:sites", "List sites"),
     "servers": Listed("look", f"{_COMMANDS}.lists:servers", "List servers"),

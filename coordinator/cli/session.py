@@ -126,6 +126,16 @@ class Session:
         self._out.write(clean(text) if self._out.isatty() else text)
         self._out.flush()
 
+    @property
+    def is_watched(self) -> bool:
+        """Whether stdout is a terminal."""
+        return self._out.isatty()
+
+    def unfiltered(self, value: bytes) -> None:
+        """Write bytes to stdout with their control characters. Only `tiercast exec --tty` may do this."""
+        self._out.buffer.write(value)
+        self._out.buffer.flush()
+
     def data(self, value: bytes, *, alone: bool = False) -> None:
         """Write a binary value to stdout, and add a newline if the value does not end with one.
 

@@ -13,13 +13,17 @@ from typing import Annotated, Any
 
 import msgspec
 
-from coordinator.config import findings, notation, shape_hints
+from coordinator.config import exec_policy, findings, notation, shape_hints
 from coordinator.support import units
 
 _EXPECTED = re.compile(r"Expected `(?P<wanted>[^`]*)`(?P<bound>[^,]*)(?:, got `(?P<got>[^`]*)`)?")
 _PATTERN = " matching regex "
 _OF_A_FORM = "does not have the required format"
-_FORMS = {units.DURATION_PATTERN: units.DURATION_FORM, units.SIZE_PATTERN: units.SIZE_FORM}
+_FORMS = {
+    units.DURATION_PATTERN: units.DURATION_FORM,
+    units.SIZE_PATTERN: units.SIZE_FORM,
+    exec_policy.USER: "the name or the number of a user",
+}
 _BOUNDS = {">=": "at least", "<=": "at most", ">": "more than", "<": "less than"}
 _OTHER_MESSAGES = {
     "Invalid RFC3339 encoded date": "must be a date such as 2026-12-31",

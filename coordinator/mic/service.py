@@ -30,6 +30,7 @@ from coordinator.mic.migration import ways_in
 from coordinator.mic.monitoring import rollout_trace
 from coordinator.mic.people import domain_roster, login_attempts
 from coordinator.mic.programs import active_roles, followers
+from coordinator.mic.remote import sessions as remote_sessions
 from coordinator.mic.request import authentication, context, controllers, freshness, permissions, store_loss
 from coordinator.mic.rollout import controller as rollout_controller
 from coordinator.mic.secrets import upkeep
@@ -91,6 +92,7 @@ CONTROLLERS = (
     controllers.Controller("store loss", store_loss.check, needs_writable=False),
     controllers.Controller("heartbeat", freshness.sign, needs_writable=False),
     controllers.Controller("jobs", collector.reconcile),
+    controllers.Controller("exec", remote_sessions.run, needs_writable=False),
     controllers.Controller("rollout", rollout_controller.reconcile, wakes_on_change=True),
     controllers.Controller("rollout traces", rollout_trace.reconcile),
     controllers.Controller("holds", verbs.expire),

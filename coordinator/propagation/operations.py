@@ -17,8 +17,15 @@ from coordinator.propagation import holdings, stopwatch
 from coordinator.propagation.child import prepared_body
 from coordinator.propagation.keys import messages as key_messages
 from coordinator.propagation.parent import requests, restart_permits
-from coordinator.propagation.protocol import activity, join_messages, orders, port_messages, server_status
-from coordinator.support import job_messages, measurements, program_messages, redaction
+from coordinator.propagation.protocol import (
+    activity,
+    exec_orders,
+    join_messages,
+    orders,
+    port_messages,
+    server_status,
+)
+from coordinator.support import exec_messages, job_messages, measurements, program_messages, redaction
 from coordinator.trust import signing
 
 Request = TypeVar("Request")
@@ -143,6 +150,13 @@ ACTIVITY = Operation("activity", activity.Decisions, activity.Answer, _PARENT, 3
 JOBS = Operation("jobs", job_messages.ReportRequest, job_messages.Report, _PARENT, 4)
 JOB_START = Operation("job-start", orders.JobOrder, _Empty, _PARENT, 4, signed=orders.JOB_KIND, action="run jobs")
 JOB_RESULT = Operation("job-result", job_messages.ResultRequest, job_messages.Result, _PARENT, 4)
+
+# From the coordinator to a server, for `tiercast exec` and `tiercast cp`
+EXEC_TICKET = Operation("exec-ticket", _Empty, str, _PARENT, 5, action="run commands or send files")
+EXEC_START = Operation("exec-start", exec_orders.Start, _Empty, _PARENT, 5, signed="exec-start")
+EXEC_OPEN = Operation("exec-open", exec_orders.Open, _Empty, _PARENT, 5, signed="exec-open")
+EXEC_READ = Operation("exec-read", exec_orders.Read, exec_messages.Piece, _PARENT, 5, signed="exec-read", binary=True)
+EXEC_INPUT = Operation("exec-input", exec_orders.Input, int, _PARENT, 5, signed="exec-input")
 
 # From the coordinator to a site relay
 HOLDINGS = Operation("holdings", _Empty, holdings.Holdings, _PARENT, 5, Handler.RELAY, binary=True)

@@ -40,6 +40,7 @@ DELETED = (
     "active.json",
     "bundle",
     "jobs",
+    "exec",
     "joining",
     "ledger",
     "nodes",

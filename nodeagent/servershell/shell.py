@@ -44,6 +44,7 @@ from nodeagent.servershell import (
     compatibility_mode,
     core,
     events,
+    exec_requests,
     failover,
     imported_bundle,
     job_requests,
@@ -160,6 +161,9 @@ class ServerShell:
         self._window = view_socket.Window(self._outlook, self._keys)
         self._programs = programs.Programs(place.layout, lambda: self.machine.nodes)
         self._jobs = job_requests.JobRequests(place.layout.root, self.machine, place.ground.clock)
+        self._exec = exec_requests.ExecRequests(
+            place.layout, place.launcher, place.ground.random, exec_requests.AcceptedTerms(self.machine)
+        )
         self._store_orders = store_orders.StoreOrders(place.layout, self.machine, place.launcher)
         self._upward = parent_requests.Upward(self._ask)
         renewal_args = (place.layout, place.ground, self.machine, self.driver)
@@ -212,6 +216,7 @@ class ServerShell:
                 await tasks.start(self._window.serve, self._layout.socket(view_socket.SOCKET))
                 await tasks.start(self._listeners.run)
                 tasks.start_soon(self._renewing.run)
+                tasks.start_soon(self._exec.run)
                 tasks.start_soon(self._secrets.run)
                 tasks.start_soon(self._bundle.courier.run)
                 tasks.start_soon(self._releases.run)
@@ -317,6 +322,11 @@ class ServerShell:
                 _handles(operations.JOBS, self._jobs.report),
                 _handles(operations.JOB_START, self._jobs.start),
                 _handles(operations.JOB_RESULT, self._jobs.result),
+                _handles(operations.EXEC_TICKET, self._exec.ticket),
+                _handles(operations.EXEC_START, self._exec.start),
+                _handles(operations.EXEC_OPEN, self._exec.open),
+                _handles(operations.EXEC_READ, self._exec.read),
+                _handles(operations.EXEC_INPUT, self._exec.input),
                 _handles(operations.IMPORT, self._import),
                 _handles(operations.PROMOTE, self._promote),
             )

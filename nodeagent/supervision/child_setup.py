@@ -4,11 +4,13 @@ limits.
 
 import contextlib
 import ctypes
+import fcntl
 import os
 import platform
 import resource
 import signal as signals
 import subprocess
+import termios
 from collections.abc import Callable
 
 from coordinator import effects
@@ -32,18 +34,22 @@ def heed_signals() -> None:
             signals.signal(number, lambda _number, _frame: None)  # an exec resets a handler, but not SIG_IGN
 
 
-def prepare(bounds: effects.Bounds, starter: int | None) -> Callable[[], None] | None:
+def prepare(
+    bounds: effects.Bounds, starter: int | None, *, has_terminal: bool = False
+) -> Callable[[], None] | None:
     """Build the function that a new process runs between fork and exec to set its user, cgroup and limits. Return
     None if there is nothing to set.
 
     `starter` is the pid of the parent process. If `starter` is given, the new process receives SIGTERM when its
-    parent exits.
+    parent exits. With `has_terminal`, its standard input becomes its controlling terminal.
     """
     if starter is None and bounds == effects.Bounds():
         return None
 
     def run() -> None:
         _reset_signals()
+        if has_terminal:
+            fcntl.ioctl(0, termios.TIOCSCTTY, 0)
         if bounds.control_group:
             _enter(bounds.control_group)
         _apply_limits(bounds)

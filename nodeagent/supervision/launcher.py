@@ -11,6 +11,7 @@ their worker process. A worker process therefore creates its launcher with `boun
 signal each child when its parent exits (PR_SET_PDEATHSIG). `orphans` finds the deeper descendants.
 """
 
+import contextlib
 import errno
 import os
 import signal as signals
@@ -63,10 +64,13 @@ class LinuxLauncher:
         return process
 
     def _fork(self, command: effects.Command) -> "subprocess.Popen[bytes]":
-        with (output.piped if self._bound else output.appended)(command) as log:
+        is_attached, has_terminal = command.output >= 0, command.output >= 0 and os.isatty(command.output)
+        starter = os.getpid() if self._bound or is_attached else None
+        opened = output.piped if self._bound else output.appended
+        with contextlib.nullcontext(command.output) if is_attached else opened(command) as log:
             return subprocess.Popen(
                 list(command.argv),
-                stdin=subprocess.DEVNULL,
+                stdin=log if has_terminal else subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
                 cwd=command.directory,
@@ -75,7 +79,7 @@ class LinuxLauncher:
                 umask=command.bounds.umask,
                 start_new_session=True,
                 # The only way to do it before exec; the function does nothing but a few system calls.
-                preexec_fn=child_setup.prepare(command.bounds, os.getpid() if self._bound else None),  # noqa: PLW1509
+                preexec_fn=child_setup.prepare(command.bounds, starter, has_terminal=has_terminal),  # noqa: PLW1509
             )
 
     def alive(self, process: effects.ProcessId) -> bool:

@@ -2,6 +2,7 @@
 
 import contextlib
 import dataclasses
+import functools
 import json
 import os
 import pathlib
@@ -102,6 +103,7 @@ class Chain:
         """The state of each line that is not up."""
         self.off = set()
         self.unreplicated = set()
+        self.job_secrets = {}
         self.notes = {}
         """What one action leaves for a later one."""
         self._agents, self._help, self._releases = {}, {}, 0
@@ -140,6 +142,10 @@ class Chain:
             self._help[command] = self.run(*command.split(), "--help").stdout
         return option in self._help[command]
 
+    @functools.cached_property
+    def _has_exec(self):
+        return self.offers("exec", "--stop-on-failure")
+
     def apply(self, *options, wait="20s"):
         (self.root / "chain.json").write_text(json.dumps(self._document()), encoding="utf-8")
         return self.run("apply", "chain.json", "--yes", "--timeout", wait, *options)
@@ -160,6 +166,8 @@ class Chain:
             "type": "job",
             "params": {"command": ["cat", "{artifact:app}/RELEASE"], "artifacts": shop_params["artifacts"]},
         }
+        if self.job_secrets:
+            report["params"]["secrets"] = self.job_secrets
         sites = {name: branch.written() for name, branch in self.branches.items()}
         return {
             "schema": "tiercast/2",
@@ -170,6 +178,7 @@ class Chain:
             "sites": {network.HEAD_OFFICE: {"type": "master_communication", "domains": ["acme"]}, **sites},
             "servers": {COORDINATOR: {"interfaces": {"lan": network.address(network.HEAD_OFFICE, 1)}}},
             "roles": core,
+            **({"exec": {"user": "nobody"}} if self._has_exec else {}),
             "structure": {network.HEAD_OFFICE: {COORDINATOR: list(core)}},
         }  # fmt: skip
 

@@ -52,6 +52,7 @@ from coordinator.propagation.parent import restart_permits
 from coordinator.propagation.protocol import (
     activity,
     effective,
+    exec_orders,
     join_messages,
     objects,
     orders,
@@ -68,7 +69,7 @@ from coordinator.store.backends.etcd import messages as etcd_messages
 from coordinator.store.backends.raft import log, transport
 from coordinator.store.backends.raft import messages as raft
 from coordinator.store.backends.raft.disk import journal, snapshot
-from coordinator.support import format_number, job_messages, measurements, program_messages
+from coordinator.support import exec_messages, format_number, job_messages, measurements, program_messages
 from coordinator.trust import (
     authority,
     certificate_renewal,
@@ -161,6 +162,11 @@ _MSGPACK: dict[str, Any] = {
     "request of a voter": failover.Request,
     "votes of a server": votes.Stored,
     "value vote": failover_records.Vote,
+    "order to run a command": exec_orders.Start,
+    "order to open a file": exec_orders.Open,
+    "order to read a session": exec_orders.Read,
+    "order with keystrokes": exec_orders.Input,
+    "piece of a session": exec_messages.Piece,
     "store order": orders.StoreOrder,
     "bundle": bundles.Bundle,
     "signed bundle": bundles.Signed,

@@ -137,6 +137,11 @@ EXPECTED: dict[Verb, Who] = {
     Verb.BACKUP_BEGIN: Who(A, True, True),
     Verb.BACKUP_READ: Who(A, True, True),
     Verb.BACKUP_FINISH: Who(A, True, True),
+    Verb.EXEC_TARGETS: Who(A, True, False),
+    Verb.EXEC_START: Who(A, True, True),
+    Verb.EXEC_OPEN: Who(A, True, True),
+    Verb.EXEC_READ: Who(A, True, True),
+    Verb.EXEC_INPUT: Who(A, True, True),
     Verb.AUDIT: Who(A, True, False),
 }
 FOR_ANYONE = {Verb.LOGIN, Verb.SSO_OFFER, Verb.SSO_START, Verb.SSO_FINISH}
@@ -150,6 +155,8 @@ SCOPES = {
     "audit": "audit:r",
     "backup": "backup",
     "backup-read": "backup:r",
+    "exec": "exec",
+    "exec-read": "exec:r",
 }
 
 

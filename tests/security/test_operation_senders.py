@@ -15,6 +15,7 @@ READ_ONLY = {
     "metrics",
     "log",
     "exits",
+    "exec-ticket",
     "jobs",
     "job-result",
 }

@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 
 from coordinator import limits, names
-from coordinator.apitypes import base, compatibility, routes, secrets, servers
+from coordinator.apitypes import base, compatibility, remote, routes, secrets, servers
 from coordinator.config import schema
 from tests.support import (
     builders,
@@ -197,6 +197,11 @@ GOOD: dict[str, Any] = {
     base.Verb.SECRET_ROTATE: secrets.Rotated((secrets.NewVersion("db/b001", 3, False),)),
     base.Verb.SECRET_REMOVE: secrets.Removed("db/b001", 2),
     base.Verb.SECRET_REVEAL: secrets.Value("db/b001", 2, b"\xffvalue"),
+    base.Verb.EXEC_TARGETS: remote.Targets((remote.Target("n1", "north", True, "support"),)),
+    base.Verb.EXEC_START: remote.Sessions((remote.Session("n1", "running"),)),
+    base.Verb.EXEC_OPEN: remote.Sessions((remote.Session("n1", "running"),)),
+    base.Verb.EXEC_READ: remote.Sessions((remote.Session("n1", "succeeded", b"up\n", 3, exit_code=0),)),
+    base.Verb.EXEC_INPUT: remote.Typed(1),
     **fake_mic_people.GOOD,
     **fake_mic_programs.GOOD,
 }

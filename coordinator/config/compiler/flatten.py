@@ -16,6 +16,7 @@ from coordinator import limits, names
 from coordinator import role as role_api
 from coordinator.config import (
     core_params,
+    exec_policy,
     expansion,
     findings,
     maintenance_windows,
@@ -384,11 +385,14 @@ class _Flattener:
         periods = maintenance_windows.as_text(blueprint.field("window") or "")
         window = {maintenance_windows.LABEL: periods} if periods else {}
         assert site.type is not None
+        settings = (layer.exec for _path, layer in blueprint.layers if layer.exec is not True)
+        allowed = next(settings, self._source.exec)
+        commands = {exec_policy.LABEL: allowed.user} if isinstance(allowed, source.Exec) else {}
         return model.Site(
             type=site.type,
             domains=site.domains or (),
             description=blueprint.field("description") or "",
-            labels=site.labels | private | heartbeat | window,
+            labels=site.labels | private | heartbeat | window | commands,
             former=self._source.sites[names.SiteName(site.name)].former,
             timezone=blueprint.field("timezone") or "",
             bandwidth=blueprint.field("bandwidth") or "",

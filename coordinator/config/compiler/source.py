@@ -13,7 +13,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 
 from coordinator import names
-from coordinator.config import model
+from coordinator.config import exec_policy, model
 from coordinator.config.model import described
 
 Variables = Mapping[str, Any]
@@ -42,6 +42,16 @@ class Names(_Struct, frozen=True):
     role: Annotated[str | None, described("The pattern for role names. The default is `{site}-{role}`.")] = (
         None
     )
+
+
+class Exec(_Struct, frozen=True):
+    """Allows `tiercast exec` and `tiercast cp`."""
+
+    user: Annotated[
+        str,
+        msgspec.Meta(pattern=exec_policy.USER, examples=["support"]),
+        described("The user that commands run as. The user must exist on each server."),
+    ]
 
 
 class SourceRole(model.Role, frozen=True):
@@ -145,7 +155,7 @@ class SiteTemplate(_Struct, frozen=True):
     bandwidth: Annotated[
         str | None,
         described(
-            "The maximum bandwidth for artifact transfers to the site, such as `256kbit` or `2Mbit`. The default is no limit."
+            "The maximum bandwidth for artifact transfers to the site, and for `tiercast cp` and `exec` from it, such as `256kbit` or `2Mbit`. The default is no limit."
         ),
     ] = None
     heartbeat: Annotated[
@@ -154,6 +164,12 @@ class SiteTemplate(_Struct, frozen=True):
             "How often the coordinator and the site exchange heartbeats while the site is idle, from `2s` (the default) to `30s`. A longer interval saves traffic, but the coordinator takes longer to notice that the site is offline."
         ),
     ] = None
+    exec: Annotated[
+        Exec | bool | None,
+        described(
+            "Allows `tiercast exec` and `tiercast cp` at the site. `false` or `null` forbids both. With `true`, the site inherits the setting from its site template or from the top of the document."
+        ),
+    ] = True
     network: Annotated[
         Literal["routed", "private"] | None,
         described(
@@ -216,6 +232,12 @@ class SourceDocument(model.Document, frozen=True):
     servers: Annotated[Mapping[names.ServerName, SourceServer], described("The servers, by name.")] = {}
     roles: Annotated[Mapping[names.RoleName, SourceRole], described("The roles, by name.")] = {}
     variables: Annotated[Variables, described("Variables for the whole system.")] = {}
+    exec: Annotated[
+        Exec | None,
+        described(
+            "Allows `tiercast exec` and `tiercast cp` at every site that has no `exec` of its own. By default, both are forbidden."
+        ),
+    ] = None
     site_templates: Annotated[Mapping[str, SiteTemplate], described("The site templates, by name.")] = {}
 
 

@@ -26,6 +26,7 @@ _STAND_INS: dict[str, Any] = {
     "author": "-",
     "expires": "9999-12-31",
     "plan": "",
+    "user": "nobody",
 }
 """The dummy values that are inserted for missing required keys, so that validation can continue."""
 _NAMED = frozenset(("domains", "templates", "sites", "servers", "roles", "structure"))

@@ -109,6 +109,7 @@ AT_SITES = frozenset(
         *(_V.STATUS, _V.DESCRIBE, _V.ROLE, _V.SERVERS, _V.NODES, _V.ROLES, _V.LOG, _V.RESTART),
         *(_V.JOBS, _V.JOB_START, _V.JOB_RESULTS, _V.WHOAMI, _V.LOGOUT, _V.PERSON_PASSWORD, _V.TOKEN_RENEW),
         *(_V.JOB_CANCEL, _V.JOB_HISTORY, _V.KV_GET, _V.KV_WATCH),
+        *(_V.EXEC_TARGETS, _V.EXEC_START, _V.EXEC_OPEN, _V.EXEC_READ, _V.EXEC_INPUT),
     }
 )
 """The operations that an account may use if it is limited to sites. Their handlers apply `visibility.sites`."""
@@ -135,6 +136,11 @@ def check(person: accounts.Person, request: routes.Route, master: str) -> None:
             hint="use an account without a site limit, or ask an administrator",
         )
     is_granted = request.granted_by_scope and not person.is_demoted and area(verb) in _areas(person)
+    if person.rank < needed and not is_granted and request.granted_by_scope:
+        raise errors.NotAllowedError(
+            f"this operation requires the role {needed.word} or a token with the scope {area(verb)}, but your role is {person.rank.word}",
+            hint=f"an administrator can create such a token with `tiercast admin token create NAME --scope {area(verb)}`",
+        )
     if person.rank < needed and not is_granted:
         raise errors.NotAllowedError(
             f"this operation requires the role {needed.word}, but your role is {person.rank.word}",

@@ -18,8 +18,8 @@ from coordinator.config import artifact_references, secret_references
 from coordinator.host import compatibility, settings
 from coordinator.support import masking
 from nodeagent.roles import placeholders, ports, process_params, secret_params
-from nodeagent.roles.programs import accounts, executables, program_files, resource_limits, secret_files
-from nodeagent.supervision import control_group, orphans
+from nodeagent.roles.programs import executables, program_files, resource_limits, secret_files
+from nodeagent.supervision import accounts, control_group, orphans
 
 PORT_FREE_S, PORT_PAUSE_S = 3.0, 0.05
 

@@ -11,8 +11,8 @@ import pathlib
 import shutil
 from collections.abc import Iterator
 
-from nodeagent.roles.programs import accounts, program_files
-from nodeagent.supervision import memory_directory
+from nodeagent.roles.programs import program_files
+from nodeagent.supervision import accounts, memory_directory
 
 PREFIX = "secret:"
 """The prefix that marks a name in the list of wanted files as the key of a secret. It cannot be confused with an

@@ -160,12 +160,15 @@ def programs(document, secrets):
 
 
 def secret_names(document, only_server=None):
+    """The secrets that the operator must set or, with a server, all secrets that the server needs."""
     names = set()
     for name, (site, server) in places(document).items():
         if only_server not in {None, server}:
             continue
         params = document["templates"].get(document["roles"][name].get("like"), {}).get("params", {})
         names.update(re.sub("{site}", site, one["from"]) for one in params.get("secrets", {}).values())
+        generated = document["roles"][name].get("params", {}).get("secrets", {}) if only_server else {}
+        names.update(one["from"] for one in generated.values())
     return sorted(names)
 
 

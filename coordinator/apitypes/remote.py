@@ -1,0 +1,113 @@
+"""Defines the requests and responses of `tiercast exec` and `tiercast cp`.
+
+The caller chooses an `id`, starts sessions under it on one or more servers, and then reads from them until they have
+finished. Only the token that started a session can use it.
+"""
+
+from typing import Annotated
+
+import msgspec
+
+from coordinator import limits
+from coordinator.support import exec_messages
+
+_Id = Annotated[str, msgspec.Meta(pattern=r"^[A-Za-z0-9_-]{8,32}$")]
+_Offset = Annotated[int, msgspec.Meta(ge=0, le=2**62)]
+
+
+class _Request(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """The base class of the requests."""
+
+
+class Select(_Request, frozen=True, kw_only=True):
+    """Selects servers, with the same selectors as the list of servers."""
+
+    site: str = ""
+    server: str = ""
+    label: str = ""
+    like: str = ""
+
+
+class Target(msgspec.Struct, frozen=True):
+    server: str
+    site: str
+    online: bool
+    user: str
+    """The user that commands run as, or an empty string if the document does not allow them."""
+
+
+class Targets(msgspec.Struct, frozen=True):
+    servers: tuple[Target, ...]
+
+
+class Start(_Request, frozen=True, kw_only=True):
+    """Starts a command on servers. A server that already has a session with this `id` is left alone."""
+
+    id: _Id
+    servers: Annotated[tuple[str, ...], msgspec.Meta(min_length=1, max_length=limits.EXEC_AT_ONCE)]
+    command: Annotated[tuple[str, ...], msgspec.Meta(min_length=1)]
+    """The program and its arguments. No shell interprets them."""
+    timeout_s: Annotated[float, msgspec.Meta(gt=0, le=limits.EXEC_TIMEOUT_MAX_S)] = limits.EXEC_TIMEOUT_S
+    terminal: exec_messages.Terminal | None = None
+
+
+class Open(_Request, frozen=True, kw_only=True):
+    """Starts reading a file from the state directory of a role."""
+
+    id: _Id
+    role: str
+    path: Annotated[str, msgspec.Meta(max_length=4096)]
+    on: str = ""
+    """The server, if the role has an instance on several servers."""
+    offset: _Offset = 0
+
+
+class Read(_Request, frozen=True, kw_only=True):
+    """Reads from sessions, and shows that the caller is still there."""
+
+    id: _Id
+    offsets: Annotated[dict[str, _Offset], msgspec.Meta(max_length=limits.EXEC_AT_ONCE)]
+    """For each server, how many bytes the caller has. The earlier bytes cannot be read again."""
+    wait_s: float = 0.0
+    stop: bool = False
+    """Whether to end these sessions."""
+
+
+class Input(_Request, frozen=True, kw_only=True):
+    """Sends keystrokes and the size of the terminal to a command that was started with `terminal`."""
+
+    id: _Id
+    server: str
+    offset: _Offset
+    """How many bytes the server has accepted before."""
+    data: Annotated[bytes, msgspec.Meta(max_length=limits.EXEC_INPUT_BYTES)]
+    terminal: exec_messages.Terminal
+
+
+class Typed(msgspec.Struct, frozen=True):
+    offset: int
+    """How many bytes the server has accepted in total."""
+
+
+class Session(msgspec.Struct, frozen=True):
+    """The state of one session, with the data that follows the requested offset."""
+
+    server: str
+    state: str
+    """`running` until the last data has been returned, and then `succeeded`, `failed`, `timed-out`, `stopped`,
+    `forbidden`, `changed`, `offline` or `unknown`.
+    """
+    data: bytes = b""
+    size: int = 0
+    """The length of the command's whole output so far, or the size of the file."""
+    connected: bool = True
+    """Whether the server has responded to the coordinator's latest request."""
+    exit_code: int | None = None
+    detail: str = ""
+    duration_s: float = 0.0
+    digest: str = ""
+    """The SHA-256 digest of the file."""
+
+
+class Sessions(msgspec.Struct, frozen=True):
+    sessions: tuple[Session, ...]

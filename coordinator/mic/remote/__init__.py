@@ -1,0 +1,1 @@
+"""The coordinator's side of `tiercast exec` and `tiercast cp`."""

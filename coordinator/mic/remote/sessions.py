@@ -1,0 +1,149 @@
+"""Holds the sessions of `tiercast exec` and `tiercast cp` in the leader's memory."""
+
+import contextlib
+import weakref
+from collections.abc import Callable, Coroutine, Iterator
+
+import anyio
+import anyio.abc
+import msgspec
+
+from coordinator import errors, limits, names
+from coordinator.apitypes import remote
+from coordinator.mic.remote import pace
+from coordinator.mic.request import context
+from coordinator.support import exec_messages
+
+
+class Line:
+    """What the sessions of one site share."""
+
+    def __init__(self) -> None:
+        self.pace = pace.Pace()
+        self.turn = anyio.Lock()
+        self.waiting = 0
+        """The number of requests that are waiting for output at the site's servers."""
+
+
+class Group:
+    """The sessions that one caller has started under one id."""
+
+    def __init__(self) -> None:
+        self.sessions: dict[str, Session] = {}
+        self._seen_at, self._requests = anyio.current_time(), 0
+        self.changed = anyio.Event()
+
+    def notify(self) -> None:
+        self.changed.set()
+        self.changed = anyio.Event()
+
+    @contextlib.contextmanager
+    def attended(self) -> Iterator[None]:
+        """Count the caller as present during a request, which may have to wait for a long change."""
+        self._requests += 1
+        try:
+            yield
+        finally:
+            self._seen_at, self._requests = anyio.current_time(), self._requests - 1
+
+    @property
+    def silent_s(self) -> float:
+        """How long the caller has sent no request."""
+        return 0.0 if self._requests else anyio.current_time() - self._seen_at
+
+
+class Session(msgspec.Struct, eq=False, kw_only=True):
+    """One command or file on one server."""
+
+    group: Group
+    caller: context.Caller
+    subject: str
+    """The session's id and server, with which its audit entry begins."""
+    summary: str
+    """The command or the file, for the audit log."""
+    server: names.ServerName
+    server_id: names.ServerId
+    site: names.SiteName
+    line: Line
+    max_bytes: float
+    """How much data the server may send."""
+    ticket: str = ""
+    """The server's ticket. It is set once the order that opens the session has been sent."""
+    confirmed: int = 0
+    """The offset of `buffer`. The caller has everything before it."""
+    buffer: bytearray = msgspec.field(default_factory=bytearray)
+    size: int = 0
+    is_connected: bool = True
+    stop_reason: str = ""
+    interruption: anyio.CancelScope = msgspec.field(default_factory=anyio.CancelScope)
+    has_space: anyio.Event = msgspec.field(default_factory=anyio.Event)
+    outcome: exec_messages.Outcome | None = None
+    """The result. It is set after the last data has arrived and the audit entry has been written."""
+
+    @property
+    def received(self) -> int:
+        return self.confirmed + len(self.buffer)
+
+    def stop(self, reason: str) -> None:
+        if not self.stop_reason:
+            self.stop_reason = reason
+            self.interruption.cancel()
+
+    def confirm(self, offset: int) -> None:
+        """Forget the data before `offset`. Raises `UsageError` if the offset is not within the buffer."""
+        if not self.confirmed <= offset <= self.received:
+            raise errors.UsageError(
+                f"invalid offset for {self.server}: {offset} (must be from {self.confirmed} to {self.received})"
+            )
+        del self.buffer[: offset - self.confirmed]
+        self.confirmed = offset
+        self.has_space.set()
+
+    def view(self, max_bytes: int) -> remote.Session:
+        data, outcome = bytes(self.buffer[:max_bytes]), self.outcome
+        if outcome is None or len(data) < len(self.buffer):
+            return remote.Session(self.server, exec_messages.RUNNING, data, self.size, self.is_connected)
+        return remote.Session(
+            self.server, outcome.state, data, self.size + outcome.dropped_bytes, self.is_connected,
+            outcome.exit_code, outcome.detail, outcome.duration_s, outcome.digest,
+        )  # fmt: skip
+
+
+class Table:
+    """All sessions, by the caller's token and id."""
+
+    def __init__(self) -> None:
+        self.groups: dict[tuple[str, str], Group] = {}
+        self.lines = weakref.WeakValueDictionary[names.SiteName, Line]()
+        self.in_progress = 0
+        self._tasks: anyio.abc.TaskGroup | None = None
+
+    async def run(self) -> None:
+        """Run the tasks of the sessions until the coordinator steps down."""
+        async with anyio.create_task_group() as self._tasks:
+            await anyio.sleep_forever()
+
+    def group(self, key: tuple[str, str]) -> Group:
+        """Return the group with this key, and create it if necessary."""
+        if key not in self.groups:
+            self.begin(lambda: self._forget(key))
+            self.groups[key] = Group()
+        return self.groups[key]
+
+    def begin(self, task: Callable[[], Coroutine[None, None, None]]) -> None:
+        if self._tasks is None:
+            raise errors.NoCoordinatorError("the coordinator is still starting", hint="try again")
+        self._tasks.start_soon(task)
+
+    async def _forget(self, key: tuple[str, str]) -> None:
+        """Stop a group's sessions when its caller has gone away, and later remove the group."""
+        group = self.groups[key]
+        while group.silent_s < limits.EXEC_SILENT_S:
+            await anyio.sleep(1.0)
+            for session in group.sessions.values() if group.silent_s > limits.EXEC_CALLER_S else ():
+                session.stop("the caller went away")
+        del self.groups[key]
+
+
+async def run(ctx: context.RequestContext) -> None:
+    await ctx.component(Table).run()

@@ -1,0 +1,188 @@
+"""Carries one session from its start to its audit entry: opens it on the server, and fetches its data.
+
+Invariants:
+
+- The order that starts a command is sent once. If it is not confirmed, the next order finds out whether it arrived.
+- Data is requested by offset, so a cut line loses and repeats nothing.
+- The result is written to the audit log even if the caller has gone away.
+"""
+
+import functools
+from collections.abc import Callable
+from typing import Any
+
+import anyio
+import msgspec
+
+from coordinator import errors, limits
+from coordinator.config import bandwidth, exec_policy
+from coordinator.host import durations, logs
+from coordinator.mic.remote import sessions
+from coordinator.mic.request import context, server_requests
+from coordinator.propagation import operations
+from coordinator.propagation.operations import Request, Response
+from coordinator.propagation.protocol import exec_orders
+from coordinator.support import exec_messages
+
+WAIT_S = 5.0  # at the server, below `server_requests.TIMEOUT_S`
+WAITING = 8  # per site; further sessions poll, so that the connection keeps capacity for other requests
+PAUSE_S = 1.0
+TURN_S = (
+    limits.EXEC_SILENT_S / 3
+)  # a session that waits longer for its site's line must show that it is alive
+PROMPT_BYTES = 1024  # a response of this size needs no turn on the line
+BUFFER_BYTES = 256 * 1024
+
+_LOG = logs.Log("mic")
+_Failure = server_requests.Failure
+_Outcome = exec_messages.Outcome
+Opening = tuple[operations.Operation[Any, None], Callable[..., Any]]
+"""The operation that opens a session, and a function that builds its order from the fields that all orders have."""
+
+
+async def attend(ctx: context.RequestContext, session: sessions.Session, opening: Opening) -> None:
+    """Carry out a session. The caller has counted it in `Table.in_progress`."""
+    try:
+        outcome = await _open(ctx, session, opening) or await _follow(ctx, session)
+    finally:
+        ctx.component(sessions.Table).in_progress -= 1
+    if outcome.state == exec_messages.STOPPED and session.stop_reason:
+        outcome = msgspec.structs.replace(outcome, detail=session.stop_reason)
+    await _audit(ctx, session, outcome)
+    session.outcome = outcome
+    session.group.notify()
+    if session.ticket:
+        await _read(ctx, session, 0, close=True)
+
+
+async def send(
+    ctx: context.RequestContext,
+    session: sessions.Session,
+    operation: operations.Operation[Request, Response],
+    request: Request | server_requests.Signed[Request],
+) -> Response | server_requests.Failure:
+    """Send a request to the session's server, within the part of the connection that is meant for bulk requests."""
+    return (await ctx.servers.call_each(operation, {0: (session.server_id, request)}))[0]
+
+
+async def _open(ctx: context.RequestContext, session: sessions.Session, opening: Opening) -> _Outcome | None:
+    """Open the session on its server. Return the outcome if the session has certainly not begun."""
+    if not exec_policy.user(ctx.state.document, session.site):
+        return _Outcome(exec_messages.FORBIDDEN, detail="the document has no `exec` for the server's site")
+    began = anyio.current_time()
+    ticket = await send(ctx, session, operations.EXEC_TICKET, None)
+    if isinstance(ticket, _Failure):
+        return _rejection(ticket)
+    session.line.pace.measure(0, anyio.current_time() - began)
+    if session.stop_reason:
+        return _Outcome(exec_messages.STOPPED)
+    operation, order = opening
+    failure = await send(ctx, session, operation, functools.partial(order, ticket=ticket))
+    if failure is not None and not failure.is_unconfirmed:
+        return _rejection(failure)
+    session.ticket = ticket
+    return None
+
+
+def _rejection(failure: server_requests.Failure) -> _Outcome:
+    if failure.code == exec_messages.FORBIDDEN:
+        return _Outcome(exec_messages.FORBIDDEN, detail=failure.detail)
+    if failure.is_temporary or failure.code in {exec_messages.NOT_STARTED, errors.ConflictError.code}:
+        return _Outcome(exec_messages.OFFLINE)
+    is_explained = failure.code in {
+        errors.RefusedError.code,
+        errors.NotFoundError.code,
+        errors.NoSpaceError.code,
+    }
+    return _Outcome(exec_messages.FAILED, detail=failure.detail if is_explained else failure.error.message)
+
+
+async def _follow(ctx: context.RequestContext, session: sessions.Session) -> _Outcome:
+    """Fetch the session's data until the server has reported the outcome and nothing is left to fetch."""
+    outcome, heard_at = None, anyio.current_time()
+    while outcome is None or (session.received < session.size and not session.stop_reason):
+        session.interruption = anyio.CancelScope()
+        with session.interruption:
+            piece = await _next_piece(ctx, session)
+            if not isinstance(piece, _Failure):
+                outcome = piece.outcome
+                if not session.stop_reason:
+                    heard_at = anyio.current_time()
+                elif outcome is None and anyio.current_time() - heard_at > limits.EXEC_SILENT_S:
+                    return _Outcome(exec_messages.UNKNOWN, detail="the command does not stop")
+                session.buffer += piece.data
+                session.size, session.is_connected = piece.size, True
+                session.group.notify()
+                continue
+            if piece.code == exec_messages.NOT_STARTED:
+                return _Outcome(exec_messages.OFFLINE)
+            if piece.code == exec_messages.NO_SESSION:
+                detail = "the server has ended the session, because its agent restarted or had no connection"
+                return outcome or _Outcome(exec_messages.UNKNOWN, detail=detail)
+            session.is_connected = False
+            session.line.pace.fail()
+            if anyio.current_time() - heard_at > limits.EXEC_SILENT_S:
+                detail = f"the server has not responded for {durations.written(limits.EXEC_SILENT_S)}, after which it ends the session"
+                return outcome or _Outcome(exec_messages.UNKNOWN, detail=detail)
+            await anyio.sleep(PAUSE_S)
+    return outcome
+
+
+async def _next_piece(
+    ctx: context.RequestContext, session: sessions.Session
+) -> exec_messages.Piece | server_requests.Failure:
+    line = session.line
+    if session.stop_reason:
+        return await _read(ctx, session, 0, wait_s=WAIT_S, stop=True)
+    if session.received >= session.size:
+        if line.waiting >= WAITING:
+            await anyio.sleep(PAUSE_S)
+            return await _read(ctx, session, PROMPT_BYTES)
+        line.waiting += 1
+        try:
+            return await _read(ctx, session, PROMPT_BYTES, wait_s=WAIT_S)
+        finally:
+            line.waiting -= 1
+    with anyio.move_on_after(TURN_S):
+        while len(session.buffer) >= BUFFER_BYTES:
+            session.has_space = anyio.Event()
+            await session.has_space.wait()
+        async with line.turn:
+            await anyio.sleep_until(line.pace.free_at)
+            began, limit = anyio.current_time(), bandwidth.bytes_per_s(ctx.state.document, session.site)
+            piece = await _read(ctx, session, line.pace.piece_bytes(limit))
+            if not isinstance(piece, _Failure):
+                line.pace.measure(len(piece.data), anyio.current_time() - began)
+            return piece
+    return await _read(ctx, session, 0)
+
+
+async def _read(
+    ctx: context.RequestContext,
+    session: sessions.Session,
+    max_bytes: int,
+    **fields: Any,  # noqa: ANN401 of the order
+) -> exec_messages.Piece | server_requests.Failure:
+    order = functools.partial(
+        exec_orders.Read, ticket=session.ticket, offset=session.received, max_bytes=max_bytes, **fields
+    )
+    began = anyio.current_time()
+    piece = await send(ctx, session, operations.EXEC_READ, order)
+    if isinstance(piece, _Failure):
+        return piece
+    if len(piece.data) > min(max_bytes, session.max_bytes - session.received):
+        return _Failure(operations.EXEC_READ, errors.ProtocolError.code)
+    session.line.pace.charge(len(piece.data), began, bandwidth.bytes_per_s(ctx.state.document, session.site))
+    return piece
+
+
+async def _audit(ctx: context.RequestContext, session: sessions.Session, outcome: _Outcome) -> None:
+    cause = outcome.detail if outcome.exit_code is None else f"exit code {outcome.exit_code}"
+    detail = f"{session.subject}: {outcome.state}{f' ({cause[:160]})' if cause else ''}: {session.summary}"
+    try:
+        async with ctx.write_lock:
+            await ctx.commit(context.Change((), ctx.state, caller=session.caller, detail=detail))
+    except errors.TiercastError as error:
+        _LOG.warning(
+            "could not audit a result", session=session.subject, state=outcome.state, reason=error.message
+        )

@@ -1,0 +1,57 @@
+"""Defines the signed orders of `tiercast exec` and `tiercast cp`. Like every order, each is valid once, for one run of
+one server agent.
+
+An order that opens a session also needs a ticket, which the server has issued shortly before. The server measures the
+ticket's age on its own monotonic clock, so an order expires however wrong the wall clocks are.
+"""
+
+import msgspec
+
+from coordinator import names
+from coordinator.propagation.protocol import orders
+from coordinator.support import exec_messages
+
+
+class _Order(msgspec.Struct, frozen=True, array_like=True):
+    server_id: names.ServerId
+    boot: int
+    number: orders.Number
+    ticket: str
+    """The ticket, which is also the id of the session."""
+
+
+class Start(_Order, frozen=True):
+    """Runs a command."""
+
+    command: tuple[str, ...]
+    timeout_s: float
+    terminal: exec_messages.Terminal | None = None
+
+
+class Open(_Order, frozen=True):
+    """Opens a file in the state directory of a role."""
+
+    role: names.RoleName
+    path: str
+
+
+class Read(_Order, frozen=True):
+    """Requests the data from `offset` on, confirms the data before it, and keeps the session alive."""
+
+    offset: int
+    max_bytes: int
+    wait_s: float = 0.0
+    stop: bool = False
+    """Whether to end the command first."""
+    close: bool = False
+    """Whether the server may forget the session."""
+
+
+class Input(_Order, frozen=True):
+    """Sends keystrokes and the size of the terminal. `offset` counts the earlier keystrokes, so a repeated order
+    types nothing twice.
+    """
+
+    offset: int
+    data: bytes
+    terminal: exec_messages.Terminal

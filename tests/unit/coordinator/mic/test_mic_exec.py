@@ -1,0 +1,114 @@
+"""The coordinator's part of `tiercast exec`: permissions, the audit log, and the pace of a site's line."""
+
+import contextlib
+
+import anyio
+import msgspec
+import pytest
+
+from coordinator.apitypes import base, people, remote
+from coordinator.config import exec_policy, model
+from coordinator.mic.remote import pace
+from coordinator.mic.state import keys, records
+from coordinator.propagation import operations
+from coordinator.support import exec_messages
+from tests.support import builders, people_world
+
+pytestmark = pytest.mark.anyio
+Verb, ID = base.Verb, "0123456789"
+
+
+@contextlib.asynccontextmanager
+async def running():
+    """Only the site `north` allows commands. Its server n1 is online, and every command exits with code 3."""
+    world = people_world.World()
+    async with world.running() as (mic, tree):
+        server = await world.enroll(mic, "n1")
+        document = msgspec.to_builtins(builders.document())
+        document["sites"]["north"]["labels"] = {exec_policy.LABEL: "support"}
+        assert (await world.apply(mic, msgspec.convert(document, model.Document)))[0] == ""
+        piece = exec_messages.Piece(b"", 0, exec_messages.Outcome("failed", 3))
+        tree.answers = {
+            operations.EXEC_TICKET.name: ("", b'"ticket"'),
+            operations.EXEC_START.name: ("", b""),
+            operations.EXEC_READ.name: ("", operations.EXEC_READ.encode_response(piece)),
+        }
+        tree.connect(server)
+        tree.ack(server)
+        yield world, mic, tree
+
+
+async def result(world, mic, **how):
+    with anyio.fail_after(60):
+        while True:
+            _, answer = await world.ask(
+                mic, Verb.EXEC_READ, remote.Read(id=ID, offsets={"n1": 0}, wait_s=5), **how
+            )
+            if answer["sessions"][0]["state"] != "running":
+                return answer["sessions"][0]["state"]
+
+
+async def test_an_operator_needs_the_scope_and_reaches_only_its_own_sites_and_sessions():
+    async with running() as (world, mic, _tree):
+        await world.add(mic, "anna", "operator", password="", sites=people.SiteLimit("north"))
+        start = remote.Start(id=ID, servers=("n1",), command=("id",))
+        for scopes in ((), ("programs", "cfg"), ("exec:r",)):
+            token = await world.new_token(mic, "anna", scopes=scopes)
+            assert (await world.ask(mic, Verb.EXEC_START, start, token=token))[0] == "not_allowed"
+        token = await world.new_token(mic, "anna", scopes=("exec",))
+        _, selected = await world.ask(mic, Verb.EXEC_TARGETS, remote.Select(site="*"), token=token)
+        assert {row["site"] for row in selected["servers"]} == {"north"}
+        elsewhere = msgspec.structs.replace(start, servers=("n1", "c1"))
+        assert (await world.ask(mic, Verb.EXEC_START, elsewhere, token=token))[0] == "not_found"
+        file = remote.Open(id=ID, role="mic1", path="x")
+        assert (await world.ask(mic, Verb.EXEC_OPEN, file, token=token))[0] == "not_found"
+        assert (await world.ask(mic, Verb.EXEC_OPEN, file))[0] == "refused"
+        assert (await world.ask(mic, Verb.EXEC_START, start, token=token))[0] == ""
+        assert await result(world, mic) == "unknown"
+        assert await result(world, mic, token=token) == "failed"
+
+
+async def test_the_audit_log_has_the_whole_command_and_its_result_once():
+    async with running() as (world, mic, _tree):
+        first = mic.ctx.state.audit_next
+        start = remote.Start(id=ID, servers=("n1",), command=("echo", "é" * 300, "\x1b[2Jlast"))
+        for _ in range(2):
+            assert (await world.ask(mic, Verb.EXEC_START, start))[0] == ""
+        await result(world, mic)
+        stored = [
+            await mic.ctx.store.get(keys.audit(number)) for number in range(first, mic.ctx.state.audit_next)
+        ]
+        *started, ended = (
+            msgspec.msgpack.decode(item.value, type=records.AuditEntry).detail for item in stored
+        )
+        assert "".join(started).count("é") == 300
+        assert started[-1].endswith("\\x1b[2Jlast'")
+        assert ended.startswith(f"{ID} on n1 as support: failed (exit code 3): echo")
+
+
+@pytest.mark.parametrize(
+    ("operation", "code", "state"),
+    [("exec-ticket", "not_allowed", "failed"), ("exec-start", "forbidden", "forbidden"), ("exec-start", "lost", "failed"),
+     ("exec-read", "not_started", "offline"), ("exec-read", "no_session", "unknown")],
+)  # fmt: skip
+async def test_the_order_to_start_is_never_repeated(operation, code, state):
+    async with running() as (world, mic, tree):
+        tree.answers[operation] = (code, b"")
+        await world.ask(mic, Verb.EXEC_START, remote.Start(id=ID, servers=("n1",), command=("id",)))
+        assert await result(world, mic) == state
+        assert [getattr(sent.frame, "verb", "") for sent in tree.sent].count("exec-start") <= 1
+
+
+@pytest.mark.parametrize(("line", "limit"), [(4_000, None), (16_000, None), (10**7, 16_000)])
+@pytest.mark.parametrize("round_trip_s", [0.02, 0.7])
+def test_a_piece_keeps_the_line_busy_for_at_most_half_a_second(line, limit, round_trip_s):
+    pacing, now, total = pace.Pace(), 0.0, 0
+    pacing.measure(0, round_trip_s)
+    for _ in range(50):
+        now, size = max(now, pacing.free_at), pacing.piece_bytes(limit)
+        assert size / line < 0.55
+        assert limit is None or total <= limit * now + 1
+        pacing.measure(size, round_trip_s + size / line)
+        pacing.charge(size, now, limit)
+        now, total = now + round_trip_s + size / line, total + size
+    assert total / now > 0.35 * (limit or line)
