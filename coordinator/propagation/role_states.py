@@ -46,11 +46,19 @@ def of(ack: messages.RoleAck) -> State:
     return State.HEALTHY if ack.level is messages.Level.READY else State.PROGRESSING
 
 
-def not_ready(ack: messages.AckState) -> frozenset[names.RoleName] | None:
+def not_ready(ack: messages.AckState, *, is_untouched: bool = False) -> frozenset[names.RoleName] | None:
     """Return the roles that a server's ack reports as not ready. Return None if none of the server's roles can be
     assumed to be ready.
+
+    A role that has fallen back to earlier parameters serves its clients, so it counts as ready while its server has
+    not started the next change (`is_untouched`). After that start, a fallback shows that the change has failed.
     """
     ready = (messages.Level.READY, messages.Outcome.OK)
     if not 0 < len(ack.roles) < limits.ACK_ROLES:
         return frozenset() if (ack.level, ack.outcome) == ready else None
-    return frozenset(listed.role for listed in ack.roles if (listed.level, listed.outcome) != ready)
+    is_untouched = is_untouched or ack.code in messages.DEFERRING
+    return frozenset(
+        listed.role
+        for listed in ack.roles
+        if (listed.level, listed.outcome) != ready and not (is_untouched and listed.serves)
+    )

@@ -286,9 +286,9 @@ class Slot:
         in_use = [one for one in (self._earlier, self.running) if one is not None]
         artifacts = tuple(dict.fromkeys(str(artifact) for one in in_use for artifact in one.artifacts))
         pins = () if as_wanted else self._running_pins()
-        return messages.RoleAck(
-            self.name, level, outcome, code, detail[: limits.DETAIL_CHARACTERS], health, artifacts, pins
-        )
+        is_healthy = self.phase is Phase.UP and self._report.health is role.Health.HEALTHY
+        serves, detail = is_healthy and not as_wanted, detail[: limits.DETAIL_CHARACTERS]
+        return messages.RoleAck(self.name, level, outcome, code, detail, health, artifacts, pins, serves)
 
     def _running_pins(self) -> tuple[str, ...]:
         """Return the version and digest of each secret that the running role uses. Secrets that the wanted

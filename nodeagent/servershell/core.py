@@ -415,7 +415,8 @@ class Shell:
         if is_cut_off != self.running.is_cut_off:
             self.running.is_cut_off = is_cut_off
             outputs += self._changed(now)
-        failed = {ack.role for ack in self._verdict().roles if ack.outcome is not messages.Outcome.OK}
+        down = (ack for ack in self._verdict().roles if not ack.serves)
+        failed = {ack.role for ack in down if ack.outcome is not messages.Outcome.OK}
         self.running.deferral.read(wall, now, failed)
         return outputs + self._continue_restart(now)
 

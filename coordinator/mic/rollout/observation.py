@@ -234,7 +234,10 @@ def _count_replicas(
         entry, facts = view.asked[server], view.facts[server]
         is_expected = facts.links or (facts.reachable and is_released(ctx, record, server))
         if is_expected and server not in view.excused and server not in record.skipped:
-            is_untouched = bool(record.policy.window and facts.links) and not _has_started(facts, record)
+            waits = record.policy.window or (
+                facts.sync is _Sync.FAILED and not is_released(ctx, record, server)
+            )
+            is_untouched = bool(waits and facts.links) and not _has_started(facts, record)
             is_about_to_restart = (
                 not record.policy.window and view.defers(server) and is_released(ctx, record, server)
             )

@@ -53,7 +53,7 @@ def down(facts: convergence.Facts, *, is_untouched: bool = False) -> frozenset[n
         return frozenset()
     if ack is None or not (is_untouched or facts.sync in {convergence.Sync.FAILED, convergence.Sync.HELD}):
         return None
-    return role_states.not_ready(ack)
+    return role_states.not_ready(ack, is_untouched=is_untouched)
 
 
 def on_server(

@@ -70,7 +70,9 @@ class Permits:
             self._first_request_at = now
         self._granted.pop(server, None)
         own, is_unsure = rows(server), not request.has_waited and len(topology.ics(expanded, server)) > 1
-        own_down = None if own is None or own.ack is None else role_states.not_ready(own.ack)
+        own_down = (
+            None if own is None or own.ack is None else role_states.not_ready(own.ack, is_untouched=True)
+        )
         for name in sorted({name for role, name in request.restarts if role not in (own_down or ())}):
             up, down = 0, []
             for other, role in replica_sets.others_at_site(expanded, server, name):

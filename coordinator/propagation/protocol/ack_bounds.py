@@ -131,6 +131,7 @@ def _truncate_role(role: messages.RoleAck) -> messages.RoleAck:
         role.health[:CODE_CHARACTERS],
         _truncate_artifacts(role.artifacts),
         _truncate_pins(role.secrets),
+        role.serves,
     )
 
 

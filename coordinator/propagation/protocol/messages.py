@@ -143,6 +143,8 @@ class RoleAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The version and digest of each secret with which the role is actually running. They are reported only if
     `health` is empty; see `ack_bounds.PINS`.
     """
+    serves: bool = False
+    """Whether the role is healthy with earlier parameters, because the desired ones have failed or are incomplete."""
 
 
 class OldWorker(msgspec.Struct, frozen=True, array_like=True, gc=False):

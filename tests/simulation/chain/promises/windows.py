@@ -39,8 +39,6 @@ def check_start(records, run):
         return
     _check_sale(records, stopped)
     if run.program == "shop" and all(_must_keep(*question) for question in questions):
-        if _has_fallen_back(records, stopped):
-            return
         if not any(one.option("keep-per") == "system" for one in records.accepted()):
             _check_keep(records, stopped)
         _check_kept_number(records, stopped, run)
@@ -194,15 +192,6 @@ def _must_keep(records, role, setting, old, new):
         return False
     later = [one for one in records.accepted() if one.number > min(cause.number for cause in causes)]
     return not any("skip" in one.words or ("--now" in one.words and one.kind != "release") for one in later)
-
-
-def _has_fallen_back(records, run):
-    """Return whether the last other settings that the role has tried were those of a broken release."""
-    earlier = run.previous
-    while earlier is not None and earlier.settings == run.settings:
-        earlier = earlier.previous
-    tried = -1 if earlier is None else earlier.settings["version"]
-    return tried in records.broken_versions and tried > run.settings["version"]
 
 
 def _check_keep(records, stopped):
