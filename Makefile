@@ -4,9 +4,11 @@ SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
 .NOTPARALLEL:
 .DEFAULT_GOAL := help
-.PHONY: help demo check test soak lint packages lock clean
+.PHONY: help demo dist check test soak lint packages lock clean
 
 PYTHON ?= python3
+# Only the command line sets VERSION, because many environments have a variable of this name.
+VERSION :=
 BIN := .venv/bin
 WORKERS := --numprocesses 4 --dist loadscope  # system tests spend more time waiting than computing
 INSTALLED := .venv/.installed
@@ -15,6 +17,7 @@ PIP := -m pip --disable-pip-version-check --no-input --quiet --quiet
 
 help:
 	@echo "make demo      Run two sites on this machine: apply a change, disconnect a site and let it catch up"
+	@echo "make dist      Build the release archive in dist/; PYTHONS, ARCHITECTURES and VERSION change what it contains"
 	@echo "make check     Run the static checks and the fast test suites"
 	@echo "make test      Run the static checks and all test suites; as root, no test is skipped"
 	@echo "make soak      Run a long suite with SOAK=\"SUITE SECONDS\", or list the suites"
@@ -25,6 +28,9 @@ help:
 
 demo: $(INSTALLED)
 	@$(BIN)/tiercast demo
+
+dist: $(INSTALLED)
+	@$(BIN)/python -m distribution --pythons "$(PYTHONS)" --architectures "$(ARCHITECTURES)" --version "$(VERSION)"
 
 check: lint
 	@$(BIN)/pytest --quiet --numprocesses 3 --dist loadscope tests/unit tests/scenarios tests/tidy

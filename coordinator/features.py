@@ -137,6 +137,7 @@ WINDOW: Final = behaviour(4, "a maintenance window")
 WEEKLY_WINDOW: Final = behaviour(5, "a maintenance window with days, with several periods or for one site")
 URGENT_CHANGE: Final = behaviour(5, "an urgent change")
 SKIPPED_FREEZE: Final = behaviour(5, "a change that skips a frozen site")
+UPGRADE: Final = behaviour(5, "an upgrade through the tree", Reader.COORDINATOR)
 PENDING_RESTARTS: Final = behaviour(5, "a restart with its own conditions for each server")
 
 

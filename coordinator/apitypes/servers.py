@@ -16,6 +16,10 @@ class CreateLine(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
 
     server: str = ""
     ttl_s: float = 3600.0
+    install: bool = False
+    """Whether the token also permits the download of a release. Such a token can be created for a server that has
+    joined already, if that server was installed with pip.
+    """
 
 
 class LineMade(msgspec.Struct, frozen=True):
@@ -29,6 +33,8 @@ class LineMade(msgspec.Struct, frozen=True):
     expires: float
     """When the token expires, as Unix time on the coordinator's clock."""
     at: tuple[str, ...]
+    installer: str = ""
+    """With `install`, the SHA-256 digest of the program that downloads the release."""
 
 
 class ListLines(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -13,7 +13,7 @@ from collections.abc import Callable
 import msgspec
 
 from coordinator import errors
-from coordinator.artifacts import manifest, pack, sources, store
+from coordinator.artifacts import manifest, pack, release, sources, store
 from coordinator.artifacts.manifest import Entry, Kind
 from coordinator.support import syscalls
 
@@ -140,16 +140,37 @@ def import_pack(artifacts: store.Store, path: pathlib.Path, digest: str, name: s
             )
             store.check_space(scratch, new_bytes + _INODE_BYTES * len(entries))
             _write_files(reader, sources.in_folder(scratch / store.FILES, entries), base, _link_or_copy)
-        (scratch / store.MANIFEST).write_bytes(manifest.encode(entries))
-        (scratch / store.NAME).write_text(name, encoding="utf-8")
-        (scratch / store.UNVERIFIED).touch()
-        _put_in_place(artifacts, digest, scratch, entries)
+        _put_in_place(artifacts, digest, name, scratch, entries)
     except pack.DamagedBaseError:
         artifacts.condemn(base_digest)
         raise
     finally:
         store.remove_tree(scratch)
     return summary(entries)
+
+
+def import_release(artifacts: store.Store, folder: pathlib.Path) -> None:
+    """Add an installed release to the store, with hard links where possible. Raises `DamagedError` if a file of the
+    release has been modified.
+    """
+    source, description = release.in_folder(folder)
+    digest = manifest.digest(manifest.encode(source.entries))
+    if (artifacts.folder(digest) / store.MANIFEST).exists():
+        return
+    scratch = artifacts.new_scratch()
+    try:
+        target = sources.in_folder(scratch / store.FILES, source.entries)
+        if scratch.stat().st_dev != folder.stat().st_dev:
+            store.check_space(scratch, manifest.size_bytes(source.entries))
+        for entry in (_TOP, *source.entries):
+            if entry.kind is Kind.FOLDER:
+                os.mkdir(target.locate(entry))  # noqa: PTH102 paths are bytes
+            else:
+                _reuse(source, entry, (entry, target.locate(entry)), _link_or_copy)
+        _compare(target)
+        _put_in_place(artifacts, digest, description.name, scratch, source.entries)
+    finally:
+        store.remove_tree(scratch)
 
 
 def extract_pack(path: pathlib.Path, digest: str, scratch: pathlib.Path, folder: pathlib.Path) -> Summary:
@@ -259,8 +280,11 @@ def _read_only_mode(entry: Entry) -> int:
 
 
 def _put_in_place(
-    artifacts: store.Store, digest: str, scratch: pathlib.Path, entries: manifest.Manifest
+    artifacts: store.Store, digest: str, name: str, scratch: pathlib.Path, entries: manifest.Manifest
 ) -> None:
+    (scratch / store.MANIFEST).write_bytes(manifest.encode(entries))
+    (scratch / store.NAME).write_text(name, encoding="utf-8")
+    (scratch / store.UNVERIFIED).touch()
     folder = artifacts.folder(digest)
     installed = sources.in_folder(artifacts.files(digest), entries)
     scratch.chmod(store.PASSABLE)

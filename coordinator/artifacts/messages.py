@@ -117,3 +117,22 @@ Request = Hello | Want | Read | Keep
 Response = Waiting | Offer | Data | Refused | Kept
 REQUEST = msgspec.msgpack.Decoder(Request)
 RESPONSE = msgspec.msgpack.Decoder(Response)
+
+
+class InstallRequest(msgspec.Struct, frozen=True):
+    """Asks the coordinator whether a machine without an identity may download a release."""
+
+    id: Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{12}$")]
+    """The id of the machine's join token."""
+    ticket: Digest
+    """The SHA-256 digest of the whole token."""
+
+
+class InstallPermit(msgspec.Struct, frozen=True):
+    """The release that a new machine may download, and the program with which the machine does so."""
+
+    name: str
+    digest: Digest
+    script: bytes
+    bytes_per_s: float | None = None
+    """The bandwidth limit of the machine's site."""

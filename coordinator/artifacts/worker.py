@@ -13,7 +13,7 @@ from typing import Literal
 import msgspec
 
 from coordinator import errors
-from coordinator.artifacts import content, pack, store
+from coordinator.artifacts import content, pack, release, store
 from coordinator.support import redaction, syscalls
 
 NICENESS = 10
@@ -24,7 +24,8 @@ _ERRORS = (
 
 
 class Task(msgspec.Struct, frozen=True):
-    action: Literal["import", "export", "verify"]
+    action: Literal["import", "export", "verify", "adopt"]
+    """`adopt` imports the release from which this process runs."""
     digest: str
     base: str = ""
     pack_id: str = ""
@@ -47,6 +48,9 @@ def perform(artifacts: store.Store, task: Task) -> content.Summary:
             return content.import_pack(artifacts, artifacts.partial(task.pack_id), task.digest, task.name)
         case "verify":
             return content.verify(artifacts, task.digest)
+        case "adopt":
+            if (folder := release.own_folder()) is not None:
+                content.import_release(artifacts, folder)
         case "export":
             content.export_pack(artifacts, task.digest, task.base)
     return content.Summary()

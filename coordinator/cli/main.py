@@ -127,6 +127,7 @@ COMMANDS: dict[str, Listed] = {
         "Adopt or overwrite a site's newer revision after a restore",
     ),
     "store": Listed("server", "", "Check, back up and recover the coordinator's store"),
+    "upgrade": Listed("server", f"{_COMMANDS}.upgrade:upgrade", "Upgrade Tiercast itself on all servers"),
     "compat": Listed("server", f"{_COMMANDS}.compat:compat", "Turn a compatibility mode off or on"),
     "check-downgrade": Listed(
         "server", f"{_COMMANDS}.check_downgrade:check_downgrade", "List what stands in the way of a downgrade"

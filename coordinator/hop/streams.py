@@ -46,7 +46,9 @@ class Service(NamedTuple):
 
 
 JOIN: Final = Service(b"tiercast-join/1\n", join_messages.REQUEST_BYTES, limits.HELLO_S)
-"""The only service whose clients have no certificate; see `enrollment`."""
+"""Its clients have no certificate; see `enrollment`."""
+INSTALL: Final = Service(b"install/1 ", 128, 120.0)  # one block takes that long at 16 kbit/s
+"""The only service without TLS, because its clients have only Python; see `artifacts.installs`."""
 STORE: Final = Service(b"store/1\n", 2 * limits.STORE_TXN_BYTES, limits.SILENT_S)  # one encoded transaction
 ARTIFACTS: Final = Service(b"artifacts/1\n", 2 * artifact_messages.CHUNK_BYTES, 15.0)
 KEYS: Final = Service(b"keys/1\n", 4 * limits.STORE_VALUE_BYTES, 20.0)

@@ -7,6 +7,7 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import base, routes
+from coordinator.mic import installs
 from coordinator.mic.request import context, permissions, program_output
 from coordinator.mic.secrets import delivery
 from coordinator.mic.servers import expel, join, renew_certificate
@@ -60,6 +61,7 @@ VERBS: Mapping[base.Verb, Verb] = {verb: _verb(route) for verb, route in routes.
 
 PROVEN: Mapping[permissions.Proven, Verb] = {
     permissions.Proven.JOIN: join.join,
+    permissions.Proven.INSTALL: installs.permit,
     permissions.Proven.LEAVE: expel.leave,
     permissions.Proven.RENEW: renew_certificate.renew,
     permissions.Proven.SECRET: delivery.deliver,

@@ -26,10 +26,7 @@ async def check(
 ) -> compatibility.Downgrade:
     """Return the obstacles to a downgrade, and what would merely stop working."""
     protocol = max(number for number, release in features.RELEASES.items() if release == request.release)
-    obstacles = [*_unfinished(ctx), *[obstacle async for obstacle in _documents(ctx, protocol)]]
-    if ctx.store.level > commands.RELEASED:
-        message = f"the store has feature level {ctx.store.level}, which {request.release} cannot open"
-        obstacles.append(Obstacle("store_level", message, "restore a backup from before the upgrade"))
+    obstacles = [*_unfinished(ctx), *[one async for one in unreadable_data(ctx, protocol, commands.RELEASED)]]
     people = await accounts.known(ctx.store) if protocol < features.SITE_LIMITS.since else ()
     if limited := [person.name for person in people if person.sites is not None]:
         message = f"these accounts are limited to sites, and would get access to every site: {wording.listing(limited)}"
@@ -57,6 +54,17 @@ async def check(
             "a standby group has no active instance while its servers cannot reach the coordinator"
         )
     return compatibility.Downgrade(request.release, tuple(obstacles), tuple(warnings))
+
+
+async def unreadable_data(
+    ctx: context.RequestContext, protocol: int, store_level: int
+) -> AsyncIterator[Obstacle]:
+    """Yield the data that a release with this protocol and this feature level of the store cannot read."""
+    async for obstacle in _documents(ctx, protocol):
+        yield obstacle
+    if ctx.store.level > store_level:
+        message = f"the store has feature level {ctx.store.level}, which the release cannot open"
+        yield Obstacle("store_level", message, "restore a backup from before the upgrade")
 
 
 def _has_weekly_window(document: model.Document) -> bool:

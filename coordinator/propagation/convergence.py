@@ -607,7 +607,7 @@ class Convergence:
                 and (ack.code or ack.detail)
                 and not _is_warning(ack)
             ):
-                is_plain = ack.code == messages.ARTIFACT_PENDING or not ack.detail
+                is_plain = ack.code in messages.FETCHING or not ack.detail
                 return (ack.detail or ack.code) if is_plain else f"{ack.code}: {ack.detail}"
             case _ if ack is None or ack.version != version:
                 return (
@@ -628,7 +628,7 @@ def _is_warning(ack: messages.AckState) -> bool:
     return ack.outcome is messages.Outcome.OK and ack.code not in (
         "",
         messages.REVERTED,
-        messages.ARTIFACT_PENDING,
+        *messages.FETCHING,
         role.SECRET_MISSING,
         *messages.DEFERRING,
     )

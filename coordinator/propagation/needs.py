@@ -16,7 +16,7 @@ from collections.abc import Container, Iterable, Iterator, Mapping
 import msgspec
 
 from coordinator import names
-from coordinator.config import artifact_references, expansion, secret_references
+from coordinator.config import artifact_references, expansion, release_labels, secret_references
 from coordinator.propagation.protocol import effective, messages, objects
 
 
@@ -25,6 +25,8 @@ class Items(msgspec.Struct, frozen=True):
 
     artifacts: artifact_references.ByRole = {}
     secrets: frozenset[secret_references.Reference] = frozenset()
+    release: artifact_references.Reference | None = None
+    """The release of Tiercast itself."""
 
     def lacking(self, stock: Container[str]) -> Iterator[str]:
         """Describe the items that are not in `stock`, which holds digests of artifacts and pins of secrets."""
@@ -33,6 +35,8 @@ class Items(msgspec.Struct, frozen=True):
                 f"the artifact {one.name}" for one in references if one.digest and one.digest not in stock
             )
         yield from (f"the secret {secret.name}" for secret in sorted(self.secrets) if secret.pin not in stock)
+        if self.release is not None and self.release.digest not in stock:
+            yield f"Tiercast {release_labels.version(self.release)}"
 
 
 class Fallback(msgspec.Struct, frozen=True):
@@ -57,6 +61,11 @@ class Needs(msgspec.Struct, frozen=True):
     """The digests and pins of further items, which must not be deleted. The coordinator may no longer supply them."""
 
     @property
+    def releases(self) -> dict[str, artifact_references.Reference]:
+        """The releases of Tiercast that the revisions name, by digest."""
+        return {one.release.digest: one.release for one in self.revisions.values() if one and one.release}
+
+    @property
     def lacks_document(self) -> bool:
         return None in self.revisions.values()
 
@@ -70,7 +79,9 @@ def revisions(target: objects.Target, running: names.Digest) -> frozenset[names.
 
 def items(document: expansion.Expanded, server: names.ServerName) -> Items:
     return Items(
-        artifact_references.on_server(document, server), secret_references.of_server(document, server)
+        artifact_references.on_server(document, server),
+        secret_references.of_server(document, server),
+        release_labels.current(document.document),
     )
 
 

@@ -181,6 +181,7 @@ MAY_RESTART = Operation("may-restart", bytes, bytes, (Sender.AGENT,), 5, Handler
 PERMIT = Operation("permit", restart_permits.Request, bytes, (Sender.RELAY_CHILD,), 4, Handler.RELAY, binary=True)
 ENROLL = Operation("servers.enroll", bytes, bytes, _UPWARD, 1, _COORDINATOR)
 JOIN = Operation(join_messages.JOIN, bytes, bytes, _UPWARD, 3, _COORDINATOR)
+INSTALL = Operation(join_messages.INSTALL, bytes, bytes, (Sender.RELAY,), 5, _COORDINATOR)
 LEAVE = Operation(join_messages.LEAVE, bytes, bytes, (Sender.PEER, *_UPWARD), 3, _COORDINATOR)
 RENEW = Operation(requests.RENEW, bytes, bytes, _UPWARD, 3, _COORDINATOR)
 SECRET = Operation(requests.SECRET, bytes, bytes, (Sender.PEER, *_UPWARD), 4, _COORDINATOR)

@@ -103,6 +103,11 @@ def secret(ca_key_pem: bytes, cluster: names.ClusterId, line_id: str) -> str:
     return hkdf.HKDF(hashes.SHA256(), SECRET_BYTES, cluster.encode(), info).derive(number).hex()
 
 
+def issued(ca_pem: bytes, ca_key_pem: bytes, cluster: names.ClusterId, line_id: str) -> Line:
+    """Return the complete join token with this id."""
+    return Line(pin(ca_pem), line_id, secret(ca_key_pem, cluster, line_id))
+
+
 def request_proof(line: Line, cluster: names.ClusterId, public: bytes, wall_s: float) -> bytes:
     """Return the HMAC with which a joining machine proves that it knows the join token's secret. The HMAC covers
     the public key (DER) to be certified, and `wall_s`, the machine's current time.

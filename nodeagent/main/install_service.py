@@ -16,6 +16,7 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from coordinator import errors
+from coordinator.artifacts import release
 from coordinator.host import lock, settings
 from nodeagent.main import systemd_unit
 from nodeagent.supervision import control_group
@@ -94,7 +95,8 @@ def install(machine: Machine, wanted: Wanted, user: str | None) -> Iterator[str]
     if not wanted.layout.identity.is_dir():
         hint = "create a server with `tiercast server init` or `tiercast server join`, or pass its directory with --dir"
         raise errors.NotFoundError(f"no server found in {root}", hint=hint)
-    unit = systemd_unit.Unit(program(), str(root), _owner(root, user), machine.version())
+    has_launcher = release.own_folder() is not None
+    unit = systemd_unit.Unit(program(), str(root), _owner(root, user), machine.version(), has_launcher)
     _check_free(machine, wanted)
     programs = machine.units / control_group.programs_unit(wanted.name)
     if unit.has_programs_unit and os.path.lexists(programs) and not _is_programs_unit(programs):
@@ -169,6 +171,8 @@ def program() -> str:
     """Return a path to the `tiercast` command that stays valid after an upgrade. Raises `NotFoundError` if the
     command is not installed there.
     """
+    if (own := release.own_folder()) is not None:
+        return str(own.parents[2] / "bin" / "tiercast")
     invoked_path = shutil.which(sys.argv[0]) if pathlib.Path(sys.argv[0]).name == "tiercast" else None
     result = pathlib.Path(invoked_path or pathlib.Path(sys.executable).with_name("tiercast")).absolute()
     if not os.access(result, os.X_OK):

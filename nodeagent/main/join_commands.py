@@ -56,6 +56,7 @@ def _layout(directory: str | None) -> settings.Layout:
     "--timeout", default="2m", show_default=True, help="How long to keep retrying if no server responds."
 )
 @click.option("--any-clock", is_flag=True, help="Join even if this machine's clock is wrong.")
+@click.option("--quiet", is_flag=True, help="Do not print the command that starts the server.")
 @click.option("-o", "output", type=click.Choice(["table", "json"]), default="table")
 @LOCAL_ADDRESS
 @_DIR
@@ -66,6 +67,7 @@ def join(  # noqa: PLR0913 one parameter per option
     places: tuple[str, ...],
     timeout: str,
     any_clock: bool,
+    quiet: bool,
     output: str,
     local_address: str | None,
     directory: str | None,
@@ -102,8 +104,9 @@ def join(  # noqa: PLR0913 one parameter per option
         click.echo(f"joined  {joined.name}  id {joined.server_id}  {joined.state}")
     if joined.again:
         _print("  this server had already joined with this token")
-    _print("next:")
-    _print(f"  tiercast server run --dir {layout.word}")
+    if not quiet:
+        _print("next:")
+        _print(f"  tiercast server run --dir {layout.word}")
     if joined.name.endswith(joined.server_id) and joined.name != joined.server_id:
         _print(
             f"  the server has no name yet; as an administrator, run: tiercast server accept {joined.server_id} NAME"

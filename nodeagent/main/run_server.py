@@ -17,10 +17,11 @@ from coordinator.hop import credentials, driver, resolver
 from coordinator.host import clock, disk, event_loop, lock, logs, settings
 from coordinator.propagation.protocol import events as hop
 from coordinator.propagation.protocol import server_status
-from coordinator.support import redaction, wording
+from coordinator.support import redaction, syscalls, wording
 from coordinator.trust import authority, certificates, signing
+from nodeagent.installer import launcher as installed
 from nodeagent.main import disk_space, join_client, leave_system, mend_identity, service_manager
-from nodeagent.servershell import shell
+from nodeagent.servershell import installation, shell
 from nodeagent.supervision import child_setup, fork_client, launcher
 
 ROOM_S = 5.0  # between two checks whether a full disk has space again
@@ -73,7 +74,14 @@ def place(layout: settings.Layout, local_address: str | None) -> shell.Place:
     parents = tuple(hop.Parent(names.ServerName(""), address, port) for address, port in joined)
     processes = launcher.LinuxLauncher()
     return shell.Place(
-        layout, identity, trust, parents, env, processes, fork_client.ForkClient(processes, layout.root)
+        layout,
+        identity,
+        trust,
+        parents,
+        env,
+        processes,
+        fork_client.ForkClient(processes, layout.root),
+        installation.find(),
     )
 
 
@@ -132,34 +140,36 @@ def run(
     leave_system.check_not_begun(layout)
     os.umask(0o077)  # all files created here are private to this user
     child_setup.heed_signals()
+    if installation.is_launched():
+        syscalls.signal_on_parent_exit(signal.SIGKILL)  # the service manager knows only the launcher
     logs.configure(level=log_level)
     with disk_space.wanted(layout.root, f"run `tiercast server run --dir {layout.word}` again"):
         for folder in (layout.run, layout.logs, layout.nodes, layout.state):
             folder.mkdir(mode=0o700, exist_ok=True)
         with lock.DirectoryLock(layout.root):
-            _run(layout, local_address, stop_nodes=stop_nodes or os.getpid() == FIRST_PROCESS)
-    return 0
+            return _run(layout, local_address, stop_nodes=stop_nodes or os.getpid() == FIRST_PROCESS)
 
 
-def _run(layout: settings.Layout, local_address: str | None, *, stop_nodes: bool) -> None:
+def _run(layout: settings.Layout, local_address: str | None, *, stop_nodes: bool) -> int:
     """Run the server agent. If a resource such as disk space runs out, restart the agent after a pause instead of
     exiting, because the worker processes still need supervision.
     """
     resolver.keep_answers(layout.root)
     begun, is_waiting, pause = threading.Event(), False, threading.Event()
+    switching = threading.Event()
     manager = service_manager.Manager(os.environ, stop_nodes=stop_nodes)
     while True:
         try:
             agent_setup = place(layout, local_address)
             _warn_if_clock_behind(agent_setup)
-            event_loop.run(functools.partial(_serve, layout, agent_setup, begun.set, manager))
+            event_loop.run(functools.partial(_serve, layout, agent_setup, begun.set, manager, switching.set))
         except (OSError, BaseExceptionGroup) as problem:
             resource_error = disk_space.cause(problem)
             if resource_error is None or not (is_waiting or begun.is_set()):
                 raise
             shortage = _describe_shortage(resource_error)
         else:
-            return
+            return installed.SWITCH if switching.is_set() else 0
         if begun.is_set() or not is_waiting:
             remedy = "free some disk space" if disk_space.full(resource_error) else "fix the cause"
             hint = (
@@ -187,7 +197,11 @@ def _warn_if_clock_behind(place: shell.Place) -> None:
 
 
 async def _serve(
-    layout: settings.Layout, place: shell.Place, begun: Callable[[], None], manager: service_manager.Manager
+    layout: settings.Layout,
+    place: shell.Place,
+    begun: Callable[[], None],
+    manager: service_manager.Manager,
+    switches: Callable[[], None],
 ) -> None:
     book = shell.open_book(layout)
     agent = shell.ServerShell(place, book)
@@ -205,7 +219,10 @@ async def _serve(
         if manager.present:
             tasks.start_soon(_report, agent, place.ground.clock, manager)
         await agent.run(ready)
-        manager.stopping("all worker processes have exited")
+        if agent.is_switching:
+            switches()
+        else:
+            manager.stopping("all worker processes have exited")
         tasks.cancel_scope.cancel()
 
 

@@ -30,6 +30,8 @@ class Unit(msgspec.Struct, frozen=True):
     user: str
     version: int = 0
     """The version of systemd, or 0 if it is unknown."""
+    has_launcher: bool = False
+    """Whether `program` is the launcher of a release, whose child process is the server agent."""
 
     def __post_init__(self) -> None:
         """Raise `UsageError` if a path cannot be written in a unit."""
@@ -74,6 +76,7 @@ def text(unit: Unit) -> str:
     program, directory = _word(unit.program), _word(unit.directory, dollar="$$")
     subgroup = "DelegateSubgroup=servershell\n" if unit.version >= SUBGROUP_SINCE else ""
     programs = f" %N{control_group.PROGRAMS_UNIT_SUFFIX}" if unit.has_programs_unit else ""
+    notify = "NotifyAccess=all\n" if unit.has_launcher else ""
     return f"""{MARK}
 {_SERVER}{unit.directory}
 [Unit]
@@ -86,7 +89,7 @@ StartLimitIntervalSec=0
 
 [Service]
 Type=notify
-ExecStart={program} server run --dir {directory}
+{notify}ExecStart={program} server run --dir {directory}
 # A restart leaves the programs running. They are stopped only when the machine shuts down.
 ExecStop={program} server stop --on-shutdown --dir {directory}
 KillMode=process

@@ -27,7 +27,17 @@ from coordinator.propagation.protocol import events as hop
 from coordinator.propagation.protocol import messages, objects, orders, server_status
 from coordinator.propagation.transfer import encoding
 from coordinator.support import group_states
-from nodeagent.servershell import acks, events, node, node_set, placement, running, status, worker_excerpts
+from nodeagent.servershell import (
+    acks,
+    events,
+    node,
+    node_set,
+    placement,
+    running,
+    status,
+    upgrade,
+    worker_excerpts,
+)
 
 Input = hop.Input | events.NodeInput
 Output = (
@@ -109,6 +119,10 @@ class Shell:
         self.asks = requests.Asks()
         self.groups: tuple[group_states.Group, ...] = ()
         """The state of this server's standby groups, which the caller keeps up to date."""
+        self.upgrade: upgrade.Progress | None = None
+        """The state of this server's version, which the caller keeps up to date. It is None after a pip installation."""
+        self.retries = 0
+        """How often an operator has asked this agent to retry what has failed."""
         self._joined = joined
         self._epoch = names.Epoch(boot, 0)
         self._refused: tuple[names.Version, names.Digest, intake.Refusal] | None = None
@@ -494,7 +508,7 @@ class Shell:
             case events.Downloads():
                 self._downloads = event
                 return []
-            case events.Stocked() | events.PeersAsked() | events.WallClock():
+            case events.Stocked() | events.PeersAsked() | events.WallClock() | events.Upgrading():
                 return self._restart_input(event, now)
             case events.StopNodes():
                 self.crew.stop()
@@ -512,7 +526,7 @@ class Shell:
                 return list(self.crew.heard(event, now))
 
     def _restart_input(
-        self, event: events.Stocked | events.PeersAsked | events.WallClock, now: float
+        self, event: events.Stocked | events.PeersAsked | events.WallClock | events.Upgrading, now: float
     ) -> list[Output]:
         match event:
             case events.Stocked(kind, items):
@@ -521,6 +535,8 @@ class Shell:
                 return self._changed(now) if is_waiting else []
             case events.PeersAsked(number, request):
                 return self._send_permit_request(number, request, now)
+            case events.Upgrading():
+                return []  # only the ack changes
             case events.WallClock(wall):
                 return self._check_window(wall, now)
 
@@ -529,6 +545,7 @@ class Shell:
         process, because each process tracks its own failures.
         """
         self.intake.again()
+        self.retries += 1
         self.crew.rest(on=False)
         self._refused = None
         outputs: list[Output] = []
@@ -682,6 +699,10 @@ class Shell:
         else:
             verdict = acks.roll_up(content.version, content.digest, self.nodes, placed=self.placed)
             verdict = acks.with_downloads(verdict, self._downloads.roles)
+            if self.upgrade is not None and self.placed:
+                verdict = upgrade.reported(
+                    verdict, self.upgrade, self.upgrade.wanted(self.expanded), self.role_acks
+                )
         placed = (
             self._state is objects.AdmissionState.PLACED
         )  # only placed servers receive MIC's signs of life
@@ -703,6 +724,7 @@ class Shell:
             holds=content.numbers,
             issuer=self._papers.issuer,
             workers=acks.old_workers(self.nodes),
+            platform="" if self.upgrade is None else self.upgrade.platform,
         )
 
     def _report_ack(self) -> tuple[Output, ...]:

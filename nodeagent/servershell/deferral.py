@@ -21,6 +21,7 @@ from coordinator import limits, names
 from coordinator.config import (
     expansion,
     maintenance_windows,
+    release_labels,
     replica_sets,
     rollout_settings,
     standby,
@@ -109,7 +110,8 @@ def schedule(
     own, pointer, current, wanted = switch.own, switch.pointer, switch.current, switch.wanted
     nodes = topology.nodes(current, own.name)
     frozen_until = restarts.frozen_until(window, owed, own.site)
-    if not (nodes or frozen_until) or nodes == topology.nodes(wanted, own.name):
+    is_upgrade = release_labels.current(current.document) != release_labels.current(wanted.document)
+    if not (nodes or frozen_until) or (nodes == topology.nodes(wanted, own.name) and not is_upgrade):
         return None
     document = wanted.document if own.site in wanted.document.sites else current.document
     changing = replica_sets.changing(current, wanted, own.name)

@@ -92,10 +92,14 @@ class Downloads(msgspec.Struct, frozen=True):
 
 
 class Stocked(msgspec.Struct, frozen=True):
-    """Which of the needed artifacts (by digest) or secrets (by pin) are stored on this server."""
+    """Which of the needed artifacts or releases (by digest) or secrets (by pin) are stored on this server."""
 
-    kind: Literal["artifacts", "secrets"]
+    kind: Literal["artifacts", "secrets", "releases"]
     items: frozenset[str]
+
+
+class Upgrading(msgspec.Struct, frozen=True):
+    """An input that reports that `Shell.upgrade` has changed."""
 
 
 class PeersAsked(msgspec.Struct, frozen=True):
@@ -124,6 +128,7 @@ NodeInput = (
     | RestartNodes
     | Downloads
     | Stocked
+    | Upgrading
     | PeersAsked
     | WallClock
 )

@@ -43,6 +43,10 @@ class Refresh:
         self._now: names.NodeName | None = None
         self._stopping = False
 
+    @property
+    def is_idle(self) -> bool:
+        return self._now is None and not self._waiting
+
     def begin(self, nodes: Mapping[names.NodeName, node.Node], *, everything: bool) -> None:
         """Begin a rolling restart of the worker processes that run another version than the server agent. Processes
         that run users' roles are included only if `everything` is set.

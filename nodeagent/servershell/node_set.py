@@ -63,6 +63,11 @@ class Crew:
         """Whether the server has been asked to stop."""
         return self._stopping
 
+    @property
+    def is_running(self) -> bool:
+        """Whether the wanted worker processes are being kept running."""
+        return self.began and not (self._stopping or self._resting)
+
     def plan(self, planned: Iterable[topology.Node]) -> None:
         """Set the worker processes that the accepted document wants on this server."""
         by_name = {entry.name: entry for entry in planned}

@@ -7,7 +7,8 @@ kept on disk is therefore verified again before a rollback uses it.
 
 import contextlib
 import functools
-from collections.abc import Callable, Mapping
+import pathlib
+from collections.abc import Callable, Iterable, Mapping
 
 import anyio
 import anyio.to_thread
@@ -55,12 +56,24 @@ class Releases:
         self._errors: dict[str, errors.TiercastError] = {}
         self._verified_at: dict[str, float] = {}
         self._tracker = tracker
+        self._releases: dict[str, Reference] | None = None
+        """The releases of Tiercast to fetch, or None if this server installs none."""
         self._lacks_document = False
         self._reported: Mapping[names.RoleName, events.Download] = {}
 
     def notify(self) -> None:
         """Wake the download task, because the configuration has changed and may need other artifacts."""
         self._wake.set()
+
+    def fetch_too(self, releases: Iterable[Reference]) -> None:
+        """Set the releases of Tiercast that this server must download."""
+        if (wanted := {release.digest: release for release in releases}) != self._releases:
+            self._releases = wanted
+            self.notify()
+
+    def files(self, reference: Reference) -> pathlib.Path | None:
+        """Return the folder of an artifact, or None if the artifact has not been downloaded and verified."""
+        return self._store.files(reference.digest) if self._store.has(reference.digest) else None
 
     async def run(self) -> None:
         """Fetch the needed artifacts and remove the unused ones until the task is cancelled."""
@@ -106,8 +119,12 @@ class Releases:
         needed = await self._tracker.current(with_fallbacks=False)
         if needed is None:  # the document is being fetched again, and nothing is known about what is needed
             return
-        wanted, self._lacks_document = needed.artifacts, needed.lacks_document
+        wanted, self._lacks_document = {**needed.artifacts, **(self._releases or {})}, needed.lacks_document
         self._fetch(wanted)
+        if self._releases is None and frozenset(needed.releases) != self._shell.running.stock.get(
+            "releases", frozenset()
+        ):
+            self._feed(events.Stocked("releases", frozenset(needed.releases)))  # no revision waits for them
         if (stored := frozenset(filter(self._store.has, wanted))) != self._shell.running.stock.get(
             "artifacts"
         ):
@@ -156,13 +173,13 @@ class Releases:
         result = {}
         for role, references in sorted(roles.items()):
             missing = [
-                self._download(one) for one in references if one.digest and not self._store.has(one.digest)
+                self.download(one) for one in references if one.digest and not self._store.has(one.digest)
             ]
             if missing:
                 result[role] = max(missing, key=lambda one: bool(one.failure))
         return result
 
-    def _download(self, reference: Reference) -> events.Download:
+    def download(self, reference: Reference) -> events.Download:
         job, error = self._jobs.get(reference.digest), self._errors.get(reference.digest)
         progress = messages.Progress() if job is None else job.progress
         if error is not None and (job is None or job.download is None):
@@ -200,7 +217,7 @@ class Releases:
             if ack.artifacts and ack.level is frames.Level.READY and ack.code != role_contract.EARLIER_RUN
         }
         retained = await anyio.to_thread.run_sync(self._recent_digests, ready, set[str](self._planned()))
-        retained |= needed.kept | needed.artifacts.keys()
+        retained |= needed.kept | needed.artifacts.keys() | needed.releases.keys()
         await self._depot.tidy(
             lambda stored: (
                 [] if self._wake.is_set() else [one.digest for one in stored if one.digest not in retained]

@@ -47,6 +47,7 @@ from nodeagent.servershell import (
     exec_requests,
     failover,
     imported_bundle,
+    installation,
     job_requests,
     listeners,
     local_keys,
@@ -64,6 +65,7 @@ from nodeagent.servershell import (
     server_needs,
     store_orders,
     timed,
+    upgrader,
     view_socket,
 )
 from nodeagent.supervision import active_state, fork_client, fork_protocol, machine, orphans, reaping, spec
@@ -88,6 +90,8 @@ class Place(msgspec.Struct, frozen=True):
     launcher: effects.Launcher
     forks: fork_client.ForkClient | None = None
     """Starts the worker processes. If it is None, the launcher starts them directly."""
+    versions: installation.Installation | None = None
+    """The installed versions, or None if the server cannot upgrade itself."""
 
 
 def open_book(layout: settings.Layout) -> ledger.Ledger:
@@ -138,6 +142,9 @@ class ServerShell:
     worker processes.
     """
 
+    is_switching = False
+    """Whether `run` has returned because the launcher must start another version."""
+
     def __init__(self, place: Place, book: ledger.Ledger) -> None:
         """Set up the agent inside the running event loop."""
         self._place = place
@@ -156,6 +163,13 @@ class ServerShell:
         self.driver = driver.Driver(self._timed, place.ground, self._perform, self._book)
         needs = server_needs.Tracker(place.layout.nodes, self.machine)
         self._releases = releases.Releases(place.layout, self.machine, needs, place.ground, self.driver.feed)
+        self._upgrader = (
+            None
+            if place.versions is None
+            else upgrader.Upgrader(
+                place.versions, self.machine, (needs, self._releases), place.ground.clock, self.driver.feed
+            )
+        )
         self._node_boots = boot * _BOOTS_PER_START
         self._keys = local_keys.LocalKeys(place.layout, self.machine, place.ground)
         self._window = view_socket.Window(self._outlook, self._keys)
@@ -166,8 +180,9 @@ class ServerShell:
         )
         self._store_orders = store_orders.StoreOrders(place.layout, self.machine, place.launcher)
         self._upward = parent_requests.Upward(self._ask)
-        renewal_args = (place.layout, place.ground, self.machine, self.driver)
-        self._renewing = certificate_renewal.Renewing(*renewal_args, self._upward.ask)
+        self._renewing = certificate_renewal.Renewing(
+            place.layout, place.ground, self.machine, self.driver, self._upward.ask
+        )
         self._bundle = imported_bundle.Imported(
             place.layout.root,
             self.machine,
@@ -224,6 +239,7 @@ class ServerShell:
                 tasks.start_soon(self._watch_driver)
                 tasks.start_soon(self._failover.run)
                 tasks.start_soon(reaping.run)
+                tasks.start_soon(self._upgrade)
                 if self._place.forks is not None:
                     tasks.start_soon(self._place.forks.close_when_idle)
                 ready()
@@ -239,6 +255,12 @@ class ServerShell:
                 await anyio.to_thread.run_sync(
                     node_folder.leave_links, self._layout.nodes, self._layout.state
                 )
+
+    async def _upgrade(self) -> None:
+        if self._upgrader is not None:
+            await self._upgrader.run()
+            self.is_switching = True
+            self._tasks.cancel_scope.cancel()
 
     def _ask(self, number: int, verb: str, data: bytes) -> None:
         now = self._place.ground.clock.monotonic()

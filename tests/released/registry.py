@@ -17,6 +17,7 @@ from coordinator.api.responses import headers as api_answers
 from coordinator.apitypes import backups, base, kv, people, routes, sessions, stages, views
 from coordinator.artifacts import manifest, pack, retention, worker
 from coordinator.artifacts import messages as artifact_messages
+from coordinator.artifacts import release as artifact_release
 from coordinator.cli import plan_file
 from coordinator.cli.commands import domains, enroll
 from coordinator.cli.commands.configuration import plan, review
@@ -88,6 +89,7 @@ from nodeagent.servershell import (
     node_folder,
     peer_replicas,
     promotion,
+    upgrade,
     view_socket,
     votes,
 )
@@ -290,6 +292,10 @@ _JSON: dict[str, Any] = {
     "log page": program_messages.LogPage,
     "active instances of a server": dict[str, standby.Instance],
     "active instances with fencing numbers": dict[str, active_state.Followed],
+    "request to download a release": artifact_messages.InstallRequest,
+    "permit to download a release": artifact_messages.InstallPermit,
+    "index of a release": artifact_release.Description,
+    "state of the launcher": upgrade.State,
     "promotion request": promotion.Request,
     "promotion response": promotion.Response,
     "grant of a role": active_state.Grant,

@@ -35,6 +35,7 @@ SUITES: Final = {
     "firefox": "tests.soak.firefox:SUITE",
     "web-demo": "tests.soak.web_demo:SUITE",
     "upgrades": "tests.soak.upgrades:SUITE",
+    "fleet": "tests.soak.fleet:SUITE",
     "lost-head-office": "tests.soak.lost_head_office:SUITE",
     "releases": "tests.soak.upgrades:RELEASES",
 }

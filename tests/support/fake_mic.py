@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 
 from coordinator import limits, names
-from coordinator.apitypes import base, compatibility, remote, routes, secrets, servers
+from coordinator.apitypes import base, compatibility, remote, routes, secrets, servers, upgrades
 from coordinator.config import schema
 from tests.support import (
     builders,
@@ -158,6 +158,11 @@ GOOD: dict[str, Any] = {
     **fake_mic_artifacts.GOOD,
     **fake_mic_backups.GOOD,
     base.Verb.COMPATIBILITY: compatibility.CompatibilitySet(False, True, ("web1",)),
+    base.Verb.UPGRADE: base.Applied(ACTIVE, DIGEST, "ro-7", False, "plan: upgrade n1\n"),
+    base.Verb.UPGRADE_STATUS: upgrades.UpgradeView(
+        "0.4.1", "0.4.0", 0, (upgrades.ServerRelease("n1", "north", upgrades.UNMANAGED, "0.4.0"),)
+    ),
+    base.Verb.UPGRADE_RELEASE: upgrades.Release("0.4.1", "tiercast-release/0.4.1", "c" * 64),
     base.Verb.DOWNGRADE: compatibility.Downgrade(
         "0.2.0", (compatibility.Obstacle("prepared", "revision 43 is prepared", "withdraw it"),)
     ),

@@ -128,6 +128,8 @@ def wrong_with(call: str, known: dict[tuple[str, ...], click.Command]) -> str:
     rest = words[len(path) :]
     if isinstance(command, click.Group) and rest and re.fullmatch(r"[a-z][a-z-]+", rest[0]):
         return f"{' '.join(path)} has no command {rest[0]!r}: {call}"
+    if rest and (default := getattr(command, "default_command", "")):
+        command = known[(*path, default)]
     own = rest[: rest.index("--")] if "--" in rest else rest
     given = {re.sub(r"[=,.:)\]].*", "", word) for word in own if re.match(r"--?[a-z]", word)}
     unknown = given - flags(command)

@@ -11,6 +11,7 @@ QUOTED_ON_PURPOSE = {
     "coordinator/support/decoding.py": "it tells where the text ends, and nothing of it",
     "coordinator/config/": "findings quote the document, which every server may read and which holds no secrets",
     "coordinator/api/etcd/json_messages.py": "the client that sent the field is told what is wrong with it",
+    "nodeagent/installer/": "it cannot import the product, and its errors name only files and addresses",
     "nodeagent/supervision/role_errors.py": "a role type decides what it tells its operators",
 }
 SHOWN_BY = {"str", "repr", "format", "ascii"}

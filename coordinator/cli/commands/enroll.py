@@ -8,6 +8,7 @@ gets the same identity. A failure never leaves the server's name taken by an ide
 
 import pathlib
 import shlex
+from collections.abc import Callable
 
 import click
 import msgspec
@@ -55,10 +56,24 @@ def enroll(name: str, output: pathlib.Path) -> int:
 
     The new server stays unassigned (state `parked`) until you add it to the configuration document.
     """
+    console = session.current()
+    issued = write_identity(console, name, output)
+    console.message(
+        f"enrolled {name} as {issued.server_id} in cluster {issued.cluster}; its identity is in {output}, which you must keep private"
+    )
+    console.message(
+        f"copy the file to the new server's machine, and run there: tiercast server run --identity {shlex.quote(output.name)}"
+    )
+    return exits.Exit.OK
+
+
+def write_identity(
+    console: session.Session, name: str, output: pathlib.Path, wrap: Callable[[bytes], bytes] = bytes
+) -> Enrolled:
+    """Enrol a server, and write its identity to a new private file. `wrap` turns the identity into the file's content."""
     from coordinator.host import disk  # noqa: PLC0415 cryptography takes time that no other command of the group needs
     from coordinator.trust import authority, certificates  # noqa: PLC0415
 
-    console = session.current()
     if output.exists():
         raise errors.InUseError(
             f"{output} already exists",
@@ -74,7 +89,7 @@ def enroll(name: str, output: pathlib.Path) -> int:
     except OSError as problem:
         raise errors.UsageError(
             f"{output} cannot be written: {redaction.reason(problem)}",
-            hint="choose another file name with -o",
+            hint="choose another file name",
         ) from problem
     request = {"name": name, "request_pem": certificates.signing_request(key_pem, name).decode()}
     issued = _request_identity(console, msgspec.json.encode(request))
@@ -83,15 +98,9 @@ def enroll(name: str, output: pathlib.Path) -> int:
     identity = authority.Identity(server_id, cluster, key_pem, certificate, root)
     parents = [(address, port) for _server, address, port in issued.parents]
     bundle = authority.bundle(identity, issued.trust, issued.admission, parents)
-    folder.write(output.name, bundle)
+    folder.write(output.name, wrap(bundle))
     folder.remove(key_file_name)
-    console.message(
-        f"enrolled {name} as {server_id} in cluster {cluster}; its identity is in {output}, which you must keep private"
-    )
-    console.message(
-        f"copy the file to the new server's machine, and run there: tiercast server run --identity {shlex.quote(output.name)}"
-    )
-    return exits.Exit.OK
+    return issued
 
 
 def _request_identity(console: session.Session, body: bytes) -> Enrolled:

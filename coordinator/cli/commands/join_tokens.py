@@ -1,19 +1,23 @@
 """Defines `tiercast token` (alias `join-token`), `server accept` and `server expel`."""
 
+import pathlib
 import shlex
 import urllib.parse
+from typing import Any
 
 import click
 import msgspec
 
-from coordinator.apitypes import servers
-from coordinator.cli import completion, exits, options, session
+from coordinator import errors
+from coordinator.apitypes import servers, upgrades
+from coordinator.cli import completion, exits, install_line, options, session
 from coordinator.cli.output import printing
 from coordinator.client import api_client
 from coordinator.host import command_group, yes_option
 
 TOKENS = f"{api_client.ADMIN}/tokens"
 SERVERS = f"{api_client.ADMIN}/servers"
+INSTALL_TTL_S = 24 * 3600.0  # the download may take hours on a slow line
 HEAD = ("ID", "STATE", "SERVER", "BY", "CREATED", "EXPIRES")
 
 
@@ -28,11 +32,17 @@ def token() -> None:
 
 @token.command(
     epilog=options.examples(
-        "tiercast token create --server n1", "tiercast token create --ttl 10m --at 10.2.0.21:7402"
+        "tiercast token create --server n1 --install",
+        "tiercast token create --site north --install",
+        "tiercast token create --server n1 --install --file n1.pyz",
+        "tiercast token create --ttl 10m --at 10.2.0.21:7402",
     )
 )
 @options.selector("--server", "name", single=True, metavar="NAME", help="Give the new server this name. If you omit this option, the server joins without a name and waits until you name it with `tiercast server accept`.")  # fmt: skip
-@click.option("--ttl", type=options.Duration(), default="1h", show_default=True, help="Make the join token expire after this time.")  # fmt: skip
+@options.selector("--site", single=True, metavar="NAME", help="Create one token for each server of this site that has not joined yet.")  # fmt: skip
+@click.option("--install", is_flag=True, help="Print a line that also downloads and installs Tiercast, and starts the service. The line converts a server that was installed with pip.")  # fmt: skip
+@click.option("--file", type=click.Path(path_type=pathlib.Path), default=None, help="With --install, write a file for a machine that cannot reach the system. With --site, write one file per server into this directory.")  # fmt: skip
+@click.option("--ttl", type=options.Duration(), default="1h", help="Make the join token expire after this time [default: 1h, or 24h with --install].")  # fmt: skip
 @click.option(
     "--at",
     "places",
@@ -50,37 +60,82 @@ def token() -> None:
 @options.context
 @printing.output("table", "json", "yaml", "name")
 @yes_option.accepted
-def create(name: str, ttl: float, places: tuple[str, ...], directory: str, form: str) -> int:
+def create(name: str, site: str, file: pathlib.Path | None, form: str, **given: Any) -> int:  # noqa: ANN401 click's options, each typed where it is declared
     """Create a join token, and print the command to run on the new machine.
 
     The join token is shown only once.
     """
-    console = session.current()
-    body = msgspec.json.encode({"server": name, "ttl_s": ttl})
-    answer = console.client().call(api_client.post(TOKENS, body, console.random.token(16)))
-    created = answer.as_(servers.LineMade)
-    command = _command(created, places, directory)
-    if form in {"json", "yaml"}:
-        plain = msgspec.json.encode({**msgspec.to_builtins(created), "command": command})
-        console.say(printing.structured(form, plain) or "")
-        return exits.Exit.OK
-    if form == "name":
-        console.say(created.line)
-        return exits.Exit.OK
-    console.message(
-        f"run this on the new machine before {printing.moment(created.expires)} (the token works once and is not shown again):"
+    console, install = session.current(), given["install"]
+    if name and site:
+        raise errors.UsageError("--server and --site cannot be combined")
+    if file is not None and not (install and (name or site)):
+        raise errors.UsageError("--file needs --install, and --server or --site")
+    client = console.client()
+    wanted = _without_release(client, site, install=install) if site else [name]
+    if file is not None:
+        from coordinator.cli.commands import install_file  # noqa: PLC0415 only this option needs the code for artifacts
+
+        return install_file.write(
+            console, client, {one: file / f"{one}.pyz" if site else file for one in wanted}, form
+        )
+    is_default = click.get_current_context().get_parameter_source("ttl") is click.core.ParameterSource.DEFAULT
+    ttl_s = INSTALL_TTL_S if install and is_default else given["ttl"]
+    bodies = (
+        msgspec.json.encode({"server": one, "ttl_s": ttl_s} | ({"install": True} if install else {}))
+        for one in wanted
     )
-    console.say(command)
-    if not name:
+    made = [
+        client.call(api_client.post(TOKENS, body, console.random.token(16))).as_(servers.LineMade)
+        for body in bodies
+    ]
+    commands = [
+        (install_line.line if install else _command)(one, given["places"] or one.at, given["directory"])
+        for one in made
+    ]
+    if form in {"json", "yaml"}:
+        items = [
+            {**msgspec.to_builtins(one), "command": command}
+            for one, command in zip(made, commands, strict=True)
+        ]
+        console.say(
+            printing.structured(form, msgspec.json.encode({"tokens": items} if site else items[0])) or ""
+        )
+        return exits.Exit.OK
+    for created, command in zip(made, commands, strict=True):
+        if form != "name":
+            machine = f"{'as root ' if install else ''}on {created.server if site else 'the new machine'}"
+            console.message(
+                f"run this {machine} before {printing.moment(created.expires)} (the token works once and is not shown again):"
+            )
+        console.say(created.line if form == "name" else command)
+    if not (name or site or form == "name"):
         console.message("the server stays unassigned until you name it: tiercast server accept ID NAME")
     return exits.Exit.OK
+
+
+def _without_release(client: api_client.Client, site: str, *, install: bool) -> list[str]:
+    """Return the servers of a site that have not joined, and with `install` also those that were installed with pip."""
+    view = client.call(api_client.Ask(path=f"{api_client.CFG}/upgrade")).as_(upgrades.UpgradeView)
+    listed = [server for server in view.servers if server.site == site]
+    if not listed:
+        raise errors.NotFoundError(
+            f"the active document has no server at the site {site[:64]!r}",
+            hint="add the site and its servers to the document, and apply it; `tiercast sites` lists the sites",
+        )
+    states = {upgrades.NOT_ENROLLED, *([upgrades.UNMANAGED] if install else [])}
+    if not (wanted := [server.server for server in listed if server.state in states]):
+        raise errors.ConflictError(
+            f"all servers of the site {site} have joined already",
+            hint="to replace a machine, remove its server first with `tiercast server expel NAME`",
+        )
+    return wanted
 
 
 def _command(created: servers.LineMade, places: tuple[str, ...], directory: str) -> str:
     words = ["tiercast", "server", "join"]
     words += ["--dir", directory] if directory else []
     words.append(created.line)
-    for place in places or created.at:
+    for place in places:
         words += ["--at", place]
     return shlex.join(words)
 

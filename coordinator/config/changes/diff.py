@@ -13,7 +13,7 @@ from typing import Any, Literal, TypeVar
 import msgspec
 
 from coordinator import names, role
-from coordinator.config import expansion, model, topology
+from coordinator.config import expansion, model, release_labels, topology
 
 _PLAIN = {
     "site": "site",
@@ -180,7 +180,7 @@ def between(old: expansion.Expanded, new: expansion.Expanded, catalogue: role.Ca
         before, after
     )
     return Difference(
-        sites=_items(old.document.sites, new.document.sites),
+        sites=_sites(old.document, new.document),
         servers=_servers(old.document, new.document),
         nodes=tuple(_nodes(old_spots, new_spots)),
         roles=changes,
@@ -331,6 +331,11 @@ def _items(old: Mapping[Any, model.Struct], new: Mapping[Any, model.Struct]) -> 
     )
 
 
+def _sites(old: model.Document, new: model.Document) -> tuple[ItemChange, ...]:
+    """Return the changed sites. A change of the release is listed for the servers instead."""
+    return _items(*(release_labels.labelled_sites(one, release_labels.Releases()) for one in (old, new)))
+
+
 def _servers(old: model.Document, new: model.Document) -> tuple[ItemChange, ...]:
     """Return the changed servers. A server that only moves to another site also counts as changed."""
     result = {item.name: item for item in _items(old.servers, new.servers)}
@@ -340,6 +345,10 @@ def _servers(old: model.Document, new: model.Document) -> tuple[ItemChange, ...]
             site_change = Change("site", before.get(name), after.get(name))
             existing = result.get(name)
             result[name] = ItemChange(name, "changed", (site_change, *(existing.changes if existing else ())))
+    versions = [release_labels.version(release_labels.current(one)) or None for one in (old, new)]
+    for name in before.keys() & after.keys() if versions[0] != versions[1] else ():
+        earlier = result[name].changes if name in result else ()
+        result[name] = ItemChange(name, "changed", (*earlier, Change("tiercast", versions[0], versions[1])))
     return tuple(result[name] for name in sorted(result))
 
 

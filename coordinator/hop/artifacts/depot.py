@@ -14,7 +14,7 @@ import anyio
 import anyio.to_thread
 
 from coordinator import errors
-from coordinator.artifacts import content, messages, retention, store, worker
+from coordinator.artifacts import content, messages, release, retention, store, worker
 from coordinator.hop.artifacts import download
 from coordinator.host import logs
 from coordinator.support import redaction
@@ -113,7 +113,15 @@ class Depot:
         job.scope.deadline, job.family = anyio.current_time() + for_s, retention.family(name)
         return job
 
+    async def adopt_own_release(self, name: str) -> None:
+        """If `name` is a release of Tiercast, add the installed release to the store. That release is either the wanted
+        artifact, or the base of its patch.
+        """
+        if retention.family(name) == release.FAMILY and release.own_folder() is not None:
+            await self.start(release.FAMILY, lambda _job: self.perform(worker.Task("adopt", ""))).wait()
+
     async def _fetch(self, digest: str, name: str, job: Job) -> None:
+        await self.adopt_own_release(name)
         if self.store.folder(digest).exists():
             try:
                 await self.perform(worker.Task("verify", digest))

@@ -11,8 +11,9 @@ import anyio.to_thread
 
 from coordinator import errors, limits
 from coordinator.apitypes import artifacts
-from coordinator.artifacts import content, messages, store, worker
+from coordinator.artifacts import content, messages, release, retention, store, worker
 from coordinator.config import artifact_references, topology
+from coordinator.domains import accounts
 from coordinator.hop.artifacts import depot, replication
 from coordinator.mic.artifacts import catalogue
 from coordinator.mic.request import context
@@ -88,6 +89,11 @@ async def put(
     there is no space for another artifact, and `NoQuorumError` if too few coordinators have a copy.
     """
     _check(ctx, request)
+    if retention.family(request.name) == release.FAMILY and caller.person.rank < accounts.Rank.ADMINISTRATOR:
+        raise errors.NotAllowedError(
+            "only an administrator may store a release of Tiercast",
+            hint="ask an administrator of the master domain",
+        )
     known, imports = catalogue.of(ctx), ctx.component(Uploads).admissions
     for digest, earlier in tuple(
         imports.items()
@@ -162,6 +168,7 @@ async def _store(artifact_depot: depot.Depot, request: artifacts.Put) -> content
     folder = artifact_depot.store.folder(request.digest)
     store.touch(folder)  # removed content that is being uploaded again must not be cleaned up now
     if not request.pack:
+        await artifact_depot.adopt_own_release(request.name)
         try:
             return (
                 await artifact_depot.perform(worker.Task("verify", request.digest))

@@ -154,7 +154,7 @@ is reported only for the artifact that is being replaced, and the role's remaini
 
 
 def is_downloading(facts: convergence.Facts) -> bool:
-    return bool(facts.links) and facts.ack is not None and facts.ack.code == messages.ARTIFACT_PENDING
+    return bool(facts.links) and facts.ack is not None and facts.ack.code in messages.FETCHING
 
 
 def downloads(ctx: context.RequestContext, servers: Iterable[names.ServerId]) -> dict[str, str]:

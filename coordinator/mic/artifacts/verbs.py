@@ -8,8 +8,8 @@ import msgspec
 
 from coordinator import errors
 from coordinator.apitypes import artifacts
-from coordinator.artifacts import pack, worker
-from coordinator.config import artifact_references
+from coordinator.artifacts import pack, release, retention, worker
+from coordinator.config import artifact_references, release_labels
 from coordinator.config.artifact_references import Reference
 from coordinator.mic.artifacts import catalogue, uploads, usage
 from coordinator.mic.config import prepare_status
@@ -153,6 +153,13 @@ async def remove(
 async def _reason_in_use(ctx: context.RequestContext, reference: Reference) -> str:
     """Return why an artifact cannot be removed, or an empty string if nothing uses the artifact."""
     for revision, purpose in _needed_revisions(ctx):
+        is_release = retention.family(reference.name) == release.FAMILY
+        if (
+            is_release
+            and (labelled := await ctx.document(revision))
+            and reference in release_labels.of(labelled)
+        ):
+            return f"revision {revision} ({purpose}) needs it for `tiercast upgrade` or its rollback"
         by_server = (await usage.layout(ctx, revision)).values()
         if roles := sorted(
             role for by_role in by_server for role, used in by_role.items() if reference in used

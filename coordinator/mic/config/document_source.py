@@ -16,6 +16,7 @@ from coordinator.config import (
     findings,
     model,
     reading,
+    release_labels,
     secret_references,
     validation,
 )
@@ -140,6 +141,8 @@ async def prepared(ctx: context.RequestContext, source: base.Source) -> Prepared
     `NotFoundError` if the draft or revision does not exist, and `UsageError` if the request is malformed.
     """
     ready = await _load_source(ctx, source)
+    if any(release_labels.of(ready.document)) or any(release_labels.of(ctx.state.document)):
+        ready = await anyio.to_thread.run_sync(_with_active_release, ctx, ready)
     compare = as_written_now if source.revision else _like_active
     if max(len(ready.body), len(ctx.state.body)) < context.LARGE_BYTES:
         ready = compare(ctx, ready)
@@ -245,6 +248,12 @@ def _with_document(ctx: context.RequestContext, ready: Prepared, document: model
     expansion.expand(document, earlier=ctx.state.document)
     body = model.canonical(document)
     return msgspec.structs.replace(ready, document=document, body=body, digest=model.digest(body))
+
+
+def _with_active_release(ctx: context.RequestContext, ready: Prepared) -> Prepared:
+    """Give a document the active revision's release of Tiercast, so that only an upgrade changes the release."""
+    document = release_labels.with_releases(ready.document, release_labels.of(ctx.state.document))
+    return ready if document is ready.document else _with_document(ctx, ready, document)
 
 
 def as_written_now(ctx: context.RequestContext, ready: Prepared) -> Prepared:

@@ -22,7 +22,11 @@ def older(ctx: context.RequestContext) -> dict[names.ServerName, versions.Instal
         facts = view.facts[server]
         agent = messages.PROTOCOL if facts.ack is None else facts.ack.speaks
         behind = {name: protocol for name, protocol in workers.get(item.name, {}).items() if protocol < agent}
-        behind |= {worker.node: worker.speaks for worker in (facts.ack.workers if facts.ack else ())}
+        behind |= {
+            worker.node: worker.speaks
+            for worker in (facts.ack.workers if facts.ack else ())
+            if worker.speaks < agent
+        }
         if behind or agent < messages.PROTOCOL:
             result[item.name] = versions.Installed(agent, behind, bool(facts.links) or item.name in workers)
     return result

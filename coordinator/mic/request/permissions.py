@@ -42,6 +42,7 @@ class Proven(enum.StrEnum):
     """
 
     JOIN = join_messages.JOIN
+    INSTALL = join_messages.INSTALL
     LEAVE = join_messages.LEAVE
     RENEW = requests.RENEW
     SECRET = requests.SECRET
@@ -51,6 +52,7 @@ _P = Proven
 
 PROVEN: Mapping[Proven, frozenset[str]] = {
     _P.JOIN: frozenset({DOOR, messages.ChildKind.IC, messages.ChildKind.SHELL}),
+    _P.INSTALL: frozenset({DOOR, messages.ChildKind.IC}),
     _P.LEAVE: frozenset({messages.ChildKind.IC, messages.ChildKind.SHELL}),
     _P.RENEW: frozenset({messages.ChildKind.IC, messages.ChildKind.SHELL}),
     _P.SECRET: frozenset({messages.ChildKind.IC, messages.ChildKind.SHELL}),

@@ -70,6 +70,29 @@ def divide(
     return (*cohorts, records.Cohort(REST, tuple(member.id for unit in rest for member in unit)))
 
 
+def divide_upgrade(
+    policy: rollout_record.Policy, members: Collection[Member], version: names.Version, leader: str
+) -> tuple[tuple[records.Cohort, ...], int]:
+    """Assign servers to the stages of an upgrade, in which each coordinator has a stage of its own after all other
+    servers, and the `leader` comes last. Also return how many stages come from the policy, before `rest`.
+
+    Servers that are offline cannot prove a stage, so those that would be alone in one follow in the last stage.
+    """
+    others = [member for member in members if not member.last]
+    is_lenient = policy.lenient or not any(member.online for member in others)
+    *canaries, rest = divide(msgspec.structs.replace(policy, lenient=is_lenient), others, version)
+    coordinators = sorted(
+        (one for one in members if one.last), key=lambda one: (one.name == leader, one.name)
+    )
+    later = [rest, *(records.Cohort(f"server:{one.name}", (one.id,)) for one in coordinators)]
+    online = {member.id for member in members if member.online}
+    *earlier, last = [cohort for cohort in later if not online.isdisjoint(cohort.servers)] or [
+        records.Cohort(REST, ())
+    ]
+    offline = (server for cohort in later if online.isdisjoint(cohort.servers) for server in cohort.servers)
+    return (*canaries, *earlier, records.Cohort(last.text, (*last.servers, *offline))), len(canaries)
+
+
 def _units(members: Collection[Member], version: names.Version, *, by_site: bool) -> list[_Unit]:
     """Group the servers into the units that enter a stage together: single servers, or whole sites.
 

@@ -241,7 +241,8 @@ def _while_halted(record: Record, observed: Observed) -> Decision:
         return Wait("operator", str(failed))  # more recent than the reason in the record
     if record.state is State.PAUSED and observed.settled and observed.blocked is None:
         begun = _begun_sites(record, observed)
-        pending = [server for server in servers if server.site in begun and not server.released]
+        later = {server for step in record.steps[record.step + 1 :] for server in step.servers}
+        pending = [one for one in servers if one.site in begun and not one.released and one.id not in later]
         if batch := _batch(record, observed, [server for server in pending if server.is_online]):
             return Release(batch)
     return Wait("operator")

@@ -201,6 +201,9 @@ def _health(
         return _Health.MAINTENANCE
     if facts.links and view.defers(server):
         return _Health.WAITING  # a role that has failed on the earlier revision is no fault of the new one
+    code = facts.ack.code if facts.sync is _Sync.FAILED and facts.ack is not None else ""
+    if code in {messages.UPGRADE_PENDING, messages.UPGRADE_FAILED}:  # whatever the roles do
+        return _Health.FAILED if code == messages.UPGRADE_FAILED else _Health.UPDATING
     if facts.sync is _Sync.FAILED and (down := replicas.down(facts)) and facts.ack is not None:
         others = [role for role in facts.ack.roles if role.role in down - ignored]
         if all(role.outcome is messages.Outcome.OK for role in others):

@@ -5,7 +5,14 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from coordinator import errors, features, names
-from coordinator.config import artifact_references, core_params, model, rollout_settings, topology
+from coordinator.config import (
+    artifact_references,
+    core_params,
+    model,
+    release_labels,
+    rollout_settings,
+    topology,
+)
 from coordinator.config.changes import diff
 from coordinator.host import durations
 from coordinator.mic.config import document_source, known_versions
@@ -59,7 +66,8 @@ def with_steps(
     )
     last = rollout_record.Step(version, document.digest, cohorts.REST)
     needs_download = waits_for_downloads and _needs_download(difference)
-    if policy.is_plain and not needs_download:
+    is_upgrade = record.migration is None and _is_upgrade(ctx, document.document)
+    if policy.is_plain and not needs_download and not is_upgrade:
         return msgspec.structs.replace(record, steps=(last,))
     members = _without_frozen(ctx, policy, affected(ctx, document.document, difference))
     obstacle = (
@@ -71,20 +79,18 @@ def with_steps(
             f"the change cannot be rolled out in stages: {obstacle}", hint="apply the change without --stages"
         )
     lenient = msgspec.structs.replace(policy, lenient=not is_strict, stages=() if obstacle else policy.stages)
-    *canaries, rest = cohorts.divide(lenient, members, version)
+    (*canaries, rest), requested = _divide(ctx, lenient, members, version, is_upgrade=is_upgrade)
     is_gradual = not obstacle and bool(canaries or policy.window or (policy.stages and not policy.lenient))
-    preconditions = (
-        *([Precondition.KEEP] if is_gradual else []),
-        *([Precondition.WINDOW] if policy.window and members else []),
-        *([Precondition.DOWNLOAD] if needs_download and members else []),
-    )
+    preconditions = _preconditions(policy, is_gradual, needs_download) if members else ()
     on_failure = OnFailure.REVERT if policy.auto_revert else OnFailure.STOP
     template = rollout_record.Step(
         version, document.digest, "", (), preconditions, policy.healthy_s, on_failure
     )
-    *steps, last = (_for_cohort(template, cohort) for cohort in (*canaries, rest))
-    if canaries and policy.stages[-1] != cohorts.REST:
-        last = msgspec.structs.replace(last, preconditions=(Precondition.APPROVAL, *preconditions))
+    steps = [_for_cohort(template, cohort) for cohort in (*canaries, rest)]
+    if requested and policy.stages[-1] != cohorts.REST:
+        approved = (Precondition.APPROVAL, *preconditions)
+        steps[requested] = msgspec.structs.replace(steps[requested], preconditions=approved)
+    last = steps.pop()
     is_final = rollout_record.has_arrived(record, document.digest)
     if not (policy.auto_revert or (is_gradual and not is_final)):
         last = msgspec.structs.replace(last, healthy_s=0.0)  # the servers only need to become ready
@@ -100,6 +106,37 @@ def with_steps(
         restarts=left_over | (replicas.restarts(ctx, document, difference) if is_gradual else {}),
         already_failing=replicas.already_failing(ctx, difference),
     )
+
+
+def _preconditions(
+    policy: rollout_record.Policy, is_gradual: bool, needs_download: bool
+) -> tuple[Precondition, ...]:
+    return (
+        *([Precondition.KEEP] if is_gradual else []),
+        *([Precondition.WINDOW] if policy.window else []),
+        *([Precondition.DOWNLOAD] if needs_download else []),
+    )
+
+
+def _is_upgrade(ctx: context.RequestContext, document: model.Document) -> bool:
+    return release_labels.current(document) != release_labels.current(ctx.state.document)
+
+
+def _divide(
+    ctx: context.RequestContext,
+    policy: rollout_record.Policy,
+    members: list[cohorts.Member],
+    version: names.Version,
+    *,
+    is_upgrade: bool,
+) -> tuple[tuple[records.Cohort, ...], int]:
+    """Return the servers of each stage, and how many stages the policy has put before `rest`."""
+    if not is_upgrade:
+        divided = cohorts.divide(policy, members, version)
+        return divided, len(divided) - 1
+    facts = ctx.master.convergence.facts
+    managed = [one for one in members if (ack := facts[one.id].ack) is None or ack.platform]
+    return cohorts.divide_upgrade(policy, managed, version, ctx.deps.server)
 
 
 def _without_frozen(

@@ -107,14 +107,14 @@ async def submit(
 async def _submit(
     ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest
 ) -> base.Applied:
-    if earlier := _earlier_response(ctx, caller, change):
+    if earlier := earlier_response(ctx, caller, change):
         return idempotency.kept_response(ctx, caller) or earlier
     document = change.adopted
     if not (document or change.is_rollback or change.rotations):
         document = await _resolve(ctx, change.source)
     async with ctx.write_lock:
         ctx.may_change()
-        if earlier := _earlier_response(
+        if earlier := earlier_response(
             ctx, caller, change
         ):  # the first attempt may have finished in the meantime
             return idempotency.kept_response(ctx, caller) or earlier
@@ -218,7 +218,7 @@ def _depends_on_returning(ctx: context.RequestContext, proposal: request.Proposa
 # --- deduplicate, resolve, plan ---------------------------------------------------------------------------------------
 
 
-def _earlier_response(
+def earlier_response(
     ctx: context.RequestContext, caller: context.Caller, change: request.ChangeRequest
 ) -> base.Applied | None:
     """Return the response to an earlier attempt of the same request. Raises `ReusedKeyError` if its content differs."""

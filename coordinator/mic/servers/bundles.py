@@ -11,7 +11,7 @@ import msgspec
 
 from coordinator import errors, limits, names
 from coordinator.apitypes import bundles as api
-from coordinator.config import artifact_references, core_params, findings
+from coordinator.config import artifact_references, core_params, findings, release_labels
 from coordinator.mic.request import context
 from coordinator.mic.restarts import outlook
 from coordinator.mic.servers import bundle_secrets
@@ -64,11 +64,7 @@ async def create(
             for role in state.expanded.by_type.get(core_params.IC, ())
             if role.site == site and role.server and role.enabled
         },
-        {
-            used.digest: used.name
-            for role, used in artifact_references.in_use(state.expanded)
-            if role.site == site
-        },
+        _artifacts(ctx, site),
         secrets,
         _published_keys(ctx, site),
         ctx.clock.wall(),
@@ -84,6 +80,20 @@ async def create(
     return api.BundleView(
         site, content.version, servers, signed, artifacts, tuple(warnings), owes, has_window
     )
+
+
+def _artifacts(ctx: context.RequestContext, site: names.SiteName) -> dict[str, str]:
+    """Return the names of the artifacts that a site needs, by digest. The release of Tiercast is left out once all
+    servers of the site have reported it.
+    """
+    used = [used for role, used in artifact_references.in_use(ctx.state.expanded) if role.site == site]
+    release, view = release_labels.current(ctx.state.document), ctx.master.convergence
+    acks = [view.facts[server].ack for server, entry in view.asked.items() if entry.site == site]
+    if release and any(
+        ack is None or (ack.platform and ack.program != release_labels.version(release)) for ack in acks
+    ):
+        used.append(release)
+    return {reference.digest: reference.name for reference in used}
 
 
 def _check_size(signed: bytes) -> None:

@@ -32,10 +32,15 @@ ID_SHORT = 4  # length of an id prefix that is accepted where it is unique
 
 
 async def create(
-    ctx: context.RequestContext, caller: context.Caller, request: servers.CreateLine
+    ctx: context.RequestContext,
+    caller: context.Caller,
+    request: servers.CreateLine,
+    release: str = "",
+    converts: bool = False,
 ) -> servers.LineMade:
     """Create a join token. Raises `UsageError` for an invalid server name or lifetime, `NoSpaceError` if there are
-    too many usable join tokens, and `ConflictError` if the server name is taken.
+    too many usable join tokens, and `ConflictError` if the server name is taken. `release` and `converts` are
+    the fields of `join_tokens.Join`.
     """
     if request.server:
         enroll.check_name(request.server)
@@ -47,10 +52,13 @@ async def create(
     name, wall = names.ServerName(request.server), ctx.clock.wall()
     async with ctx.write_lock:
         ctx.may_change()
-        _check_name_is_free(ctx, name)
+        if not converts:
+            _check_name_is_free(ctx, name)
         deletes = join_tokens.pruned(await join_tokens.scan(ctx.store), wall)
         line_id = ctx.deps.random.token(join_lines.ID_BYTES)
-        token = join_tokens.Join(line_id, name, caller.name, wall, wall + request.ttl_s)
+        token = join_tokens.Join(
+            line_id, name, caller.name, wall, wall + request.ttl_s, release=release, converts=converts
+        )
         detail = f"created join token {line_id} for {name or 'any server'}"
         key_is_absent = commands.absent(token.key)
         await ctx.commit(
@@ -73,9 +81,7 @@ def written(address: str, port: int) -> str:
 
 def _line(ctx: context.RequestContext, line_id: str) -> join_lines.Line:
     ca = ctx.deps.authority
-    return join_lines.Line(
-        join_lines.pin(ca.ca_pem), line_id, join_lines.secret(ca.ca_key_pem, ctx.deps.cluster, line_id)
-    )
+    return join_lines.issued(ca.ca_pem, ca.ca_key_pem, ctx.deps.cluster, line_id)
 
 
 def _check_name_is_free(ctx: context.RequestContext, name: names.ServerName) -> None:
@@ -192,7 +198,7 @@ def _check_usable(token: join_tokens.Join | None, key_digest: str, wall: float) 
     with the reason.
     """
     create_hint = "create a new join token with `tiercast token create`"
-    if token is None:
+    if token is None or token.converts:
         raise errors.NotAllowedError("this join token is unknown or was deleted", hint=create_hint)
     if token.key_digest == key_digest:
         return token

@@ -32,6 +32,10 @@ class Join(msgspec.Struct, frozen=True, array_like=True):
     server_id: names.ServerId = names.ServerId("")
     used: float = 0.0
     revoked: bool = False
+    release: str = ""
+    """The reference of the release that the token may download, or an empty string."""
+    converts: bool = False
+    """Whether the token is for a server that has joined already, and therefore permits only the download."""
 
     @property
     def key(self) -> bytes:

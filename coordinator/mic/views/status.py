@@ -405,7 +405,9 @@ def server_view(ctx: context.RequestContext, server: names.ServerId) -> base.Ser
         since_s=None if linked and facts.sync is convergence.Sync.CONVERGED else since_s(ctx, server),
         roles=tuple(sorted(role.name for role in roles if role.enabled)),
         program="" if ack is None else ack.program,
-        old_workers={one.node: features.release(one.speaks) for one in (ack.workers if ack else ())},
+        old_workers={
+            one.node: one.program or features.release(one.speaks) for one in (ack.workers if ack else ())
+        },
         parent=_parent(ctx, facts.links),
     )
 

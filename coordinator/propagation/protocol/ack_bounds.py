@@ -38,6 +38,7 @@ def fitting(state: messages.AckState) -> messages.AckState | None:
         and len(state.digest) <= DIGEST_CHARACTERS
         and len(state.issuer) <= CODE_CHARACTERS
         and len(state.program) <= program.VERSION_CHARACTERS
+        and len(state.platform) <= program.VERSION_CHARACTERS
     ):
         return state
     return _truncate(state, limits.ACK_ROLES)
@@ -95,19 +96,27 @@ def _truncate(state: messages.AckState, roles: int) -> messages.AckState:
         issuer=state.issuer[:CODE_CHARACTERS],
         program=state.program[: program.VERSION_CHARACTERS],
         workers=_truncate_workers(state.workers),
+        platform=state.platform[: program.VERSION_CHARACTERS],
     )
 
 
 def _truncate_workers(workers: tuple[messages.OldWorker, ...]) -> tuple[messages.OldWorker, ...]:
     return tuple(
-        messages.OldWorker(names.NodeName(worker.node[: limits.NODE_NAME_CHARACTERS]), worker.speaks)
+        messages.OldWorker(
+            names.NodeName(worker.node[: limits.NODE_NAME_CHARACTERS]),
+            worker.speaks,
+            worker.program[: program.VERSION_CHARACTERS],
+        )
         for worker in workers[: limits.ACK_ROLES]
     )
 
 
 def _issuer_and_version_fit(state: messages.AckState) -> bool:
     """Return whether the ack's CA id and version string are within their length limits."""
-    return len(state.issuer) <= CODE_CHARACTERS and len(state.program) <= program.VERSION_CHARACTERS
+    return (
+        len(state.issuer) <= CODE_CHARACTERS
+        and max(len(state.program), len(state.platform)) <= program.VERSION_CHARACTERS
+    )
 
 
 def _fits(role: messages.RoleAck) -> bool:

@@ -16,6 +16,7 @@ _Word = TypeVar("_Word", bound=msgspec.Struct)
 
 PROTOCOL = 1
 JOIN = "servers.join"
+INSTALL = "servers.install"
 LEAVE = "servers.leave"
 REQUEST_BYTES = limits.FRAME_BYTES_UNAUTHENTICATED
 ANSWER_BYTES = limits.FRAME_BYTES

@@ -99,6 +99,11 @@ REPLICAS_DOWN = "replicas_down"
 replicas up. The rest of the ack is the same as for `TURN_PENDING`.
 """
 DEFERRING = frozenset({WINDOW_CLOSED, TURN_PENDING, REPLICAS_DOWN})
+UPGRADE_PENDING = "upgrade_pending"
+"""The ack code of a server that is downloading, installing or trying the release of Tiercast that its revision names."""
+UPGRADE_FAILED = "upgrade_failed"
+"""The ack code of a server that cannot install that release, or has returned from it to the previous version."""
+FETCHING = frozenset({ARTIFACT_PENDING, UPGRADE_PENDING})
 ARTIFACT_DAMAGED = "artifact_damaged"
 """The ack code of a server that is repairing a damaged artifact which a running program uses."""
 
@@ -152,6 +157,7 @@ class OldWorker(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     node: names.NodeName
     speaks: int
+    program: str = ""
 
 
 class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -185,7 +191,9 @@ class AckState(msgspec.Struct, frozen=True, array_like=True, gc=False):
     configuration document the sender can read.
     """
     workers: tuple[OldWorker, ...] = ()
-    """The worker processes with an older protocol, oldest first, and at most `limits.ACK_ROLES` of them."""
+    """The worker processes of another version, oldest first, and at most `limits.ACK_ROLES` of them."""
+    platform: str = ""
+    """The architecture and the version of Python, if the server was installed from a release and can be upgraded."""
 
 
 class Row(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -82,14 +82,27 @@ def states(shared: messages.AckState, own: bytes) -> list[messages.AckState]:
     `own` contains the concatenated per-server parts.
     """
     state, epoch, numbers, serial = messages.AckState, names.Epoch, objects.Numbers, names.Serial
-    version, digest, level, outcome, _, code, detail, roles, holds, issuer, program, speaks, workers = (
-        msgspec.structs.astuple(shared)
-    )
+    (
+        version,
+        digest,
+        level,
+        outcome,
+        _,
+        code,
+        detail,
+        roles,
+        holds,
+        issuer,
+        program,
+        speaks,
+        workers,
+        platform,
+    ) = msgspec.structs.astuple(shared)
     target, trust = holds.target, holds.trust
     return [
         state(
             version, digest, level, outcome, epoch(boot, seq), code, detail, roles,
-            numbers(target, trust, serial(generation, admission)), issuer, program, speaks, workers,
+            numbers(target, trust, serial(generation, admission)), issuer, program, speaks, workers, platform,
         )
         for boot, seq, generation, admission in OWN.iter_unpack(own)
     ]  # fmt: skip

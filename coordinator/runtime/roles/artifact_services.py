@@ -12,7 +12,7 @@ import msgspec
 
 from coordinator import errors, names, role
 from coordinator.artifacts import pack, retention, store
-from coordinator.config import artifact_references, bandwidth, expansion, topology
+from coordinator.config import artifact_references, bandwidth, expansion, release_labels, topology
 from coordinator.hop.artifacts import depot, download, replication, service
 from coordinator.host import logs, settings
 from coordinator.mic.artifacts import catalogue
@@ -42,7 +42,9 @@ def _document(context: role.Context) -> expansion.Expanded | None:
 def _pinned(document: expansion.Expanded | None, site: names.SiteName | None = None) -> set[str]:
     """Return the digests of the artifacts that roles at `site` use. If `site` is None, include all sites."""
     used = () if document is None else artifact_references.in_use(document)
-    return {reference.digest for placed, reference in used if site in {None, placed.site}}
+    release = None if document is None else release_labels.current(document.document)
+    digests = {reference.digest for placed, reference in used if site in {None, placed.site}}
+    return digests if release is None else digests | {release.digest}
 
 
 def _admission(content: mirror.Content, home: server_state.Home) -> bytes:
@@ -73,10 +75,10 @@ class AtRelay:
         self._body = body
         self._pinned: dict[names.Digest, set[str]] = {}
         self._context, self._home, self._content, self._parent = context, home, content, parent
-        self._depot = _depot(
+        self.depot = _depot(
             context, home, pathlib.Path(context.state_directory, store.RELAY_FOLDER), self._route
         )
-        self.service = service.Service(self._depot, service.Policy(self._newest, fetches_on_demand=True))
+        self.service = service.Service(self.depot, service.Policy(self._newest, fetches_on_demand=True))
         context.background(self._tidy)
 
     async def _newest(self) -> mirror.Content:
@@ -89,18 +91,18 @@ class AtRelay:
 
     async def digests(self) -> tuple[str, ...]:
         """Return the digests of the intact artifacts in the cache."""
-        cached = await anyio.to_thread.run_sync(self._depot.store.held)
-        return tuple(one.digest for one in cached if self._depot.store.has(one.digest))
+        cached = await anyio.to_thread.run_sync(self.depot.store.held)
+        return tuple(one.digest for one in cached if self.depot.store.has(one.digest))
 
     async def read(self, request: holdings.ReadArtifact) -> holdings.ArtifactChunk:
         """Return one chunk of a packed artifact to a coordinator that has lost it. Raises `NotFoundError` if the
         cache has no intact copy.
         """
-        if request.offset == 0 and not await self._depot.has_pack(request.digest, service.WAITING_S):
-            if not self._depot.store.has(request.digest):
+        if request.offset == 0 and not await self.depot.has_pack(request.digest, service.WAITING_S):
+            if not self.depot.store.has(request.digest):
                 raise errors.NotFoundError("the site relay has no intact copy of the artifact")
             return holdings.ArtifactChunk()
-        path = self._depot.store.pack(request.digest)
+        path = self.depot.store.pack(request.digest)
         return holdings.ArtifactChunk(
             *await anyio.to_thread.run_sync(pack.read_range, path, request.offset, request.length)
         )
@@ -108,9 +110,9 @@ class AtRelay:
     async def _tidy(self) -> None:
         while True:
             await anyio.sleep(TIDY_S)
-            if self._depot.store.root.is_dir():
+            if self.depot.store.root.is_dir():
                 pinned, now = await self._needed(), self._context.clock.wall()
-                await self._depot.tidy(functools.partial(retention.unused_at_relay, pinned=pinned, now=now))
+                await self.depot.tidy(functools.partial(retention.unused_at_relay, pinned=pinned, now=now))
 
     async def _needed(self) -> set[str]:
         """Return the digests of the artifacts in the revisions that the site's servers may have to run."""
@@ -119,7 +121,7 @@ class AtRelay:
             body = view.body if digest == view.digest else self._body(digest)
             if digest in self._pinned:
                 pinned[digest] = self._pinned[digest]
-            elif body and artifact_references.may_be_in(body):
+            elif body and (artifact_references.may_be_in(body) or release_labels.may_be_in(body)):
                 pinned[digest] = await anyio.to_thread.run_sync(_pinned_in, body, self._context.site)
         self._pinned = pinned
         return set().union(*pinned.values())

@@ -25,6 +25,7 @@ from coordinator.hop import (
     parent_requests,
     streams,
 )
+from coordinator.hop.artifacts import installs
 from coordinator.host import disk, logs, settings
 from coordinator.propagation import mirror, operations, relay, timed_relay
 from coordinator.propagation.child import intake, next_target
@@ -222,9 +223,11 @@ class IcRole:
             return enrollment.Shown(self._home.own.identity, self._content().trust.content.roots)
 
         join = functools.partial(self._upward.ask, join_messages.JOIN)
+        install = functools.partial(self._upward.ask, join_messages.INSTALL)
         return streams.Router(
             {
                 streams.JOIN: enrollment.Door(shown, join, self._context.clock),
+                streams.INSTALL: installs.Service(self._artifacts.depot, install, is_relay=True),
                 streams.ARTIFACTS: self._artifacts.service,
                 streams.KEYS: self._keys.service,
             }

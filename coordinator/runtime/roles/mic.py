@@ -12,6 +12,7 @@ start-up.
 import errno
 import functools
 import pathlib
+from collections.abc import Awaitable, Callable
 
 import anyio
 import msgspec
@@ -20,6 +21,7 @@ from coordinator import errors, limits, names, role
 from coordinator.apitypes import base
 from coordinator.config import core_params
 from coordinator.hop import driver, enrollment, former_addresses, serve, streams
+from coordinator.hop.artifacts import installs
 from coordinator.host import compatibility, disk, logs, role_types, settings
 from coordinator.mic import passing_on, service, standby, startup
 from coordinator.mic.artifacts import catalogue
@@ -55,6 +57,7 @@ _ELSEWHERE = (
 Examples are a lost quorum, and a leader lease that another coordinator holds.
 """
 
+_Respond = Callable[[str, str, bytes], Awaitable[tuple[str, bytes]]]
 _LOG = logs.Log("mic")
 _Driver = driver.Driver  # from Python 3.14 on, a field hides the module of its name
 
@@ -398,11 +401,7 @@ class MicRole:
         self._move.copies.active = True
         leader_driver = driver.Driver(served.machine, home.ground(context), served.perform)
         key_publisher = publishing.Publisher(served.ctx, home.own)
-        await self._listen(
-            leader_driver,
-            functools.partial(served.answered, join_messages.JOIN, permissions.DOOR),
-            key_publisher,
-        )
+        await self._listen(leader_driver, served.answered, key_publisher)
         self._etcd = await etcd_listener.listen(served, self._context, self._params)
         self._running = _Running(served, leader_driver, key_publisher)
         self._move.over()
@@ -410,13 +409,16 @@ class MicRole:
         leader_driver.start()
 
     async def _listen(
-        self, new_driver: driver.Driver, join: enrollment.Ask, keys: publishing.Publisher | None = None
+        self, new_driver: driver.Driver, respond: _Respond, keys: publishing.Publisher | None = None
     ) -> None:
         self._driver = new_driver  # `stop` closes it from here on
+        join = functools.partial(respond, join_messages.JOIN, permissions.DOOR)
+        install = functools.partial(respond, join_messages.INSTALL, permissions.DOOR)
         join_endpoint = enrollment.Door(self._join_credentials, join, self._context.clock)
         assert self._artifacts is not None
         handlers: dict[streams.Service, serve.Strangers] = {
             streams.JOIN: join_endpoint,
+            streams.INSTALL: installs.Service(self._artifacts.depot, install, is_relay=False),
             streams.STORE: self._move.copies,
             streams.ARTIFACTS: self._artifacts.service,
         }
@@ -578,7 +580,7 @@ async def _release_leadership(leader_lease: leadership.Office) -> None:
             _LOG.info("cannot release the leader lease", reason=problem.message)
 
 
-async def _reject_join(_carried: bytes) -> tuple[str, bytes]:
+async def _reject_join(_verb: str, _over: str, _carried: bytes) -> tuple[str, bytes]:
     """Reject a join request on a standby, which cannot issue identities."""
     return errors.NoCoordinatorError.code, b""
 

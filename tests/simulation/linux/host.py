@@ -25,7 +25,7 @@ from nodeagent.supervision import (
     memory_directory,
 )
 from nodeagent.supervision import launcher as real_launcher
-from tests.simulation.linux import launcher, loop
+from tests.simulation.linux import launcher, loop, versions
 from tests.simulation.linux.kernel import KERNEL
 
 
@@ -42,6 +42,7 @@ def install():
     machine_addresses.ipv4 = lambda: tuple(KERNEL.current.machine.addresses[:1])
     memory_directory._file_system = lambda _directory: "tmpfs"
     _stamp_artifacts()
+    versions.install()
 
 
 async def _compile_without_process(files, catalogues, basis, workspace):

@@ -136,6 +136,16 @@ def _action_command(action: apitypes_stages.Action, text: str) -> click.Command:
     return click.command(action, help=text, epilog=examples)(steer)
 
 
+def abort(console: session.Session, client: api_client.Client, revision: int, form: str) -> int:
+    """Abort the rollout of a revision, and print the result."""
+    body = msgspec.json.encode({"revision": revision, "any_kind": True})
+    return _print(
+        console,
+        client.call(api_client.post(f"{stages_wait.PATH}/abort", body, console.random.token(16))),
+        form,
+    )
+
+
 _ACTIONS: tuple[tuple[apitypes_stages.Action, str], ...] = (
     ("pause", "Pause the rollout. Servers that already run the new revision keep it."),
     ("resume", "Continue a paused rollout."),

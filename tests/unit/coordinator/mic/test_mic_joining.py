@@ -438,6 +438,7 @@ def test_a_server_leaves_by_its_own_word_alone() -> None:
 
 OVER = {
     join_messages.JOIN: {"door", "ic", "shell"},
+    join_messages.INSTALL: {"door", "ic"},
     join_messages.LEAVE: {"ic", "shell"},
 }
 """Written twice on purpose, here and in the product."""

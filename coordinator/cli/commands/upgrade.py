@@ -1,0 +1,248 @@
+"""Defines `tiercast upgrade`, which rolls out a release of Tiercast itself."""
+
+import collections
+import pathlib
+import re
+import tempfile
+from typing import Any
+
+import click
+import msgspec
+
+from coordinator import errors
+from coordinator.apitypes import artifacts, base, upgrades
+from coordinator.artifacts import archives, release
+from coordinator.cli import artifact_transfer, exits, options, session, sources
+from coordinator.cli.commands.configuration import change, review, rollout
+from coordinator.cli.output import plan_text, printing
+from coordinator.client import api_client
+from coordinator.host import command_group, yes_option
+from coordinator.support import redaction, wording
+
+PATH = f"{api_client.CFG}/upgrade"
+HEAD = ("SERVER", "STATE", "SITE", "VERSION", "OLD WORKERS", "DETAIL")
+
+
+class _Group(command_group.Group):
+    default_command = "start"
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Insert the default subcommand, so that `upgrade FILE` means `upgrade start FILE`."""
+        is_named = not args or args[0] in self.commands or args[0] in ctx.help_option_names
+        return super().parse_args(ctx, args if is_named else [self.default_command, *args])
+
+
+@click.group(
+    cls=_Group,
+    epilog=options.examples(
+        "tiercast upgrade tiercast-0.4.1.tar.zst --by site --stages 1,10%,rest",
+        "tiercast upgrade status",
+        "tiercast upgrade rollback",
+    ),
+)
+def upgrade() -> None:
+    """Upgrade Tiercast itself on all servers, while their programs keep running.
+
+    `tiercast upgrade FILE` is short for `tiercast upgrade start FILE`.
+    """
+
+
+# fmt: off
+_ROLLOUT = options.together(
+    click.option("--stages", default="", metavar="1,10%,rest",
+                 help="Proceed in these stages, and stop at the first failure. The coordinators always come last."),
+    click.option("--by", type=click.Choice(["server", "site"]), default=None,
+                 help="Choose whether servers join a stage individually or as whole sites [default: server]."),
+    click.option("--stage-time", "stage_s", type=options.Duration(), default=None,
+                 help="Set how long a stage must stay healthy before the next one starts [default: 30s]."),
+    click.option("--window", default=None, metavar="22:00-05:00",
+                 help="Switch each site only during this period, in the site's local time."),
+    click.option("--skip-frozen", is_flag=True, help="Proceed although a site is frozen. That site follows after the thaw."),
+    click.option("--replace", is_flag=True, help="End the rollout in progress and make this change instead."),
+    options.wait, options.timeout, options.message, options.yes, options.dry_run, options.system,
+    printing.output("table", "json", "yaml"),
+)
+# fmt: on
+
+
+class _Change(change.Change):
+    undo = "tiercast upgrade rollback"
+
+
+def _carry_out(
+    console: session.Session, client: api_client.Client, request: dict[str, Any], given: dict[str, Any]
+) -> int:
+    choice = _choice(given)
+    request |= {
+        name: given[name]
+        for name in ("by", "stage_s", "window", "skip_frozen", "replace", "message")
+        if given[name] is not None
+    }
+    request["stages"] = [stage.strip() for stage in given["stages"].split(",")] if given["stages"] else []
+    sender = _Change(console, client, choice, "")
+    if not (choice.yes or choice.dry_run):
+        planned = sender.send(PATH, request | {"dry_run": True}, sources.Named()).as_(base.Applied)
+        plan_text.tell(console, planned.plan_text, planned.left_out, "")
+        if not planned.unchanged and not console.confirmed(
+            "change the version of Tiercast on these servers?"
+        ):
+            console.message("nothing was changed")
+            return exits.Exit.OK
+    answer = sender.send(PATH, request | {"dry_run": choice.dry_run}, sources.Named())
+    return sender.follow(answer, answer.as_(base.Applied))
+
+
+def _choice(given: dict[str, Any]) -> review.Choice:
+    return msgspec.convert(given | {"if_revision": None, "allow_removals": None}, review.Choice)
+
+
+def _upload(
+    console: session.Session, client: api_client.Client, path: pathlib.Path
+) -> tuple[str, api_client.Answer]:
+    """Upload the release in an archive or a folder, and return its version and the coordinator's response."""
+    try:
+        with tempfile.TemporaryDirectory(prefix="tiercast-") as folder:
+            scratch, bar = pathlib.Path(folder), artifact_transfer.Bar(console, "reading")
+            source, description = (
+                release.in_folder(path)
+                if path.is_dir()
+                else release.in_archive(archives.read(path, scratch, bar))
+            )
+            answer = artifact_transfer.upload(console, client, source, description.name, scratch / "pack")
+    except OSError as error:
+        raise errors.UsageError(f"cannot read {path}: {redaction.reason(error)}") from error
+    except errors.TiercastError as error:
+        if api_client.code_of(error) == errors.ConflictError.code:
+            error.hint = "give the new build its own number, as in `make dist VERSION=0.4.1+2`"
+        elif "--unpack" in error.hint:
+            error.hint = f"copy the archive again, or {release.NOT_A_RELEASE}"
+        raise
+    return description.version, answer
+
+
+@upgrade.command(
+    epilog=options.examples(
+        "tiercast upgrade tiercast-0.4.1.tar.zst --by site --stages 1,10%,rest --window 22:00-05:00",
+        "tiercast upgrade 0.4.1 --dry-run",
+    )
+)
+@click.argument("source", metavar="FILE|VERSION")
+@click.option("--now", "at_once", is_flag=True, help="Ignore the maintenance window and the default stages.")
+@_ROLLOUT
+def start(source: str, *, at_once: bool, **given: Any) -> int:  # noqa: ANN401 click's options, each typed where it is declared
+    """Roll out a release, and wait until all reachable servers run it.
+
+    FILE is an archive from `make dist`, and VERSION is a release that was uploaded earlier. Unless the document or an
+    option sets other stages, one server goes first.
+    """
+    console = session.current()
+    if at_once and given["window"]:
+        raise errors.UsageError("--window and --now cannot be combined")
+    review.must_be_able_to_ask(console, _choice(given))
+    client, path = console.client(), pathlib.Path(source)
+    view(client)  # an older coordinator fails here, before a long upload
+    is_version = re.match(release.VERSION_PATTERN, source) and not path.exists()
+    version = source if is_version else _upload(console, client, path)[0]
+    return _carry_out(console, client, {"version": version, "at_once": at_once}, given)
+
+
+@upgrade.command(epilog=options.examples("tiercast upgrade rollback", "tiercast upgrade rollback --by site"))
+@_ROLLOUT
+def rollback(**given: Any) -> int:  # noqa: ANN401 as above
+    """Return all servers to the release from before the last upgrade.
+
+    An upgrade that is still in its stages is aborted. A rollback ignores the stages and the window of the document.
+    """
+    console, choice = session.current(), _choice(given)
+    review.must_be_able_to_ask(console, choice)
+    client = console.client()
+    current = view(client)
+    if not current.revision:
+        return _carry_out(console, client, {"rollback": True}, given)
+    question = f"abort the upgrade to {current.version}, and return its servers to their previous version"
+    if choice.dry_run or not (choice.yes or console.confirmed(f"{question}?")):
+        console.message(f"dry run: would {question}" if choice.dry_run else "nothing was changed")
+        return exits.Exit.OK
+    return rollout.abort(console, client, current.revision, choice.form)
+
+
+@upgrade.command(epilog=options.examples("tiercast upgrade upload tiercast-0.4.0.tar.zst"))
+@click.argument("path", metavar="FILE", type=click.Path(path_type=pathlib.Path, readable=False))
+@options.system
+@printing.output("table", "json", "yaml")
+@yes_option.accepted
+def upload(path: pathlib.Path, form: str) -> int:
+    """Store a release without rolling it out.
+
+    A coordinator that was installed with pip needs a stored release for `tiercast token create --install`.
+    """
+    console = session.current()
+    version, answer = _upload(console, console.client(), path)
+    word = "unchanged" if answer.as_(artifacts.Stored).unchanged else "stored"
+    console.say(printing.structured(form, answer.body) or f"{word}: Tiercast {version}")
+    return exits.Exit.OK
+
+
+def view(client: api_client.Client) -> upgrades.UpgradeView:
+    return client.call(api_client.Ask(path=PATH)).as_(upgrades.UpgradeView)
+
+
+@upgrade.command(epilog=options.examples("tiercast upgrade status", "tiercast upgrade status --all -o json"))
+@click.option("--all", "every", is_flag=True, help="Also list the servers that need no attention.")
+@options.system
+@printing.output("table", "json", "yaml")
+def status(form: str, *, every: bool) -> int:
+    """Show which version each server runs, and which worker processes are still old."""
+    console = session.current()
+    answer = console.client().call(api_client.Ask(path=PATH))
+    if (structured := printing.structured(form, answer.body)) is not None:
+        console.say(structured)
+        return exits.Exit.OK
+    current = answer.as_(upgrades.UpgradeView)
+    states = collections.Counter(server.state for server in current.servers)
+    counts = ", ".join(f"{number} {state}" for state, number in states.most_common())
+    subject = f"upgrade to Tiercast {current.version}" if current.revision else f"Tiercast {current.version}"
+    console.say(f"{subject if current.version else 'no upgrade has been made'}: {counts}")
+    listed = [
+        one
+        for one in current.servers
+        if every or not current.version or one.state != upgrades.CURRENT or one.old_workers
+    ]
+    if listed:
+        console.say_coloured(printing.table(HEAD, [_row(server) for server in listed]))
+    for line in _next_steps(current):
+        console.say(line)
+    return exits.Exit.OK
+
+
+def _row(server: upgrades.ServerRelease) -> tuple[str, ...]:
+    workers = [
+        f"{name.rpartition('@')[0] or name} ({version})" for name, version in server.old_workers.items()
+    ]
+    return (
+        server.server,
+        server.state,
+        server.site,
+        server.version or "-",
+        wording.listing(workers, 3) or "-",
+        server.detail,
+    )
+
+
+def _next_steps(current: upgrades.UpgradeView) -> list[str]:
+    lines = []
+    if current.revision:
+        lines.append("to see what the upgrade waits for, run `tiercast rollout`")
+    if any(server.state == upgrades.FAILED for server in current.servers):
+        lines.append(
+            "to undo the upgrade, run `tiercast upgrade rollback`; to try again on one server, run `tiercast server retry` there"
+        )
+    if unmanaged := [server.server for server in current.servers if server.state == upgrades.UNMANAGED]:
+        lines.append(
+            f"to convert an unmanaged server, run on it the line that `tiercast token create --install --server {unmanaged[0]}` prints"
+        )
+    if any(server.old_workers for server in current.servers):
+        lines.append(
+            "old worker processes keep their programs running; `tiercast server refresh --all` on their server restarts them"
+        )
+    return lines

@@ -1,0 +1,149 @@
+"""Sends a release of Tiercast to a machine that has only Python and a join token.
+
+The client sends one line, `install/1 ID TICKET`, and receives a script. The script repeats the line with an offset, and
+receives the index and the files of the release as one stream of compressed frames. The connection needs no TLS: a
+release is public, the client verifies every byte, and the ticket permits nothing but this download.
+
+Invariants:
+
+- Nothing is sent before the coordinator has accepted the ticket.
+- At most `ROOM` connections are served, each source address is rate-limited, and a connection holds one block.
+"""
+
+import asyncio
+import pathlib
+import re
+import socket
+import zlib
+from collections.abc import Iterator
+
+import anyio
+import anyio.to_thread
+import msgspec
+
+from coordinator import errors, limits
+from coordinator.artifacts import messages, release
+from coordinator.hop import enrollment, streams
+from coordinator.hop.artifacts import depot, service
+from coordinator.host import logs
+from coordinator.propagation.protocol import join_messages
+from coordinator.support import rate_limit, redaction
+from coordinator.trust import connection_limit
+
+ROOM = 32  # the machines of several sites; the others try again
+BLOCK_BYTES = 256 * 1024  # takes seconds on a slow line, and little is lost if the line fails
+DATA, WAITING, REJECTED, UNAVAILABLE = b"D", b"W", b"R", b"U"
+_REQUEST = re.compile(rb"([0-9a-f]{12}) ([0-9a-f]{64})(?: ([0-9]{1,12}))?\n")
+_FINAL = frozenset({errors.UnauthenticatedError.code, errors.NotAllowedError.code, errors.NotFoundError.code})
+
+_LOG = logs.Log("install")
+
+
+class Service:
+    """Serves the downloads of new machines on one listening port."""
+
+    def __init__(self, artifacts: depot.Depot, ask: enrollment.Ask, *, is_relay: bool) -> None:
+        """Create the service. `ask` relays a request to the coordinator."""
+        self._depot, self._ask, self._is_relay = artifacts, ask, is_relay
+        self._sources = rate_limit.Buckets(enrollment.SOURCES)
+        self._quiet = connection_limit.Crowd(enrollment.ROOM)
+        self._serving = 0
+
+    async def attend(self, connected: socket.socket, until: float) -> None:
+        """Serve one connection until it ends. Errors are logged, not raised."""
+        try:
+            source = str(connected.getpeername()[0])
+            group, now = connection_limit.of_one(source), self._depot.uplink.clock.monotonic()
+            if not self._sources.admits(group, enrollment.PACE, now):
+                return
+            place = self._quiet.enter(group, lambda: connection_limit.hang_up(connected))
+            try:
+                async with asyncio.timeout_at(until):
+                    request = await _read_request(connected)
+            finally:
+                self._quiet.leave(place)
+            if self._serving < ROOM:
+                self._serving += 1
+                try:
+                    await self._serve(connected, source, request)
+                finally:
+                    self._serving -= 1
+        except (OSError, errors.TiercastError, msgspec.DecodeError) as error:
+            _LOG.info("the download of a new machine ended", reason=redaction.reason(error))
+
+    async def _serve(self, connected: socket.socket, source: str, request: re.Match[bytes]) -> None:
+        body = msgspec.json.encode(messages.InstallRequest(request[1].decode(), request[2].decode()))
+        async with asyncio.timeout(enrollment.ANSWER_S):
+            code, data = await self._ask(join_messages.encode(join_messages.Carried(source, body)))
+        if code:
+            kind = REJECTED if code in _FINAL and data else UNAVAILABLE
+            await _send(connected, _problem(data) if request[3] is None else _frame(kind, _problem(data)))
+            return
+        permit = msgspec.json.decode(data, type=messages.InstallPermit)
+        if request[3] is None:
+            await _send(connected, permit.script)
+            return
+        _LOG.info("sending a release to a new machine", source=source, release=permit.name)
+        while not self._depot.store.has(permit.digest):
+            job = self._depot.fetch(permit.digest, permit.name, service.DEMAND_S)
+            await anyio.sleep(service.WAITING_S)
+            progress = job.error.message if job.error else job.progress.problem or job.progress.text
+            await _send(connected, _frame(WAITING, progress.encode()))
+        frames = _frames(self._depot.store.files(permit.digest), int(request[3]), 1 if self._is_relay else 6)
+        while frame := await anyio.to_thread.run_sync(next, frames, b""):
+            await _send(connected, frame)
+            if permit.bytes_per_s and not self._is_relay:
+                await anyio.sleep(len(frame) / permit.bytes_per_s)
+
+
+async def _read_request(connected: socket.socket) -> re.Match[bytes]:
+    await streams.read_preface(connected, streams.INSTALL)
+    line = b""
+    while not line.endswith(b"\n") and len(line) < streams.INSTALL.message_bytes:
+        if not (
+            piece := await asyncio.get_running_loop().sock_recv(connected, streams.INSTALL.message_bytes)
+        ):
+            break
+        line += piece
+    if (request := _REQUEST.fullmatch(line)) is None:
+        raise errors.ProtocolError("the client sent an invalid request for a release")
+    return request
+
+
+def _problem(data: bytes) -> bytes:
+    problem = msgspec.json.decode(data, type=join_messages.Problem) if data.startswith(b"{") else None
+    if problem is None:
+        return b"the active coordinator cannot be reached through this address"
+    return "; ".join(filter(None, (problem.detail, problem.hint)))[: limits.DETAIL_CHARACTERS].encode()
+
+
+def _frame(kind: bytes, data: bytes) -> bytes:
+    return kind + len(data).to_bytes(streams.HEADER_BYTES, "big") + data
+
+
+async def _send(connected: socket.socket, data: bytes) -> None:
+    async with asyncio.timeout(streams.INSTALL.silent_s):
+        await asyncio.get_running_loop().sock_sendall(connected, data)
+
+
+def _frames(folder: pathlib.Path, offset: int, level: int) -> Iterator[bytes]:
+    """Yield the index and the files of a release from `offset` on, as compressed frames. A relay needs only a low
+    compression `level`, because its clients are on the same network.
+    """
+    index, description = release.read_index(folder / release.INDEX)
+    block = b""
+    for name, size in ((release.INDEX, len(index)), *((name, size) for name, size, _ in description.files)):
+        if not (folder / name).resolve().is_relative_to(folder.resolve()):
+            raise errors.DamagedError("the index of the release names a file outside the release")
+        while offset < size:
+            with (folder / name).open("rb") as file:
+                file.seek(offset)
+                data = file.read(min(BLOCK_BYTES - len(block), size - offset))
+            if not data:
+                raise errors.DamagedError("a file of the release is too short")
+            block, offset = block + data, offset + len(data)
+            if len(block) == BLOCK_BYTES:
+                yield _frame(DATA, zlib.compress(block, level))
+                block = b""
+        offset -= size
+    yield _frame(DATA, zlib.compress(block, level))

@@ -1,0 +1,72 @@
+"""Finds the releases of Tiercast among the stored artifacts, and stores the release that the coordinator runs."""
+
+import anyio.to_thread
+
+from coordinator import errors, program
+from coordinator.apitypes import artifacts, upgrades
+from coordinator.artifacts import manifest, release
+from coordinator.config import release_labels
+from coordinator.config.artifact_references import Reference
+from coordinator.mic.artifacts import catalogue, uploads
+from coordinator.mic.request import context
+
+UPLOAD = "build a release with `make dist`, and upload it with `tiercast upgrade upload FILE`"
+
+
+def find(ctx: context.RequestContext, version: str) -> Reference | None:
+    record = catalogue.of(ctx).records.get(f"{release.FAMILY}/{version}")
+    return None if record is None or record.removed else Reference(record.name, record.digest)
+
+
+async def own(ctx: context.RequestContext, caller: context.Caller) -> Reference | None:
+    """Return the release with the coordinator's version. If none is stored, store the one from which the coordinator
+    was installed. Return None if there is no such release either.
+    """
+    folder = release.own_folder()
+    if folder is not None and f"{release.FAMILY}/{program.VERSION}" not in catalogue.of(ctx).records:
+        source, description = await anyio.to_thread.run_sync(release.in_folder, folder)
+        request = artifacts.Put(
+            name=description.name, digest=manifest.digest(manifest.encode(source.entries))
+        )
+        while (await uploads.put(ctx, caller, request)).state not in {artifacts.STORED, artifacts.MISSING}:
+            pass
+    return find(ctx, program.VERSION)
+
+
+async def for_new_servers(ctx: context.RequestContext, caller: context.Caller) -> Reference:
+    """Return the release that a new server installs. Raises `NotFoundError` if no release is stored."""
+    reference = release_labels.current(ctx.state.document) or await own(ctx, caller)
+    uploaded = [one for one in catalogue.of(ctx).stored if one.name.startswith(f"{release.FAMILY}/")]
+    if reference is None and not uploaded:
+        raise errors.NotFoundError(
+            "the coordinator has no release to install, because it was installed with pip", hint=UPLOAD
+        )
+    return reference or Reference(uploaded[-1].name, uploaded[-1].digest)
+
+
+async def offered(
+    ctx: context.RequestContext, caller: context.Caller, _request: upgrades.Look
+) -> upgrades.Release:
+    """Return the release that a new server installs, and store it first if necessary."""
+    reference = await for_new_servers(ctx, caller)
+    return upgrades.Release(release_labels.version(reference), reference.name, reference.digest)
+
+
+async def index(ctx: context.RequestContext, reference: Reference) -> tuple[bytes, release.Description]:
+    """Return the index of a stored release. Raises `NotFoundError` if this coordinator lacks the release, and
+    `UsageError` if the artifact is not a release.
+    """
+    store = catalogue.of(ctx).depot.store
+    if not store.has(reference.digest):
+        raise errors.NotFoundError(
+            f"the active coordinator has no intact copy of {reference.name}",
+            hint="upload the release again with `tiercast upgrade upload FILE`",
+        )
+    data, description = await anyio.to_thread.run_sync(
+        release.read_index, store.files(reference.digest) / release.INDEX
+    )
+    if description.name != reference.name:
+        raise errors.UsageError(
+            f"the artifact {reference.name} contains version {description.version}", hint=UPLOAD
+        )
+    return data, description

@@ -1,0 +1,175 @@
+"""Starts an upgrade of Tiercast, and reports the version of each server.
+
+An upgrade is a revision that differs from the active one only in `config.release_labels`. It is therefore signed,
+audited and rolled out like any other change.
+"""
+
+import anyio.to_thread
+import msgspec
+
+from coordinator import errors, features, names
+from coordinator.apitypes import base, stages, upgrades
+from coordinator.artifacts import release
+from coordinator.config import model, release_labels, rollout_settings
+from coordinator.config.artifact_references import Reference
+from coordinator.mic import downgrade
+from coordinator.mic.artifacts import catalogue, releases
+from coordinator.mic.config import document_source, known_versions, secret_pins
+from coordinator.mic.request import context, idempotency
+from coordinator.mic.rollout import request, submit
+from coordinator.mic.state import membership
+from coordinator.propagation.protocol import messages
+from coordinator.support import wording
+
+CONVERT = "run the line that `tiercast token create --install --server NAME` prints on each of them"
+
+
+async def upgrade(
+    ctx: context.RequestContext, caller: context.Caller, arguments: upgrades.Upgrade
+) -> base.Applied:
+    """Roll out a release. Raises `NotFoundError` if the release is not stored, `RefusedError` if it cannot run this
+    system, and the errors of an apply.
+    """
+    if bool(arguments.version) == arguments.rollback:
+        raise errors.UsageError("the request must set exactly one of the fields version and rollback")
+    digest = idempotency.digest(caller, arguments)
+    change = request.ChangeRequest(source=base.Source(), digest=digest, dry_run=arguments.dry_run)
+    if earlier := submit.earlier_response(ctx, caller, change):
+        return idempotency.kept_response(ctx, caller) or earlier
+    own = await releases.own(ctx, caller)  # the base of the deltas, and the way back from the first upgrade
+    base_revision, active = ctx.state.version.revision, await secret_pins.active_document(ctx)
+    wanted = _wanted(ctx, arguments, release_labels.of(active.document), own)
+    if wanted.current is not None:
+        await _check(ctx, wanted.current)
+    labelled = release_labels.with_releases(active.document, wanted)
+    version = release_labels.version(wanted.current) or "the installed versions"
+    change = msgspec.structs.replace(
+        change,
+        options=await _options(ctx, arguments),
+        message=arguments.message
+        or f"{'roll Tiercast back' if arguments.rollback else 'upgrade Tiercast'} to {version}",
+        if_revision=base_revision,
+        adopted=await anyio.to_thread.run_sync(document_source.of_document, labelled, active.texts),
+    )
+    applied = await submit.submit(ctx, caller, change)
+    servers = _servers(ctx, version)
+    unmanaged = [server.server for server in servers if server.state == upgrades.UNMANAGED]
+    warning = f"these servers were not installed from a release, so they keep their version: {wording.listing(unmanaged)}; to convert them, {CONVERT}"
+    return msgspec.structs.replace(applied, warnings=(*applied.warnings, warning)) if unmanaged else applied
+
+
+def _wanted(
+    ctx: context.RequestContext,
+    arguments: upgrades.Upgrade,
+    active: release_labels.Releases,
+    own: Reference | None,
+) -> release_labels.Releases:
+    if arguments.rollback:
+        if active.previous is None:
+            raise errors.NotFoundError(
+                "there is no earlier release to return to",
+                hint="to change to any other version, run `tiercast upgrade FILE` with its archive",
+            )
+        return release_labels.Releases(active.previous)
+    reference = releases.find(ctx, arguments.version)
+    if reference is None:
+        raise errors.NotFoundError(
+            f"version {arguments.version[:40]!r} has not been uploaded", hint=releases.UPLOAD
+        )
+    previous = active.current or own
+    if reference == active.current:
+        return active
+    return release_labels.Releases(reference, None if previous == reference else previous)
+
+
+async def _options(ctx: context.RequestContext, arguments: upgrades.Upgrade) -> stages.Options:
+    options = msgspec.convert(arguments, stages.Options, from_attributes=True)
+    if arguments.rollback:
+        record = ctx.state.latest_rollout.in_progress
+        before = await ctx.document(record.base.revision) if record is not None and record.activated else None
+        is_upgrading = before is not None and release_labels.of(before) != release_labels.of(
+            ctx.state.document
+        )
+        at_once = not (options.window or options.by)
+        return msgspec.structs.replace(options, at_once=at_once, replace=options.replace or is_upgrading)
+    if options.stages or options.at_once or rollout_settings.of(ctx.state.document).stages:
+        return options
+    return msgspec.structs.replace(options, stages=("1", rollout_settings.REST), stages_default=True)
+
+
+async def _check(ctx: context.RequestContext, reference: Reference) -> None:
+    """Raise `RefusedError` unless the release can read the system's data, and runs on every managed server."""
+    catalogue.of(ctx).find(reference.name)
+    _, description = await releases.index(ctx, reference)
+    known_versions.require(ctx, features.UPGRADE, ctx.state.document.servers, "convert those servers first")
+    obstacles = [
+        one async for one in downgrade.unreadable_data(ctx, description.protocol, description.store_level)
+    ]
+    if obstacles:
+        raise errors.RefusedError(
+            f"version {description.version} cannot read this system's data: {obstacles[0].message}",
+            hint=obstacles[0].hint,
+        )
+    servers = [server for server in _servers(ctx, "") if server.platform]
+    if not servers:
+        raise errors.RefusedError(
+            "no server can be upgraded, because none was installed from a release",
+            hint=f"to convert the servers, {CONVERT}",
+        )
+    _check_platforms(description, servers)
+
+
+def _check_platforms(description: release.Description, servers: list[upgrades.ServerRelease]) -> None:
+    if others := [
+        f"{one.server} ({one.platform})" for one in servers if one.platform not in description.platforms
+    ]:
+        raise errors.RefusedError(
+            f"version {description.version} was built for {wording.listing(description.platforms)}, so it does not run on {wording.listing(others)}",
+            hint="build the release with `make dist PYTHONS=... ARCHITECTURES=... VERSION=...`, under a new version number",
+        )
+
+
+async def status(
+    ctx: context.RequestContext, _caller: context.Caller, _request: upgrades.Look
+) -> upgrades.UpgradeView:
+    """Return the release of the system, and the version of each server."""
+    wanted, revision = release_labels.of(ctx.state.document), 0
+    record = ctx.state.latest_rollout.in_progress
+    if record is not None and not record.activated and record.migration is None:
+        staged: model.Document | None = await ctx.document(record.version.revision)
+        if staged is not None and release_labels.current(staged) != wanted.current:
+            wanted, revision = release_labels.of(staged), record.version.revision
+    version = release_labels.version(wanted.current)
+    return upgrades.UpgradeView(
+        version, release_labels.version(wanted.previous), revision, _servers(ctx, version)
+    )
+
+
+def _servers(ctx: context.RequestContext, version: str) -> tuple[upgrades.ServerRelease, ...]:
+    listed = (server for server, entry in ctx.master.convergence.asked.items() if not entry.leaving)
+    return tuple(
+        sorted((_server(ctx, server, version) for server in listed), key=lambda one: (one.site, one.server))
+    )
+
+
+def _server(ctx: context.RequestContext, server: names.ServerId, version: str) -> upgrades.ServerRelease:
+    view = ctx.master.convergence
+    entry, facts = view.asked[server], view.facts[server]
+    ack, detail = facts.ack, ""
+    if ack is None:
+        state = upgrades.OFFLINE if membership.enrolled(server) else upgrades.NOT_ENROLLED
+        return upgrades.ServerRelease(entry.name, entry.site, state)
+    if not ack.platform:
+        state = upgrades.UNMANAGED
+    elif ack.code == messages.UPGRADE_FAILED:
+        state, detail = upgrades.FAILED, ack.detail
+    elif ack.code == messages.UPGRADE_PENDING and facts.links:
+        state, detail = upgrades.UPGRADING, ack.detail
+    elif version in {"", ack.program} and ack.code != messages.UPGRADE_PENDING:
+        state, detail = upgrades.CURRENT, "" if facts.links else "not connected"
+    elif facts.links:
+        state, detail = upgrades.WAITING, ack.detail if view.defers(server) else ""
+    else:
+        state = upgrades.OFFLINE
+    workers: dict[str, str] = {one.node: one.program or features.release(one.speaks) for one in ack.workers}
+    return upgrades.ServerRelease(entry.name, entry.site, state, ack.program, ack.platform, workers, detail)

@@ -1,0 +1,424 @@
+"""Installs a release next to the versions that are already installed, and sets up the server if there is one.
+
+    PREFIX/bin/tiercast                the launcher
+    PREFIX/versions/VERSION/release/   the files of the release
+    PREFIX/versions/VERSION/           a virtual environment that imports from those files
+    PREFIX/site-packages/              the user's own packages, which every version imports
+
+A release contains this file as `install.py`. A server agent of any version calls it with `--stage` and `--prefix`. The
+syntax is that of Python 3.7, so that an unsupported Python can report that it is unsupported.
+
+Invariants:
+
+- Nothing is changed before the machine has been checked.
+- The folder of a version appears in one rename, after all of its files have been verified and written to disk.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import ctypes
+import fcntl
+import hashlib
+import json
+import os
+import pathlib
+import platform
+import runpy
+import shlex
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterable, Iterator
+from typing import IO, Any
+
+INDEX = "release.json"
+PREFIX, LINK = "/opt/tiercast", "/usr/local/bin/tiercast"
+SYSTEMD = pathlib.Path("/run/systemd/system")
+START_S = 120.0
+_READ_BYTES = 1024 * 1024
+_SPARE_BYTES = 128 * 1024 * 1024  # for byte code, and for the server's own data
+_COMMAND = "import sys\nfrom coordinator.cli.start import main\n\nsys.exit(main())\n"
+
+
+class InstallError(Exception):
+    """An error whose message is meant for the user."""
+
+
+def say(text: str) -> None:
+    sys.stderr.write(text + "\n")
+
+
+def this_platform() -> str:
+    return f"{platform.machine()}-{sys.version_info[0]}.{sys.version_info[1]}"
+
+
+def served(release: dict[str, Any]) -> str:
+    """Describe the machines on which a release runs."""
+    parts = [name.split("-") for name in release["platforms"]]
+    architectures, pythons = (", ".join(dict.fromkeys(part[i] for part in parts)) for i in (0, 1))
+    return f"Linux on {architectures} with glibc {release['glibc']} or newer, and Python {pythons}"
+
+
+def check(release: dict[str, Any]) -> None:
+    """Raise `InstallError` unless the release runs on this machine."""
+    try:
+        glibc = (os.confstr("CS_GNU_LIBC_VERSION") or "").split()[1]
+    except (AttributeError, IndexError, OSError, ValueError):
+        glibc = ""
+    is_standard = sys.implementation.name == "cpython" and not getattr(sys, "abiflags", "")
+    is_standard = is_standard and sys.maxsize > 2**32
+    has_glibc = bool(glibc) and _numbers(glibc) >= _numbers(release["glibc"])
+    if not (is_standard and has_glibc and this_platform() in release["platforms"]):
+        python = platform.python_version() + ("" if is_standard else " (not a standard 64-bit build)")
+        raise InstallError(
+            f"Tiercast {release['version']} was built for {served(release)}, but this machine runs {platform.system()} "
+            f"on {platform.machine()} with {'glibc ' + glibc if glibc else 'no glibc'} and Python {python}\n"
+            "hint: use another Python, or build the release with `make dist PYTHONS=... ARCHITECTURES=...`"
+        )
+
+
+def _numbers(version: str) -> list[int]:
+    return [int(part) for part in version.split(".")[:2]]
+
+
+def _python() -> pathlib.Path:
+    """Return the interpreter, by the name that an upgrade of the operating system keeps."""
+    real = pathlib.Path(sys.executable).resolve()
+    return real.with_name("python3") if real.with_name("python3").resolve() == real else real
+
+
+# --- one version ------------------------------------------------------------------------------------------------------
+
+
+def place(index: bytes, contents: Iterable[IO[bytes]], prefix: pathlib.Path) -> pathlib.Path:
+    """Install a version without using it, and return its folder. `contents` yields the files in the order of the
+    index, and is not read if the version is already installed.
+    """
+    release = json.loads(index)
+    folder = prefix / "versions" / str(release["version"])
+    if folder.exists():
+        if (folder / "release" / INDEX).read_bytes() != index:
+            raise InstallError(
+                f"another build of version {release['version']} is already installed in {folder}\n"
+                "hint: give the new build its own number, as in `make dist VERSION=0.4.1+2`"
+            )
+        return folder
+    scratch = prefix / "versions" / ".new"
+    shutil.rmtree(scratch, ignore_errors=True)
+    reusable = _installed_files(prefix)
+    needed_bytes = _SPARE_BYTES + sum(size for _, size, digest in release["files"] if digest not in reusable)
+    if shutil.disk_usage(prefix).free < needed_bytes:
+        raise InstallError(f"not enough free disk space in {prefix}: {needed_bytes >> 20} MiB are needed")
+    try:
+        remaining = iter(contents)
+        for name, size, digest in release["files"]:
+            _write(scratch / "release" / name, next(remaining), (size, digest), reusable.get(digest))
+        (scratch / "release" / INDEX).write_bytes(index)
+        (scratch / "release" / INDEX).chmod(0o444)
+        _make_environment(scratch, folder, release)
+        _sync(prefix)
+        scratch.rename(folder)
+        _sync(prefix)
+    finally:
+        shutil.rmtree(scratch, ignore_errors=True)
+    return folder
+
+
+def _sync(folder: pathlib.Path) -> None:
+    """Write the folder's file system to disk. `os.sync` would also wait for network file systems."""
+    descriptor = os.open(folder, os.O_RDONLY)
+    try:
+        if ctypes.CDLL(None, use_errno=True).syncfs(descriptor):
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(folder))
+    finally:
+        os.close(descriptor)
+
+
+def _installed_files(prefix: pathlib.Path) -> dict[str, pathlib.Path]:
+    files = {}
+    for index in prefix.glob(f"versions/[0-9]*/release/{INDEX}"):
+        with contextlib.suppress(OSError, ValueError):
+            files.update({row[2]: index.parent / row[0] for row in json.loads(index.read_bytes())["files"]})
+    return files
+
+
+def _write(path: pathlib.Path, source: IO[bytes], wanted: tuple[int, str], twin: pathlib.Path | None) -> None:
+    """Write and verify one file. If another version has an intact `twin`, both versions share that file."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    remaining, digest = wanted[0], hashlib.sha256()
+    with contextlib.suppress(OSError):
+        if twin is not None and hashlib.sha256(twin.read_bytes()).hexdigest() == wanted[1]:
+            os.link(twin, path)
+            return
+    with path.open("wb") as output:
+        while remaining:
+            data = source.read(min(remaining, _READ_BYTES))
+            remaining = remaining - len(data) if data else 0
+            digest.update(data)
+            output.write(data)
+    if digest.hexdigest() != wanted[1]:
+        raise InstallError(f"the release is damaged: the file {path.name} has the wrong digest")
+    path.chmod(0o444)
+
+
+def _make_environment(scratch: pathlib.Path, folder: pathlib.Path, release: dict[str, Any]) -> None:
+    architecture = platform.machine()
+    (scratch / "bin").mkdir()
+    (scratch / "bin" / "python").symlink_to(_python())
+    (scratch / "bin" / "tiercast").write_text(f"#!{folder}/bin/python -P\n{_COMMAND}", encoding="utf-8")
+    (scratch / "bin" / "tiercast").chmod(0o755)
+    settings = f"home = {_python().parent}\ninclude-system-site-packages = false\n"
+    (scratch / "pyvenv.cfg").write_text(settings, encoding="utf-8")
+    for name in release["platforms"]:
+        if name.startswith(architecture + "-"):
+            packages = scratch / "lib" / f"python{name.split('-')[1]}" / "site-packages"
+            packages.mkdir(parents=True)
+            paths = [f"../../../release/lib/{part}" for part in (name, architecture, "any")]
+            lines = "".join(f"{path}\n" for path in (*paths, "../../../../../site-packages"))
+            (packages / "tiercast.pth").write_text(lines, encoding="ascii")
+    for part in (this_platform(), architecture, "any"):
+        library = pathlib.Path("release", "lib", part)
+        if (scratch / library).is_dir():
+            _run(sys.executable, "-I", "-m", "compileall", "-qq", "-d", folder / library, scratch / library)
+
+
+def _run(*command: object, data: bytes = b"") -> int:
+    return subprocess.run([str(word) for word in command], input=data, check=False).returncode  # noqa: S603 the release's own programs
+
+
+def install_launcher(folder: pathlib.Path) -> None:
+    """Make the launcher of the version in `folder` the `tiercast` command, unless it already is."""
+    path = folder.parent.parent / "bin" / "tiercast"
+    data = f"#!{_python()} -IS\n".encode() + (folder / "release" / "launcher.py").read_bytes()
+    path.parent.mkdir(exist_ok=True)
+    if not path.exists() or path.read_bytes() != data:
+        _launcher(folder)["replace"](path, data, 0o755)
+
+
+def _launcher(folder: pathlib.Path) -> dict[str, Any]:
+    return runpy.run_path(str(folder / "release" / "launcher.py"))
+
+
+def _use(folder: pathlib.Path) -> None:
+    """Make a version the installed one. A running server agent switches to it, with the launcher's protection."""
+    launcher, prefix = _launcher(folder), folder.parent.parent
+    lock = launcher["lock"](prefix)
+    if lock is not None:
+        (prefix / launcher["STATE"]).unlink(missing_ok=True)
+        install_launcher(folder)
+        os.close(lock)
+    (prefix / "site-packages").mkdir(exist_ok=True)
+    launcher["replace"](prefix / launcher["INSTALLED"], folder.name.encode(), 0o644)
+    say(f"installed  Tiercast {folder.name} in {prefix}")
+    if lock is None:
+        say(
+            f"note       the running server switches to {folder.name}, unless `tiercast upgrade` has set its version"
+        )
+
+
+def _link(prefix: pathlib.Path) -> None:
+    link, command = pathlib.Path(LINK), prefix / "bin" / "tiercast"
+    if str(prefix) == PREFIX and not os.path.lexists(link):
+        with contextlib.suppress(OSError):
+            link.symlink_to(command)
+    if pathlib.Path(shutil.which("tiercast") or LINK).resolve() != command.resolve():
+        say(f"next       put {command.parent} first in your PATH")
+
+
+# --- the server -------------------------------------------------------------------------------------------------------
+
+
+def start(options: argparse.Namespace) -> None:
+    """Run the server with the launcher. An agent that runs without the launcher is replaced, and its programs keep
+    running.
+    """
+    if not (options.dir / "identity").is_dir():
+        raise InstallError(
+            f"no server found in {options.dir}\nhint: add --dir with the server's data directory"
+        )
+    command, directory = options.prefix / "bin" / "tiercast", ("--dir", options.dir)
+    has_systemd = SYSTEMD.is_dir() and os.geteuid() == 0 and not options.local_address
+    agent = _agent_in(options.dir)
+    if agent and b"TIERCAST_LAUNCHER=" in pathlib.Path(f"/proc/{agent}/environ").read_bytes():
+        say("running    the server was already started")
+        return
+    if options.dir.stat().st_uid != os.geteuid():
+        say(f"next       to use `tiercast upgrade`, install as the owner of {options.dir}, with --prefix")
+        return
+    words = ["server", "run", *directory, *_local_address(options)]
+    if agent and has_systemd and f"/{options.unit}.service" in _control_groups(agent):
+        agent = 0  # `server install --now` restarts the unit
+    if agent:
+        earlier = os.fsdecode(pathlib.Path(f"/proc/{agent}/cmdline").read_bytes()).split("\0")
+        if "--local-address" in earlier:
+            words, has_systemd = [*words, *earlier[earlier.index("--local-address") :][:2]], False
+        os.kill(agent, signal.SIGTERM)
+        _wait(lambda: not _runs(agent), "the earlier server agent did not stop")
+    if has_systemd:
+        if _run(command, "server", "install", "--now", "--unit", options.unit, *directory):
+            raise InstallError("the service was not started")
+    else:
+        _start_in_background([command, *words], options)
+
+
+def _start_in_background(words: list[Any], options: argparse.Namespace) -> None:
+    log = options.dir / "logs" / "agent.log"
+    log.parent.mkdir(mode=0o700, exist_ok=True)
+    with log.open("ab") as output:
+        agent = subprocess.Popen(  # noqa: S603 the launcher
+            words, stdin=subprocess.DEVNULL, stdout=output, stderr=output, cwd="/", start_new_session=True
+        )
+    _wait(
+        lambda: agent.poll() is not None or bool(_agent_in(options.dir)),
+        f"the server did not start; see {log}",
+    )
+    if agent.poll() is not None:
+        raise InstallError(f"the server did not start; see {log}")
+    say(f"started    the server runs in the background as process {agent.pid}, and logs to {log}")
+    say(f"next       no systemd service was installed, so run this at boot: {shlex.join(map(str, words))}")
+
+
+def _local_address(options: argparse.Namespace) -> list[str]:
+    return ["--local-address", options.local_address] if options.local_address else []
+
+
+def _runs(pid: int) -> bool:
+    try:
+        return bool(pathlib.Path(f"/proc/{pid}/cmdline").read_bytes())
+    except OSError:
+        return False
+
+
+def _control_groups(pid: int) -> str:
+    return pathlib.Path(f"/proc/{pid}/cgroup").read_text(encoding="utf-8")
+
+
+def _agent_in(directory: pathlib.Path) -> int:
+    """Return the pid of the server agent that runs in a directory, or 0."""
+    with socket.socket(socket.AF_UNIX) as agent:
+        if agent.connect_ex(str(directory / "run" / "shell.sock")):
+            return 0
+        return int.from_bytes(agent.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)[:4], sys.byteorder)
+
+
+def _wait(condition: Callable[[], bool], problem: str) -> None:
+    deadline = time.monotonic() + START_S
+    while not condition():
+        if time.monotonic() > deadline:
+            raise InstallError(problem)
+        time.sleep(0.2)
+
+
+# --- the command ------------------------------------------------------------------------------------------------------
+
+
+def parse(release: dict[str, Any], arguments: list[str]) -> argparse.Namespace:
+    """Read the options and check the machine."""
+    parser = argparse.ArgumentParser(
+        description=f"Install Tiercast {release['version']}. This release runs on {served(release)}."
+    )
+    directory = os.environ.get("TIERCAST_DIR") or "/var/lib/tiercast"
+    # fmt: off
+    parser.add_argument("--prefix", default=PREFIX, help="Install into this directory (default %(default)s).")
+    parser.add_argument("--dir", default=directory, help="The server's data directory (default %(default)s).")
+    parser.add_argument("--unit", default="tiercast", help="The name of the systemd unit (default %(default)s).")
+    parser.add_argument("--local-address", help="Connect from this address, if several servers share the machine.")
+    parser.add_argument("--stage", action="store_true", help="Install the version without using it.")
+    # fmt: on
+    options = parser.parse_args(arguments)
+    options.prefix, options.dir = (
+        pathlib.Path(options.prefix).absolute(),
+        pathlib.Path(options.dir).absolute(),
+    )
+    check(release)
+    return options
+
+
+@contextlib.contextmanager
+def changing(prefix: pathlib.Path) -> Iterator[None]:
+    """Create the installation's directory, and keep other installers out of it."""
+    os.umask(0o022)  # programs and commands of other users import from the installation
+    try:
+        (prefix / "versions").mkdir(parents=True, exist_ok=True)
+        lock = (prefix / "install.lock").open("wb")
+    except PermissionError:
+        raise InstallError(
+            f"this user may not write to {prefix}\nhint: run the command as root, or add --prefix DIRECTORY"
+        ) from None
+    with lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+def install(index: bytes, contents: Iterable[IO[bytes]], options: argparse.Namespace) -> None:
+    """Install a release that the user has chosen, and convert a running server that was installed with pip."""
+    with changing(options.prefix):
+        folder = place(index, contents, options.prefix)
+        if options.stage:
+            return
+        _use(folder)
+    _link(options.prefix)
+    if _agent_in(options.dir):
+        start(options)
+
+
+def install_once(index: bytes, contents: Iterable[IO[bytes]], options: argparse.Namespace) -> None:
+    """Install the release for a new server, unless an earlier run or the user has installed one."""
+    with changing(options.prefix):
+        if not (options.prefix / "installed").exists():
+            _use(place(index, contents, options.prefix))
+    _link(options.prefix)
+
+
+def join(options: argparse.Namespace, places: list[str], token: str) -> None:
+    command = [options.prefix / "bin" / "tiercast", "server", "join", "-", "--quiet", "--dir", options.dir]
+    _exit_on_failure(_run(*command, *places, *_local_address(options), data=token.encode()))
+
+
+def adopt(options: argparse.Namespace, identity: bytes) -> None:
+    version = (options.prefix / "installed").read_text(encoding="ascii")
+    python = options.prefix / "versions" / version / "bin" / "python"
+    _exit_on_failure(_run(python, "-P", "-m", "nodeagent.main.adopt_identity", options.dir, data=identity))
+
+
+def _exit_on_failure(status: int) -> None:
+    if status:
+        sys.exit(status)
+
+
+@contextlib.contextmanager
+def reporting() -> Iterator[None]:
+    """Turn an error into a message and an exit code."""
+    try:
+        yield
+    except InstallError as error:
+        sys.exit(f"error: {error}")
+    except OSError as error:
+        sys.exit(f"error: {error.filename or 'the installation failed'}: {error.strerror or error}")
+    except KeyboardInterrupt:
+        say("interrupted; run the same command again to continue")
+        sys.exit(130)
+
+
+def opened(release: dict[str, Any], open_file: Callable[[str], IO[bytes]]) -> Iterator[IO[bytes]]:
+    """Yield the files of a release in the order of its index."""
+    for name, _, _ in release["files"]:
+        with open_file(name) as file:
+            yield file
+
+
+def main() -> None:
+    folder = pathlib.Path(__file__).parent
+    with reporting():
+        index = (folder / INDEX).read_bytes()
+        release = json.loads(index)
+        install(index, opened(release, lambda name: (folder / name).open("rb")), parse(release, sys.argv[1:]))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,226 @@
+"""The launcher, which is the `tiercast` command of an installed release. It runs the current version, and returns to
+the previous version if a new server agent fails.
+
+The launcher stays the parent process of `tiercast server run`. To switch versions, the agent records a *trial* in the
+state file and exits with `SWITCH`. The new agent ends the trial once it has proved itself.
+
+Invariants:
+
+- The state file is replaced atomically, so a power cut leaves either the old or the new state.
+- The launcher writes the state file only while no agent is running.
+- Launchers and agents of different versions share the state file, so its keys never change their meaning.
+"""
+
+import contextlib
+import fcntl
+import json
+import os
+import pathlib
+import signal
+import sys
+import time
+from typing import Any
+
+VARIABLE = "TIERCAST_LAUNCHER"
+"""The environment variable in which the launcher passes its pid to the agent."""
+SWITCH = 75
+"""The exit code with which an agent asks the launcher to start the version in the state file."""
+START_S = 60.0  # the time after which systemd's watchdog also gives up
+TRIAL_S = 300.0  # longer than the agent's own limit, so it only ends an agent that hangs
+STARTS = 3  # a power cut during a trial is no fault of the new version, but a series of restarts may be
+LOOK_S = 0.2
+STATE, INSTALLED, LOCK = "state.json", "installed", "launcher.lock"
+_FORWARDED = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+_FROM_TERMINAL = (signal.SIGINT, 0x80)  # SI_KERNEL: the terminal has signalled the agent too
+_CAUSE_CHARACTERS = 300
+
+State = dict[str, Any]
+"""`current` and `previous` are versions. `trial` exists while `current` is unproven, and has the keys `starts` and
+`started`. `failure` has the `version` that was given up, and the `cause`.
+"""
+
+
+def installed(prefix: pathlib.Path) -> str:
+    """Return the version that was last installed by hand, or an empty string."""
+    with contextlib.suppress(OSError, ValueError):
+        return (prefix / INSTALLED).read_text(encoding="ascii").strip()
+    return ""
+
+
+def is_complete(prefix: pathlib.Path, version: object) -> bool:
+    return bool(version) and (prefix / "versions" / str(version) / "pyvenv.cfg").is_file()
+
+
+def read(prefix: pathlib.Path) -> State:
+    """Return the state. If the state file is missing or damaged, choose a version that exists."""
+    with contextlib.suppress(OSError, ValueError):
+        state = json.loads((prefix / STATE).read_bytes())
+        if isinstance(state, dict) and is_complete(prefix, state.get("current")):
+            return state
+    folders = sorted(prefix.glob("versions/[0-9]*"), key=lambda folder: -folder.stat().st_mtime)
+    candidates = (installed(prefix), *(folder.name for folder in folders))
+    return {"current": next((version for version in candidates if is_complete(prefix, version)), "")}
+
+
+def write(prefix: pathlib.Path, state: State) -> None:
+    """Replace the state file durably. Raises `OSError` on failure."""
+    replace(prefix / STATE, json.dumps(state).encode(), 0o644)
+
+
+def replace(path: pathlib.Path, data: bytes, mode: int) -> None:
+    """Replace a file atomically and durably. Raises `OSError` on failure."""
+    temporary = path.with_name(f".{path.name}.new")
+    with temporary.open("wb") as file:
+        file.write(data)
+        file.flush()
+        os.fchmod(file.fileno(), mode)
+        os.fsync(file.fileno())
+    temporary.replace(path)
+    folder = os.open(path.parent, os.O_RDONLY)
+    try:
+        os.fsync(folder)
+    finally:
+        os.close(folder)
+
+
+def given_up(state: State, cause: str) -> State:
+    """Return the state after a failed trial."""
+    failure = {"version": state["current"], "cause": cause[:_CAUSE_CHARACTERS]}
+    return {"current": state["previous"], "failure": failure}
+
+
+def lock(prefix: pathlib.Path) -> int | None:
+    """Take the lock that belongs to the one server whose version the launcher manages. Return its descriptor, or None
+    if another launcher has it or this user may not change the installation.
+    """
+    try:
+        descriptor = os.open(prefix / LOCK, os.O_WRONLY | os.O_CREAT, 0o600)
+    except OSError:
+        return None
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except OSError:
+        os.close(descriptor)
+        return None
+    return descriptor
+
+
+def _command(prefix: pathlib.Path, version: str, arguments: list[str]) -> list[str]:
+    folder = prefix / "versions" / version / "bin"
+    return [str(folder / "python"), "-P", str(folder / "tiercast"), *arguments]
+
+
+class _Agent:
+    """One run of the server agent. During a trial, the agent's log passes through the launcher, because its last line
+    usually says why the agent has failed.
+    """
+
+    def __init__(self, command: list[str], *, is_trial: bool) -> None:
+        self.last_line = ""
+        self.was_stopped = False
+        self._log: int | None = None
+        actions = []
+        if is_trial:
+            self._log, writing = os.pipe()
+            os.set_blocking(self._log, False)
+            actions.append((os.POSIX_SPAWN_DUP2, writing, 2))
+        environment = {name: value for name, value in os.environ.items() if name != "WATCHDOG_PID"}
+        environment[VARIABLE] = str(os.getpid())
+        self.pid = os.posix_spawn(command[0], command, environment, file_actions=actions, setsigmask=())
+        for _, descriptor, _ in actions:
+            os.close(descriptor)
+
+    def wait(self) -> int | None:
+        """Wait briefly for the agent to exit, and return its exit code or the negated number of its signal."""
+        wanted = (*_FORWARDED, signal.SIGCHLD)
+        received = signal.sigwaitinfo(wanted) if self._log is None else signal.sigtimedwait(wanted, LOOK_S)
+        if received is not None and received.si_signo != signal.SIGCHLD:
+            self.was_stopped = True
+            if (received.si_signo, received.si_code) != _FROM_TERMINAL:
+                os.kill(self.pid, received.si_signo)
+        code = None
+        with contextlib.suppress(ChildProcessError):
+            while (ended := os.waitpid(-1, os.WNOHANG))[0]:  # in a container, all orphans are children
+                code = os.waitstatus_to_exitcode(ended[1]) if ended[0] == self.pid else code
+        self._copy_log()
+        return code
+
+    def _copy_log(self) -> None:
+        with contextlib.suppress(OSError):
+            while self._log is not None and (data := os.read(self._log, 65536)):
+                lines = [line for line in data.decode(errors="replace").splitlines() if line.strip()]
+                causes = [line for line in lines if not line.lstrip().startswith("hint:")]
+                self.last_line = causes[-1].strip() if causes else self.last_line
+                os.write(2, data)
+
+
+def _try(prefix: pathlib.Path, command: list[str]) -> tuple[int, str]:
+    """Run an agent that is on trial. Return its exit code, and the cause if the trial has failed."""
+    try:
+        agent = _Agent(command, is_trial=True)
+    except OSError as error:
+        return 1, f"the server agent cannot be started: {error.strerror}"
+    began, cause, is_proven = time.monotonic(), "", False
+    while (code := agent.wait()) is None:
+        if is_proven or cause:
+            continue
+        trial = read(prefix).get("trial")
+        is_proven = trial is None
+        limit_s = TRIAL_S if trial and trial.get("started") else START_S
+        if not is_proven and time.monotonic() - began > limit_s:
+            cause = f"the server agent did not become ready within {limit_s:.0f} s"
+            os.kill(agent.pid, signal.SIGKILL)
+    trial = read(prefix).get("trial")
+    if agent.was_stopped:
+        return (0 if code == SWITCH else code), ""
+    if is_proven or trial is None or code == SWITCH or (code == 0 and trial.get("started")):
+        return code, ""
+    ending = f"was killed by signal {-code}" if code < 0 else f"exited with status {code}"
+    return code, cause or f"the server agent {ending}{agent.last_line and f': {agent.last_line}'}"
+
+
+def _run(command: list[str]) -> int:
+    agent = _Agent(command, is_trial=False)
+    while (code := agent.wait()) is None:
+        pass
+    return 0 if code == SWITCH and agent.was_stopped else code
+
+
+def supervise(prefix: pathlib.Path, arguments: list[str]) -> int:
+    """Run the server agent until it exits, and return `SWITCH` if the state now names another version."""
+    state = read(prefix)
+    if not state.get("trial") or not is_complete(prefix, state.get("previous")):
+        return _run(_command(prefix, state["current"], arguments))
+    starts = state["trial"].get("starts", 0)
+    code, cause = 1, f"the server agent was interrupted {STARTS} times before it became ready"
+    if starts < STARTS:
+        with contextlib.suppress(OSError):  # a full disk must not keep the server down
+            write(prefix, {**state, "trial": {**state["trial"], "starts": starts + 1, "started": False}})
+        code, cause = _try(prefix, _command(prefix, state["current"], arguments))
+    if not cause:
+        return code
+    sys.stderr.write(f"version {state['current']} failed, returning to {state['previous']}: {cause}\n")
+    with contextlib.suppress(OSError):
+        write(prefix, given_up(state, cause))
+        return SWITCH
+    return _run(_command(prefix, state["previous"], arguments))
+
+
+def main() -> None:
+    launcher, arguments = pathlib.Path(__file__).resolve(), sys.argv[1:]
+    prefix = launcher.parent.parent
+    if not (version := read(prefix)["current"]):
+        sys.exit(f"error: no version of Tiercast is installed in {prefix}; install a release again")
+    if arguments[:2] != ["server", "run"] or "--help" in arguments or lock(prefix) is None:
+        command = _command(prefix, version, arguments)
+        os.execv(command[0], command)  # noqa: S606 an installed version
+    signal.pthread_sigmask(signal.SIG_BLOCK, (*_FORWARDED, signal.SIGCHLD))
+    is_first_process = os.getpid() == 1 and "--stop-nodes" not in arguments
+    code = supervise(prefix, [*arguments, "--stop-nodes"] if is_first_process else arguments)
+    if code == SWITCH:  # the blocked signals stay pending for the next launcher
+        os.execv(launcher, [str(launcher), *arguments])  # noqa: S606 this very program
+    sys.exit(128 - code if code < 0 else code)
+
+
+if __name__ == "__main__":
+    main()

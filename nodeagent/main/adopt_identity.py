@@ -1,0 +1,18 @@
+"""`python -m nodeagent.main.adopt_identity DIRECTORY` creates a server from the identity file on standard input,
+without starting the server. Only the installer of a prepared file runs it.
+"""
+
+import os
+import sys
+
+from coordinator import errors
+from coordinator.host import settings
+from coordinator.trust import authority
+from nodeagent.main import run_server
+
+if __name__ == "__main__":
+    os.umask(0o077)
+    try:
+        run_server.adopt(settings.Layout(sys.argv[1]), authority.unbundle(sys.stdin.buffer.read()))
+    except errors.TiercastError as error:
+        sys.exit(f"error: {error.message}\nhint: {error.hint}")

@@ -1,0 +1,69 @@
+"""Stands for the launcher and the installed versions of a machine, and gives each process its version."""
+
+import types
+
+import anyio
+import msgspec
+
+from coordinator import program
+from coordinator.artifacts import release
+from nodeagent.installer import launcher
+from nodeagent.servershell import installation, upgrade
+from tests.simulation.linux.kernel import KERNEL
+
+SOURCE = program.VERSION
+PLATFORM = "simulated-3.11"
+BROKEN = "-broken"
+"""A version with this ending does not start."""
+
+
+class Versions:
+    platform = PLATFORM
+
+    def __init__(self):
+        self.state, self._present = upgrade.State(SOURCE), {SOURCE}
+
+    def installed(self):
+        return SOURCE
+
+    def has(self, version):
+        return version in self._present
+
+    def read(self):
+        return self.state
+
+    def write(self, state):
+        self.state = state
+
+    async def stage(self, files):
+        version = release.read_index(files / release.INDEX)[1].version
+        await anyio.sleep(2.0)
+        self._present.add(version)
+
+    def tidy(self, needed):
+        self._present = {version for version in self._present if version in needed or version == SOURCE}
+
+
+def _launch():
+    """Do what the launcher does before the agent starts."""
+    versions = getattr(KERNEL.current.machine, "versions", None)
+    if versions is not None:
+        if versions.state.current.endswith(BROKEN):
+            state = launcher.given_up(
+                msgspec.to_builtins(versions.state), "the server agent exited with status 1"
+            )
+            versions.state = msgspec.convert(state, upgrade.State)
+        KERNEL.current.version = versions.state.current
+    return versions
+
+
+class _Program(types.ModuleType):
+    @property
+    def VERSION(self):  # noqa: N802 it replaces a constant
+        process = KERNEL.current
+        return getattr(process, "version", None) or getattr(process.parent, "version", SOURCE)
+
+
+def install():
+    installation.find = _launch
+    program.__class__ = _Program

@@ -1,0 +1,43 @@
+"""Builds releases that have the real installer and launcher, and a few lines in the place of Tiercast."""
+
+import json
+import pathlib
+import shutil
+import sys
+
+from coordinator.support import zstd
+from distribution import archive
+from tests.support import release_builds
+
+PRINTS_VERSION = "print(VERSION)"
+_MAIN = """import json, os, pathlib, sys
+VERSION, STATE = {version!r}, pathlib.Path(sys.prefix).parent.parent / "state.json"
+def main():
+    {code}
+"""
+
+
+def folder(directory, version, code=PRINTS_VERSION, platform=release_builds.PLATFORM, **described):
+    """Return the folder of a release whose `tiercast` command runs `code`."""
+    top = directory / f"release-{version}"
+    start = top / "lib" / "any" / "coordinator" / "cli" / "start.py"
+    start.parent.mkdir(parents=True)
+    start.write_text(_MAIN.format(version=version, code=code))
+    for script in archive.SCRIPTS:
+        text = (archive._INSTALLER / script).read_text()
+        (top / script).write_text(
+            text.replace("_sync(prefix)", "pass")
+        )  # it would wait for the writes of all tests
+    index = json.loads(archive.write_index(top, version, [platform]))
+    (top / "release.json").write_text(json.dumps(index | described))
+    return top
+
+
+def packed(directory, version):
+    """Return the path of an archive."""
+    top, platform = folder(directory, version), release_builds.PLATFORM
+    if sys.version_info < (3, 14):
+        decompressor = pathlib.Path(sys.modules[zstd.ZstdError.__module__].__file__).parent
+        target = top / "lib" / str(platform) / "backports" / "zstd"
+        shutil.copytree(decompressor, target, ignore=shutil.ignore_patterns("__pycache__"))
+    return archive.write(top, archive.write_index(top, version, [platform]), directory)

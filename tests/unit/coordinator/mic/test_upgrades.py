@@ -1,0 +1,167 @@
+"""The coordinator checks a release, rolls it out, and lets new machines download it."""
+
+import functools
+import hashlib
+import io
+import socket
+
+import anyio
+import anyio.to_thread
+import msgspec
+import pytest
+
+from coordinator import names
+from coordinator.apitypes import artifacts, base, servers, upgrades
+from coordinator.artifacts import pack, release, store
+from coordinator.cli import install_line
+from coordinator.config import release_labels
+from coordinator.hop.artifacts import depot, download, installs
+from coordinator.mic.artifacts import catalogue
+from coordinator.mic.request import permissions
+from coordinator.mic.rollout import cohorts
+from coordinator.mic.state import rollout_record
+from coordinator.propagation.protocol import join_messages
+from distribution import wheels
+from nodeagent.installer import from_server
+from tests.support import artifact_trees, branches, release_builds, small_releases
+
+pytestmark = pytest.mark.anyio
+Verb = base.Verb
+PLATFORM = wheels.Platform("riscv64", "3.12")
+
+
+class System(branches.Chain):
+    """All servers except b2 were installed from a release."""
+
+    async def attach(self, folder, tasks):
+        uplink = download.Uplink(None, None, lambda: download.Route(b"", ()), self.world.clock)
+        self.folder = folder
+        self.depot = depot.Depot(
+            store.Store(folder / "store"), uplink, tasks.start_soon, artifact_trees.in_this_process
+        )
+        await catalogue.attach(self.ctx, self.depot)
+
+    def _ack(self, agent):
+        return msgspec.structs.replace(
+            super()._ack(agent), platform="" if agent.name == "b2" else str(PLATFORM)
+        )
+
+    async def upload(self, version, **described):
+        source, description = release.in_folder(
+            small_releases.folder(self.folder, version, platform=PLATFORM, **described)
+        )
+        path = artifact_trees.write_pack(self.folder / "pack", source)
+        pack_id, data = pack.identity(path), path.read_bytes()
+        await self.ask(Verb.ARTIFACT_UPLOAD, artifacts.UploadPart(pack=pack_id, size=len(data), data=data))
+        put = artifacts.Put(name=description.name, digest=artifact_trees.digest_of(source), pack=pack_id)
+        assert (await self.ask(Verb.ARTIFACT_PUT, put))[0] == ""
+
+    async def upgrade(self, version="", **options):
+        result = await self.ask(Verb.UPGRADE, upgrades.Upgrade(version=version, stage_s=0.0, **options))
+        await self.run(20)
+        return result
+
+    @property
+    def release(self):
+        return release_labels.version(release_labels.current(self.ctx.state.document))
+
+
+@pytest.fixture
+async def system(tmp_path):
+    async with anyio.create_task_group() as tasks:
+        chain = await System().open()
+        await chain.attach(tmp_path, tasks)
+        yield chain
+        tasks.cancel_scope.cancel()
+
+
+async def test_only_an_upgrade_and_its_rollback_change_the_release(system):
+    for version in ("1.0", "2.0"):
+        await system.upload(version)
+        code, applied = await system.upgrade(version)
+        assert (code, system.release, "b2" in applied["warnings"][-1]) == ("", version, True)
+    assert (await system.apply(branches.document()))[1]["unchanged"]
+    await system.change(branches.document("v2"), 10)
+    assert (await system.ask(Verb.ROLLBACK, base.Rollback(to=2)))[0] == ""
+    assert system.release == "2.0"
+    assert (await system.ask(Verb.ARTIFACT_REMOVE, artifacts.Named(name=f"{release.FAMILY}/1.0")))[
+        0
+    ] == "refused"
+    assert ((await system.upgrade(rollback=True))[0], system.release) == ("", "1.0")
+    assert (await system.upgrade(rollback=True))[0] == "not_found"
+    _, view = await system.ask(Verb.UPGRADE_STATUS, upgrades.Look())
+    assert [one["server"] for one in view["servers"] if one["state"] == upgrades.UNMANAGED] == ["b2"]
+
+
+@pytest.mark.parametrize("described", [{"store_level": 0}, {"protocol": 3}, {"platforms": ["x86_64-3.11"]}])
+async def test_a_release_that_cannot_run_the_system_is_refused(system, described):
+    await system.change(
+        branches.document(change=lambda plain: plain.update(schema="tiercast/2", keys={"publish": ["a/"]})),
+        10,
+    )
+    await system.upload("1.0", **described)
+    assert ((await system.upgrade("1.0"))[0], system.release) == ("refused", "")
+
+
+def test_coordinators_come_last_and_alone_and_no_stage_is_only_offline():
+    members = [
+        cohorts.Member(
+            name, name, name[0], online=name not in {"s1", "c3"}, last=name[0] == "c" and name != "c4"
+        )
+        for name in ("c1", "c2", "c3", "c4", "n1", "s1")
+    ]
+    policy = rollout_record.Policy(stages=("site:n", "site:c", "rest"), by_site=True)
+    stages, requested = cohorts.divide_upgrade(policy, members, names.Version(1, 2), "c1")
+    assert ([stage.servers for stage in stages], requested) == (
+        [("n1",), ("c4",), ("c2",), ("c1", "s1", "c3")],
+        2,
+    )
+
+
+async def serve(system, listener):
+    service = installs.Service(
+        system.depot,
+        functools.partial(system.mic.answered, join_messages.INSTALL, permissions.DOOR),
+        is_relay=False,
+    )
+    while True:
+        await anyio.wait_readable(listener)
+        with listener.accept()[0] as connected:
+            connected.setblocking(False)
+            await service.attend(connected, anyio.current_time() + 60)
+
+
+async def run_line(created, place, prefix):
+    line = install_line.line(created, [place], "").replace("python3", release_builds.PYTHON, 1)
+    return (await anyio.run_process(["sh", "-c", f"{line} --prefix {prefix}"], check=False)).stderr.decode()
+
+
+async def test_the_line_runs_only_what_it_pins_and_downloads_only_with_a_valid_token(system, tmp_path):
+    request = servers.CreateLine(server="new", install=True)
+    assert (await system.ask(Verb.LINE_CREATE, request))[0] == "not_found"
+    await system.upload("1.0")
+    created = msgspec.convert((await system.ask(Verb.LINE_CREATE, request))[1], servers.LineMade)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        address, prefix = listener.getsockname(), tmp_path / "opt"
+        place = f"127.0.0.1:{address[1]}"
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(serve, system, listener)
+            assert "riscv64" in await run_line(created, place, prefix)
+            other = msgspec.structs.replace(created, installer="0" * 64)
+            assert "no server sent the expected installer" in await run_line(other, place, prefix)
+            other = msgspec.structs.replace(created, line=created.line[:-8] + "0" * 8)
+            assert "the join token is wrong" in await run_line(other, place, prefix)
+
+            index, description = release.read_index(tmp_path / "release-1.0" / release.INDEX)
+            last_size, last_digest = description.files[-1][1:]
+            resumed = io.BytesIO()
+            resumed.write(bytes(len(index) + sum(size for _, size, _ in description.files[:-1])))
+            await anyio.to_thread.run_sync(
+                from_server.fetch, created.line, [address], resumed, resumed.tell() + last_size
+            )
+            assert hashlib.sha256(resumed.getvalue()[-last_size:]).hexdigest() == last_digest
+
+            await system.ask(Verb.LINE_REVOKE, servers.RevokeLine(created.id))
+            assert "was revoked" in await run_line(created, place, prefix)
+            tasks.cancel_scope.cancel()
+    assert not prefix.exists()

@@ -1,0 +1,55 @@
+"""A server judges a new version by what the old version could do, and reports the result."""
+
+import pytest
+
+from coordinator import names
+from coordinator.propagation import role_states
+from coordinator.propagation.protocol import messages
+from nodeagent.servershell import acks, upgrade
+from nodeagent.servershell.upgrade import Failure, Reach, State, Trial
+
+Level, Outcome = messages.Level, messages.Outcome
+
+
+@pytest.mark.parametrize(
+    ("needs", "workers", "reach", "result"),
+    [
+        (Reach.NOTHING, "", Reach.NOTHING, "2"),
+        (Reach.PARENT, "", Reach.PARENT, "2"),
+        (Reach.PARENT, "", Reach.NOTHING, "1"),
+        (Reach.COORDINATOR, "", Reach.PARENT, "1"),
+        (Reach.NOTHING, "the relay is not ready", Reach.COORDINATOR, "1"),
+    ],
+)
+def test_a_new_version_must_achieve_what_the_old_one_did(needs, workers, reach, result):
+    state = State("2", "1", Trial(needs))
+    assert upgrade.judged(state, workers, reach, 0.0)[0].trial.started
+    ended, _ = upgrade.judged(state, workers, reach, upgrade.TRIAL_S)
+    assert (ended.current, ended.trial, ended.failure is None) == (result, None, result == "2")
+
+
+def test_a_line_that_fails_during_the_trial_is_not_held_against_the_version():
+    doubtful = State("1", failure=Failure("2", "cannot reach", Reach.COORDINATOR))
+    assert upgrade.after_failure(doubtful, "2", Reach.PARENT, 1e6) == doubtful
+    assert upgrade.after_failure(doubtful, "2", Reach.COORDINATOR, upgrade.LINE_S).failure is None
+    confirmed = upgrade.after_failure(doubtful, "2", Reach.COORDINATOR, 5.0)
+    assert confirmed.failure == Failure("2", "cannot reach")
+    assert upgrade.after_failure(confirmed, "2", Reach.COORDINATOR, 1e6) == confirmed
+    assert upgrade.after_failure(confirmed, "1", Reach.NOTHING, 1e6).failure is None
+
+
+@pytest.mark.parametrize(
+    ("state", "expected"),
+    [
+        (State("2", "1"), (Level.READY, Outcome.OK, "")),
+        (State("1"), (Level.APPLIED, Outcome.OK, messages.UPGRADE_PENDING)),
+        (State("2", "1", Trial()), (Level.APPLIED, Outcome.OK, messages.UPGRADE_PENDING)),
+        (State("1", failure=Failure("2", "x")), (Level.APPLIED, Outcome.FAILED, messages.UPGRADE_FAILED)),
+    ],
+)
+def test_a_server_is_ready_only_with_a_proven_version_but_its_roles_count_as_ready(state, expected):
+    ready = acks.Verdict(names.Version(1, 2), "digest", Level.READY, Outcome.OK)
+    shop = messages.RoleAck("shop", Level.READY, Outcome.OK)
+    verdict = upgrade.reported(ready, upgrade.Progress("x86_64-3.11", state), "2", [shop])
+    assert (verdict.level, verdict.outcome, verdict.code) == expected
+    assert role_states.not_ready(verdict.state(names.Epoch(1, 1))) == frozenset()
