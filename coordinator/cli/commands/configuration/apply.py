@@ -150,7 +150,7 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
         choice = msgspec.structs.replace(choice, allow_removals=removal_guard.UNGUARDED)
     reviewed_plan = None
     if not choice.yes and not choice.dry_run:
-        reviewed_plan = _plan_rollback(client, sources.Named(revision=before), rollout)
+        reviewed_plan = review.planned_rollback(client, sources.Named(revision=before), rollout)
         if not review.agrees(console, reviewed_plan, choice, "apply", full_plan_command):
             return exits.Exit.OK
     request = {
@@ -166,15 +166,6 @@ def rollback(to: int | None, **given: Any) -> int:  # noqa: ANN401 click's optio
     return change.Rollback(console, client, choice, full_plan_command, reviewed_plan).carry_out(
         f"{api_client.CFG}/rollback", request, sources.Named(revision=before)
     )
-
-
-def _plan_rollback(client: api_client.Client, source: sources.Named, rollout: dict[str, Any]) -> base.Planned:
-    try:
-        return plan.requested(client, source, {**rollout, "rollback": True}).as_(base.Planned)
-    except errors.TiercastError as error:
-        if api_client.unknown_field(error) is None:
-            raise
-    return review.planned_by(client, source, {"at_once": True})  # how an older coordinator rolls back
 
 
 def _find_rollback_target(

@@ -18,7 +18,7 @@ from coordinator.cli import (
     sources,
     stages_wait,
 )
-from coordinator.cli.commands.configuration import in_steps, plan, prepared, review
+from coordinator.cli.commands.configuration import in_steps, plan, prepared, review, rollout_options
 from coordinator.cli.output import findings, plan_text, printing, rollouts
 from coordinator.client import api_client
 from coordinator.config.changes import removal_guard
@@ -163,13 +163,16 @@ class Change:
         """Resubmit a rejected change as a migration. If no migration can make the change, raise the original error,
         `refused`.
         """
-        planned = review.planned_by(self._client, source, {"replace": True} if request.get("replace") else {})
+        planned = self._plan(source, rollout_options.of_request(request))
         if not planned.steps:
             raise refused
         if self._choice.yes:
             in_steps.check(planned)
         request = {**request, **in_steps.fields(planned, None, ())}
         return self.send(path, request, source)
+
+    def _plan(self, source: sources.Named, rollout: dict[str, Any]) -> base.Planned:
+        return review.planned_by(self._client, source, rollout)
 
     def _wait_for_migration(self, answer: api_client.Answer, applied: base.Applied) -> int:
         """Wait for a migration."""
@@ -330,6 +333,9 @@ class Rollback(Change):
     A rollback does not restore earlier secrets. If the two revisions differ only in their secrets, the rollback
     therefore changes nothing.
     """
+
+    def _plan(self, source: sources.Named, rollout: dict[str, Any]) -> base.Planned:
+        return review.planned_rollback(self._client, source, rollout)
 
     def _unchanged(self, answer: api_client.Answer, applied: base.Applied) -> int:
         self._console.message(

@@ -67,6 +67,18 @@ def planned_by(
     return plan.requested(client, named, {}).as_(base.Planned)
 
 
+def planned_rollback(
+    client: api_client.Client, named: sources.Named, rollout: dict[str, Any]
+) -> base.Planned:
+    """Return the coordinator's plan for a rollback, which ignores the stages and the windows of the document."""
+    try:
+        return plan.requested(client, named, {**rollout, "rollback": True}).as_(base.Planned)
+    except errors.TiercastError as error:
+        if api_client.unknown_field(error) is None:
+            raise
+    return planned_by(client, named, {"at_once": True})  # how an older coordinator rolls back
+
+
 class _Removing(msgspec.Struct, frozen=True):
     """The part of a plan that lists what the change removes. An older coordinator does not report it."""
 

@@ -110,6 +110,11 @@ def _check(request: dict[str, Any], *, runs: bool, is_rollback: bool = False) ->
         )
 
 
+def of_request(request: dict[str, Any]) -> dict[str, Any]:
+    """Return the rollout options of an apply or rollback request."""
+    return {name: value for name, value in request.items() if name in {"stages", "stages_default", *_FIELDS}}
+
+
 def to_save(request: dict[str, Any]) -> dict[str, Any]:
     """Return the rollout options to save in a plan file. Default stages from an environment variable are omitted,
     because they are a setting of this machine and not part of the plan.

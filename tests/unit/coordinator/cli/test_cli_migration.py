@@ -61,6 +61,18 @@ def test_a_script_starts_nothing_that_would_wait_for_who_is_away(driven: termina
     assert driven.system.request(Verb.APPLY).steps == 2
 
 
+def test_the_steps_are_planned_with_the_rollout_options_of_the_command(driven: terminal.Terminal) -> None:
+    assert driven.run("apply", "system.yaml", "--yes", "--now", "--skip-frozen").exit == 0
+    planned = driven.system.request(Verb.PLAN)
+    assert (planned.at_once, planned.skip_frozen, planned.rollback) == (True, True, False)
+
+
+def test_the_steps_of_a_rollback_are_planned_as_a_rollback(driven: terminal.Terminal) -> None:
+    driven.system.answers[Verb.ROLLBACK] = [REFUSED, STARTED]
+    assert driven.run("rollback", "--to", "40", "--yes").exit == 0
+    assert driven.system.request(Verb.PLAN).rollback
+
+
 def test_what_no_steps_can_make_stays_refused(driven: terminal.Terminal) -> None:
     driven.system.answers[Verb.PLAN] = msgspec.structs.replace(PLANNED, steps=())
     done = driven.run("apply", "system.yaml", "--yes")
