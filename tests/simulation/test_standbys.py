@@ -316,6 +316,17 @@ def test_the_role_that_has_run_is_the_first_holder_whatever_its_order(by_bundle:
     assert (active(world), state(world)) == ("n2", "protected")
 
 
+def test_a_new_group_at_an_offline_site_raises_no_alarm() -> None:
+    world = standby_world.World(("n1", "n2"), (None, ("n2",)))
+    world.run(10)
+    world.partition([MIC])
+    world.change((("n1",), ("n2",)), stop_s=4.0)
+    world.run(60)
+    record, fleet = world.mic.participants["group:g"].record, electorate.Fleet({}, {}, world.mic.can_vote)
+    assert (active(world), state(world)) == ("n2", "unknown")
+    assert electorate.limitation(world.contests["group:g"], record, fleet) == ""
+
+
 def test_an_offline_site_does_not_guess_which_of_two_used_disks_is_current() -> None:
     world = standby_world.World(("n1", "n2"), (None, ("n2",)))
     world.servers["n1"].program("r1").has_run = True

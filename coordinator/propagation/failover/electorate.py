@@ -126,6 +126,8 @@ def limitation(contest: standby.Contest, record: records.Record, fleet: Fleet) -
         return f"an older release of Tiercast runs on {wording.listing(older)}"
     if contest.site is None:
         return "its instances are on several sites"
+    if record.holder is None or record.former_lease_s == records.INDEFINITE:
+        return ""  # no instance holds a lease that could expire yet
     return "its servers have not yet reached each other"
 
 

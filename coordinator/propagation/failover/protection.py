@@ -26,7 +26,7 @@ def describe(record: records.Record, view: succession.View, site: str) -> group_
 
 def _state(record: records.Record, view: succession.View) -> tuple[str, str]:
     holder, waits = record.holder, explanations.waits(record, view, succession.NO_INTENT)
-    if not view.seen and not view.lapsed:
+    if not view.seen and (holder is None or not view.lapsed):
         return group_states.UNKNOWN, "the servers of its instances are offline"
     if holder is None:
         return group_states.NO_ACTIVE, waits or "the first active instance is being chosen"
