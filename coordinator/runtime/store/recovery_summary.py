@@ -120,6 +120,6 @@ def _losses(result: recovery.Found) -> Iterator[str]:
             yield f"lost      records of {revision_range}, if there were any"
     if result.missing:
         yield (
-            f"lost      the membership records for {', '.join(result.missing)}: running servers "
-            "restore their own records; enroll the other servers again"
+            f"lost      the membership records for {wording.listing(result.missing)}, if they had "
+            "joined: running servers restore their own records; enroll the other servers again"
         )

@@ -57,6 +57,7 @@ def test_the_new_generation_is_above_every_one_that_was_seen() -> None:
     assert told.missing == ("c1",)
     lines = "\n".join(recovery_summary.summary(told))
     assert "adopt     r1 of s0, as g2.r1" in lines
+    assert "the membership records for c1, if they had joined" in lines
     assert "enroll the other servers again" in lines
 
 
