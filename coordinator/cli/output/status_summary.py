@@ -126,6 +126,8 @@ def remarks(view: base.StatusView, *, every: bool) -> Iterator[str]:
         count = sum(sum(site.counts.values()) for site in converged_sites)
         yield f"converged: {printing.count(len(converged_sites), 'site')}, {printing.count(count, 'server')}"
     if offline_sites := [site for site in view.sites if away(site)]:
+        order = [one.site for one in _absent(view)]  # servers that have not joined come last
+        offline_sites.sort(key=lambda site: order.index(site.site) if site.site in order else len(order))
         yield f"offline: {wording.listing([_format_offline_site(view, site) for site in offline_sites])}"
         yield from _owed_restarts(offline_sites, every=every)
     if len(view.programs) > 1:

@@ -122,7 +122,7 @@ def _missing(
     ctx: context.RequestContext, *, ahead: bool
 ) -> tuple[tuple[base.Blocking, ...], tuple[base.Blocking, ...]]:
     """Return the servers that a rollout is waiting for, as two lists: the reachable servers that are not ready, and
-    the offline servers. Each list is ordered by severity.
+    the offline servers. Each list is ordered by severity, and servers that have not joined come last.
 
     A staged rollout tells some servers to run its revision early. If `ahead` is set, the lists cover only those
     servers. Otherwise, the lists cover all other servers.
@@ -130,11 +130,15 @@ def _missing(
     observed = ctx.master.convergence
     reachable: dict[convergence.Sync, list[names.ServerId]] = {}
     offline: dict[convergence.Sync, list[names.ServerId]] = {}
+    unjoined: dict[convergence.Sync, list[names.ServerId]] = {}
     for server in observed.asked:
         facts = observed.facts[server]
         if facts.sync is not convergence.Sync.CONVERGED and observed.expected.is_ahead(server) is ahead:
-            (reachable if facts.reachable else offline).setdefault(facts.sync, []).append(server)
-    return _worst_servers(ctx, reachable), _worst_servers(ctx, offline)
+            absent = offline if membership.enrolled(server) else unjoined
+            (reachable if facts.reachable else absent).setdefault(facts.sync, []).append(server)
+    return _worst_servers(ctx, reachable), (_worst_servers(ctx, offline) + _worst_servers(ctx, unjoined))[
+        :NAMED
+    ]
 
 
 def _worst_servers(

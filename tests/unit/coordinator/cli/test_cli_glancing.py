@@ -73,6 +73,12 @@ def test_sites_that_are_away_stay_one_line_however_many_they_are() -> None:
     assert status_summary.server_rows(view) == []
 
 
+def test_an_offline_site_is_named_before_the_sites_that_have_not_joined() -> None:
+    absent = (late("a", "s9", "pending", "not connected"), late("b", "s0", "unknown", "not enrolled"))
+    view = town([{"unknown": 1}] * 9 + [{"pending": 1}], absent=absent)
+    assert next(status_summary.remarks(view, every=False)).startswith("offline: s9 (1 server, for 30.0 s")
+
+
 @hypothesis.given(
     strategies.lists(
         strategies.dictionaries(strategies.sampled_from(WORDS), strategies.integers(1, 30), min_size=1),

@@ -48,6 +48,21 @@ def described(text: str) -> Any:
     return builders.bent(change)
 
 
+async def test_an_absent_server_is_listed_before_those_that_have_not_joined() -> None:
+    def with_new_server(plain: Any) -> None:
+        plain["servers"]["a1"] = {"interfaces": {"lan": "10.2.0.99"}}
+        plain["structure"]["north"]["a1"] = []
+
+    world = mic_world.World()
+    at, tree = await world.open()
+    at.ctx.settled = True
+    tree.leave((await placed(world, at, tree))["n1"])
+    code, answer = await world.apply(at, builders.bent(with_new_server))
+    assert code == "", answer
+    rollout = (await asked(world, at, Verb.STATUS, base.Status()))["rollout"]
+    assert [one["server"] for one in rollout["absent"]] == ["n1", "a1"]
+
+
 async def test_a_server_in_maintenance_counts_as_absent_whatever_becomes_of_it() -> None:
     world = mic_world.World()
     at, tree = await world.open()
