@@ -177,6 +177,15 @@ groups:
           summary: "Requests waiting in the coordinator's {{ $labels.queue }} queue: {{ $value }}"
           command: tiercast audit --since 10m
 
+      # This rule covers every local file system, and keeps firing while the server is offline.
+      - alert: TiercastDiskLow
+        expr: min by (site, server, mount) (tiercast_low_disk_free_bytes)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.mount }} on {{ $labels.server }} is nearly full, with {{ $value | humanize1024 }}B free"
+          command: tiercast describe {{ $labels.server }}
+
       - alert: TiercastDiskFull
         expr: tiercast_server_disk_free_bytes < 1e9
         for: 5m

@@ -12,6 +12,7 @@ from coordinator.apitypes import routes
 
 _REFERENCES = "#/components/schemas/{name}"
 _ABOUT_QUERY = {
+    "machines": "Return the last known facts about all machines instead of the metrics of the system.",
     "name": "For an artifact, the artifact's name. For a request whose body is a configuration document, the file name to use in validation errors.",
     "message": "The reason for the change, which is recorded in the history.",
     "dry_run": "Validate the request without changing anything.",

@@ -16,7 +16,7 @@ from coordinator.apitypes import stages as apitypes_stages
 from coordinator.apitypes import steps as change_steps
 from coordinator.apitypes import verbs
 from coordinator.config import findings as faults
-from coordinator.support import group_states, job_messages
+from coordinator.support import group_states, job_messages, machine_facts
 
 Verb = verbs.Verb
 
@@ -388,6 +388,20 @@ class ServerView(msgspec.Struct, frozen=True):
     """The site relay that the server is connected to. Empty if the server is offline or connected directly to the
     coordinator.
     """
+    machine: machine_facts.Reading | msgspec.UnsetType = msgspec.UNSET
+    """The last known facts about the server's machine. Only the list of servers and the description of a server have
+    this field, and only the description includes the programs.
+    """
+
+
+class LowDisk(msgspec.Struct, frozen=True):
+    """A file system with little free space, as measured `age_s` seconds ago."""
+
+    server: str
+    site: str
+    disk: machine_facts.Disk
+    age_s: float
+    online: bool
 
 
 class SiteView(msgspec.Struct, frozen=True):
@@ -464,6 +478,9 @@ class StatusView(msgspec.Struct, frozen=True):
     """The secrets that the active revision uses and that must be set again, because the store has lost them."""
     missing_artifacts: tuple[str, ...] = ()
     """The artifacts of which the active coordinator has no intact copy."""
+    low_disks: tuple[LowDisk, ...] = ()
+    """The 50 file systems with the least free space, among those that are nearly full."""
+    low_disks_count: int = 0
 
 
 class Describe(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -303,6 +303,8 @@ class Metrics(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     """Requests the metrics of the whole system or of one server."""
 
     server: str = ""
+    machines: bool = False
+    """Request the last known facts about all machines instead."""
 
 
 class MetricsView(msgspec.Struct, frozen=True):

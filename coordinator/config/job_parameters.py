@@ -10,7 +10,7 @@ from typing import Annotated, Any
 
 import msgspec
 
-from coordinator import limits
+from coordinator import errors, limits
 from coordinator.support import wording
 
 _NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,63}")
@@ -75,23 +75,27 @@ def check(declared: Declared, variables: Collection[str], *, is_scheduled: bool)
             raise ValueError(f"the environment variable {variable} is set twice")
         taken.add(variable)
         if parameter.default is not None:
-            _check_value(name, str(parameter.default))
+            if problem := _problem(name, str(parameter.default)):
+                raise ValueError(problem)
         elif is_scheduled:
             raise ValueError(f"the parameter {name} must have a default, because the job has a schedule")
 
 
 def environment(declared: Declared, values: Mapping[str, str]) -> dict[str, str]:
-    """Return the environment variables for one run. Raises `ValueError` if a value is undeclared, missing or invalid."""
+    """Return the environment variables for one run. Raises `RefusedError` for an undeclared, missing or invalid value."""
     parameters = by_name(declared)
     for name, value in values.items():
         if name not in parameters:
             known = f"its parameters are {wording.listing(parameters, limits.JOB_PARAMETERS)}"
-            raise ValueError(
+            raise errors.RefusedError(
                 f"the job has no parameter {name[:64]!r}; {known if parameters else 'it declares no parameters'}"
             )
-        _check_value(name, value)
+        if problem := _problem(name, value):
+            raise errors.RefusedError(problem)
     if missing := [name for name, one in parameters.items() if one.default is None and name not in values]:
-        raise ValueError(f"the job requires a value for {wording.listing(missing, limits.JOB_PARAMETERS)}")
+        raise errors.RefusedError(
+            f"the job requires a value for {wording.listing(missing, limits.JOB_PARAMETERS)}"
+        )
     return {_variable(name, one): values.get(name, str(one.default)) for name, one in parameters.items()}
 
 
@@ -99,10 +103,9 @@ def _variable(name: str, parameter: Parameter) -> str:
     return name.upper().replace("-", "_") if parameter.environment is None else parameter.environment
 
 
-def _check_value(name: str, value: str) -> None:
+def _problem(name: str, value: str) -> str:
     if len(value) > limits.JOB_VALUE_CHARACTERS:
-        raise ValueError(
+        return (
             f"the value of {name} is too long: {len(value)} characters (limit {limits.JOB_VALUE_CHARACTERS})"
         )
-    if "\0" in value:
-        raise ValueError(f"the value of {name} contains a NUL character, which is not allowed")
+    return f"the value of {name} contains a NUL character, which is not allowed" if "\0" in value else ""

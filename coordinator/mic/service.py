@@ -36,7 +36,7 @@ from coordinator.mic.rollout import controller as rollout_controller
 from coordinator.mic.secrets import upkeep
 from coordinator.mic.servers import enroll, rotate_keys, ws_certificate
 from coordinator.mic.state import leadership
-from coordinator.mic.views import last_seen
+from coordinator.mic.views import last_seen, machines
 from coordinator.propagation import master, operations
 from coordinator.propagation.keys import messages as key_messages
 from coordinator.propagation.parent import children, requests
@@ -93,6 +93,7 @@ CONTROLLERS = (
     controllers.Controller("heartbeat", freshness.sign, needs_writable=False),
     controllers.Controller("jobs", collector.reconcile),
     controllers.Controller("exec", remote_sessions.run, needs_writable=False),
+    controllers.Controller("machines", machines.reconcile),
     controllers.Controller("rollout", rollout_controller.reconcile, wakes_on_change=True),
     controllers.Controller("rollout traces", rollout_trace.reconcile),
     controllers.Controller("holds", verbs.expire),

@@ -25,7 +25,14 @@ from coordinator.propagation.protocol import (
     port_messages,
     server_status,
 )
-from coordinator.support import exec_messages, job_messages, measurements, program_messages, redaction
+from coordinator.support import (
+    exec_messages,
+    job_messages,
+    machine_facts,
+    measurements,
+    program_messages,
+    redaction,
+)
 from coordinator.trust import signing
 
 Request = TypeVar("Request")
@@ -150,6 +157,7 @@ ACTIVITY = Operation("activity", activity.Decisions, activity.Answer, _PARENT, 3
 JOBS = Operation("jobs", job_messages.ReportRequest, job_messages.Report, _PARENT, 4)
 JOB_START = Operation("job-start", orders.JobOrder, _Empty, _PARENT, 4, signed=orders.JOB_KIND, action="run jobs")
 JOB_RESULT = Operation("job-result", job_messages.ResultRequest, job_messages.Result, _PARENT, 4)
+MACHINE = Operation("machine", _Empty, machine_facts.Facts, _PARENT, 5, binary=True)
 
 # From the coordinator to a server, for `tiercast exec` and `tiercast cp`
 EXEC_TICKET = Operation("exec-ticket", _Empty, str, _PARENT, 5, action="run commands or send files")

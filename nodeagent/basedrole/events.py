@@ -97,6 +97,11 @@ class Restart(msgspec.Struct, frozen=True):
 class StopAll(msgspec.Struct, frozen=True):
     """A request to stop all roles. The state machine responds with `AllStopped`."""
 
+    is_pause: bool = False
+    """Whether the roles are meant to go on later. Their next start may already have new parameters, so the running
+    parameters are saved as they are before a change.
+    """
+
 
 class Tick(msgspec.Struct, frozen=True):
     """Time has passed. The host sends this input when the state machine's `deadline` is reached."""

@@ -101,9 +101,9 @@ class Host:
             slot.name for slot in slots if slot.name in start_after and slot.phase is not role_state.Phase.UP
         )
 
-    async def stop(self) -> None:
+    async def stop(self, *, is_pause: bool = False) -> None:
         """Stop every role, and return when all roles have stopped. `run` then returns too."""
-        self._put(events.StopAll())
+        self._put(events.StopAll(is_pause))
         await self._stopped.wait()
 
     async def run(self) -> None:

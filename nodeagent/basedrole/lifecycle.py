@@ -65,9 +65,11 @@ class Machine:
             case events.Restart(name=name):
                 slot = self.slots.get(name)
                 return () if slot is None else slot.restart(now)
-            case events.StopAll():
+            case events.StopAll(is_pause=is_pause):
                 self._ending = True
-                return [output for item in self.slots.values() for output in item.want(None, None, now)]
+                return [
+                    output for item in self.slots.values() for output in item.stop(now, is_pause=is_pause)
+                ]
             case events.Tick():
                 return [output for item in self.slots.values() for output in item.tick(now)]
             case _:

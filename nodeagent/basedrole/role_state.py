@@ -8,7 +8,7 @@ retried only when they change, on `retry`, or after a delay if the role is not r
 
 A role falls back to its last *good* parameters. Parameters count as good in these cases:
 
-- The role was healthy with them at the time when they were replaced.
+- The role was healthy with them at the time when they were replaced, or when its worker process became dormant.
 - The role stayed healthy with them for the whole crash window.
 - They are the first parameters of a role with artifacts or secrets, and the role has become healthy. Such a role
   must be able to start with them while the server waits for a later download.
@@ -181,6 +181,11 @@ class Slot:
         if wanted is not None and given_up is not None and self.good not in (None, wanted):
             self._reject(wanted, messages.Outcome.FAILED, given_up.code, given_up.detail)
         return (events.Cancel(self.name),) if obsolete else self._steer(now)
+
+    def stop(self, now: float, *, is_pause: bool) -> tuple[events.RoleOutput, ...]:
+        """Stop the role; see `events.StopAll`."""
+        saved = self._keep_good() if is_pause and self.phase is Phase.UP else ()
+        return (*saved, *self.want(None, None, now))
 
     def supplied(self, awaits: str, now: float) -> tuple[events.RoleOutput, ...]:
         """Record whether the role is still waiting for artifacts or secrets. `awaits` is a code for what is

@@ -20,6 +20,7 @@ from nodeagent.basedrole import acks, events, follower, host, role_runner
 from nodeagent.supervision import (
     active_state,
     child_setup,
+    job_folder,
     launcher,
     output,
     ready_marks,
@@ -31,6 +32,7 @@ from nodeagent.supervision import (
 _LOG = logs.Log("node")
 LOG_LOOKED_AT_S = 10.0
 ACTIVE_LOOKED_AT_S = 0.5
+IDLE_LOOKED_AT_S, IDLE_AHEAD_S = 1.0, 10.0
 
 
 @functools.cache
@@ -50,6 +52,8 @@ class Node:
         """
         self._spec = given
         self._given_up = given.given_up
+        self._started: set[str] = set()
+        self._is_leaving = False
         self._layout = settings.Layout(given.server_directory)
         self._clock = clock.SystemClock()
         self._random = clock.SystemRandom()
@@ -86,6 +90,7 @@ class Node:
         async with anyio.create_task_group() as tasks:
             self._tasks = tasks
             tasks.start_soon(self._end_on_signal)
+            tasks.start_soon(self._leave_when_idle)
             tasks.start_soon(self._watch_driver)
             tasks.start_soon(reaping.run)
             tasks.start_soon(self._rotate_log)
@@ -103,6 +108,20 @@ class Node:
                 _LOG.info("node stops")
                 await self._host.stop()
                 return
+
+    async def _leave_when_idle(self) -> None:
+        """After SIGUSR1, exit as soon as no job has a run to start or to finish; see `servershell.idle_jobs`."""
+        with anyio.open_signal_receiver(signal.SIGUSR1) as received:
+            await anext(received)
+            while not self._are_jobs_idle():  # noqa: ASYNC110 other processes write the requests
+                await anyio.sleep(IDLE_LOOKED_AT_S)
+            self._is_leaving = True
+            _LOG.info("the worker process exits until a job is due")
+            await self._host.stop(is_pause=True)
+
+    def _are_jobs_idle(self) -> bool:
+        until = self._clock.wall() + IDLE_AHEAD_S
+        return all(job_folder.Folder(self._layout.root, name).is_idle_until(until) for name in self._started)
 
     async def _rotate_log(self) -> None:
         """Rotate the worker process's own log, to which its roles write directly, whenever the log reaches its
@@ -167,6 +186,8 @@ class Node:
         self._host.take(view, roles, given_up)
 
     def _on_ack(self, ack: acks.NodeAck) -> None:
+        if self._is_leaving:
+            return  # the last acknowledgement stands in for the dormant process
         facts = {"revision": str(ack.version), "reached": ack.level.word, "outcome": ack.outcome.value}
         _LOG.info("node acks", **facts)
         self._marks.show(
@@ -179,6 +200,8 @@ class Node:
         state = self._layout.state / wanted.name
         state.mkdir(mode=0o700, parents=True, exist_ok=True)
         log_path = str(self._layout.logs / f"{wanted.name}.log")
+        is_unchanged = wanted.name not in self._started and hooks.view().version == self._spec.version
+        self._started.add(wanted.name)
         return role.Context(
             role=wanted.name,
             server=wanted.server,
@@ -197,6 +220,8 @@ class Node:
             background=hooks.background,
             stopping=hooks.stopping,
             secret=functools.partial(self._secrets.reveal, log_path),
+            is_resumed=self._spec.resumes and is_unchanged,
+            is_leaving=lambda: self._is_leaving,
         )
 
 

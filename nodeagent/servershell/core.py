@@ -385,7 +385,7 @@ class Shell:
                 self.intake.gone(child.link)
                 item = self._node_of(child)
                 if item is not None and item.link == child.link:
-                    item.link, item.ack = None, None
+                    item.unlinked()
 
     def _node_of(self, child: publisher.Child | None) -> node.Node | None:
         """Return the worker process at the other end of a connection, or None if the peer is not a known worker
@@ -412,6 +412,9 @@ class Shell:
         outputs += [events.TrialBegan(self.content.version)] if timer_starts else []
         expanded, self.crew.chooses = self.expanded, self.running.content.runs is not None
         self.crew.plan(placement.nodes(own, expanded))
+        self.crew.follow(
+            self.running.content.version, self.running.content.digest, placement.timezone(own, expanded)
+        )
         outputs += self._route_outputs(self.peers.publish(self.content), now)
         outputs += self._route_outputs(self.peers.refer(placement.referrals(own, expanded)), now)
         if own is not None and expanded is not None:
@@ -625,6 +628,9 @@ class Shell:
         except errors.TiercastError as refused:
             return self._respond(request, refused.code, b"", now)
         node_ = next((worker for worker in self.nodes.values() if role in worker.roles), None)
+        if node_ is not None and node_.link is None and node_.dormancy.stand_in is not None:
+            node_.dormancy.end()  # the roles start from scratch
+            return [*self._report_ack(), *self._respond(request, "", b"", now)]
         if node_ is None or node_.link is None:
             return self._respond(request, requests.NO_NODE, b"", now)
         owner = requests.Owner(request.link, request.id)

@@ -73,6 +73,18 @@ class RestartNodes(msgspec.Struct, frozen=True):
     nodes: tuple[names.NodeName, ...]
 
 
+class Idle(msgspec.Struct, frozen=True):
+    """The jobs of a worker process have nothing to do, so the process may exit."""
+
+    name: names.NodeName
+
+
+class Due(msgspec.Struct, frozen=True):
+    """A job of a dormant worker process has a run to start."""
+
+    name: names.NodeName
+
+
 class Download(msgspec.Struct, frozen=True):
     """The download progress of one role's artifacts."""
 
@@ -126,6 +138,8 @@ NodeInput = (
     | Rest
     | Refresh
     | RestartNodes
+    | Idle
+    | Due
     | Downloads
     | Stocked
     | Upgrading
@@ -149,6 +163,8 @@ class SpawnNode(msgspec.Struct, frozen=True):
     given_up: str
     trust: bytes
     """The signed list of trusted keys that the worker process receives."""
+    resumes: bool = False
+    """Whether the process was dormant, and starts with unchanged roles."""
 
 
 class SignalNode(msgspec.Struct, frozen=True):

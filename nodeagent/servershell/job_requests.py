@@ -11,11 +11,11 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator import effects
+from coordinator import effects, errors
 from coordinator.config import expansion, job_parameters, references
 from coordinator.propagation import operations
 from coordinator.propagation.protocol import orders
-from coordinator.support import job_messages, redaction
+from coordinator.support import job_messages
 from nodeagent.servershell import core
 from nodeagent.supervision import job_folder
 
@@ -78,8 +78,8 @@ class JobRequests:
             raise operations.RejectedError(job_messages.NOT_READY)
         try:
             job_parameters.environment(job_parameters.of_role(job.params), order.parameters)
-        except ValueError as error:
-            raise operations.RejectedError(job_messages.BAD_PARAMETERS, redaction.reason(error)) from error
+        except errors.RefusedError as error:
+            raise operations.RejectedError(job_messages.BAD_PARAMETERS, error.message) from error
         folder = job_folder.Folder(self._directory, order.role)
         request = job_folder.Request(self._clock.wall(), order.run, job_messages.REQUEST, order.parameters)
         async with self._submitting:

@@ -6,8 +6,9 @@ sent it exits.
 """
 
 from coordinator import features, limits, names
-from coordinator.config import topology
+from coordinator.config import references, topology
 from coordinator.propagation.protocol import effective, messages
+from nodeagent.servershell import dormancy
 from nodeagent.supervision import machine
 
 UNKNOWN = ("params", "unknown_type")
@@ -27,7 +28,8 @@ class Node:
         """The last value of `planned` that was not None. It determines the stop order once the worker process is no
         longer wanted.
         """
-        self.ack: messages.AckState | None = None
+        self._ack: messages.AckState | None = None
+        self.dormancy = dormancy.Dormancy()
         self.link: names.LinkId | None = None
         """The newest connection of the running process. Messages on older connections are ignored."""
         self.given_up = ""
@@ -54,6 +56,20 @@ class Node:
         the document, so it keeps its earlier revision until it is restarted.
         """
         self._unheard_since: float | None = None
+
+    @property
+    def ack(self) -> messages.AckState | None:
+        """The last acknowledgement of the running process, or the one that stands in for a dormant process."""
+        return self.dormancy.stand_in or self._ack
+
+    @ack.setter
+    def ack(self, ack: messages.AckState | None) -> None:
+        self._ack = ack
+        self.dormancy.reported(ack)
+
+    @property
+    def runs_only_jobs(self) -> bool:
+        return self.planned is not None and all(role.type in references.JOBS for role in self.planned.roles)
 
     @property
     def deadline(self) -> float | None:
@@ -101,6 +117,11 @@ class Node:
         """
         self.link, self.silent, self._unheard_since = link, "", None
         self.update_ack(ack)
+
+    def unlinked(self) -> None:
+        """Record that the worker process's connection has closed."""
+        self.dormancy.disconnected(self._ack)
+        self.link, self.ack = None, None
 
     def update_ack(self, ack: messages.AckState | None) -> None:
         """Store the worker process's latest acknowledgement.
@@ -155,6 +176,8 @@ class Node:
                     self.greeted(messages.PROTOCOL, ())
                     self.trouble = "" if wanted else detail
                     self.restarts += not wanted
+                    if not wanted:
+                        self.dormancy.end()
                 case machine.CrashLooping(crashes, detail):
                     self.given_up = (
                         f"crashed {crashes} times within {limits.CRASH_WINDOW_S:.0f} s (last time: {detail})"
@@ -169,6 +192,7 @@ class Node:
         """
         self.given_up = ""
         self.renewed = True
+        self.dormancy.end()
 
     def reached(self, version: names.Version) -> messages.Level:
         """Return the worker process's progress with `version`, such as `applied` or `ready`. The result is

@@ -9,11 +9,13 @@ from collections.abc import Iterable
 
 import msgspec
 
-from coordinator import limits, names
+from coordinator import effects, limits, names
 from coordinator.config import topology
-from nodeagent.servershell import events, node, node_refresh, reconcile
+from coordinator.propagation.protocol import messages
+from nodeagent.servershell import dormancy, events, node, node_refresh, reconcile
 from nodeagent.supervision import machine, stop_order
 
+DORMANCY_SINCE = 5  # the protocol version of the first worker process that handles SIGUSR1
 Output = events.SpawnNode | events.SignalNode | events.NodeGone | events.AllStopped
 
 
@@ -43,6 +45,9 @@ class Crew:
         """Whether the server agent does not yet know which worker processes are wanted. Until it knows, the
         existing processes keep running.
         """
+        self._version, self._timezone = names.NO_VERSION, ""
+        self._awaited: set[str] = set()
+        """The roles that other roles list in `start_after`. Only a running process can mark such a role as ready."""
         self._stopping = False
         self._resting = False
         self._looked = 0.0
@@ -71,6 +76,8 @@ class Crew:
     def plan(self, planned: Iterable[topology.Node]) -> None:
         """Set the worker processes that the accepted document wants on this server."""
         by_name = {entry.name: entry for entry in planned}
+        roles = (role for entry in by_name.values() for role in entry.roles)
+        self._awaited = {name for role in roles for name in stop_order.start_after(role.type, role.params)}
         for name, worker in self.nodes.items():
             worker.plan(by_name.get(name))
         for name, item in by_name.items():
@@ -80,10 +87,17 @@ class Crew:
 
     def heard(
         self,
-        event: events.NodeAdopted | events.NodeStarted | events.NodeNotStarted | events.NodeExited,
+        event: events.NodeAdopted
+        | events.NodeStarted
+        | events.NodeNotStarted
+        | events.NodeExited
+        | events.Idle
+        | events.Due,
         now: float,
     ) -> list[Output]:
-        """Handle the report that a worker process was adopted, has started, could not be started or has exited."""
+        """Handle the report that a worker process was adopted, has started, could not be started, has exited, is
+        idle or is needed again.
+        """
         match event:
             case events.NodeAdopted(name, process):
                 item = self.nodes.setdefault(name, node.Node(name))
@@ -94,7 +108,46 @@ class Crew:
             case events.NodeNotStarted(name, detail):
                 return self._handle_process_event(name, machine.SpawnFailed(detail), now)
             case events.NodeExited(name, ended):
-                return self._handle_process_event(name, machine.Exited(ended), now)
+                return self._exited(name, ended, now)
+            case events.Idle() | events.Due():
+                return self._change_dormancy(event)
+
+    def _exited(self, name: names.NodeName, ended: effects.Exit, now: float) -> list[Output]:
+        item = self.nodes.get(name)
+        if item is not None and item.dormancy.is_leaving and item.process.process == ended.process:
+            item.unlinked()
+            item.dormancy.exited()
+            item.process.handle(machine.Want(machine.Wanted.STOPPED), now)  # no signal is needed any more
+        return self._handle_process_event(name, machine.Exited(ended), now)
+
+    def _change_dormancy(self, event: events.Idle | events.Due) -> list[Output]:
+        item = self.nodes.get(event.name)
+        if item is not None and isinstance(event, events.Due):
+            item.dormancy.resume()
+        elif item is not None and item.process.process is not None and self.may_become_dormant(item):
+            item.dormancy.ask_to_leave()
+            return [events.SignalNode(item.name, item.process.process, machine.SIGUSR1, group=False)]
+        return []
+
+    def may_become_dormant(self, item: node.Node) -> bool:
+        """Return whether a worker process could exit without any effect on the server's state or its other roles."""
+        return (
+            item.runs_only_jobs
+            and item.process.state is machine.State.RUNNING
+            and item.speaks >= DORMANCY_SINCE
+            and not (item.dormancy.is_leaving or item.dormancy.stand_in)
+            and dormancy.is_untroubled(item.ack)
+            and item.reached(self._version) is messages.Level.READY
+            and self._awaited.isdisjoint(item.roles)
+        )
+
+    def follow(self, version: names.Version, digest: names.Digest, timezone: str) -> None:
+        """Pass the revision that the server runs to the dormant worker processes. Call this method after `plan`."""
+        for item in self.nodes.values():
+            if timezone != self._timezone or not self._awaited.isdisjoint(item.roles):
+                item.dormancy.end()
+            item.dormancy.follow(version, digest)
+        self._version, self._timezone = version, timezone
 
     def stop(self) -> None:
         """Stop every worker process, and then the server agent."""
@@ -127,7 +180,9 @@ class Crew:
         for output in item.heard(machine_outputs):
             match output:
                 case machine.Spawn():
-                    outputs.append(events.SpawnNode(name, item.given_up, self.trust))
+                    outputs.append(
+                        events.SpawnNode(name, item.given_up, self.trust, item.dormancy.stand_in is not None)
+                    )
                 case machine.Signal(process, signal, group):
                     outputs.append(events.SignalNode(name, process, signal, group))
                 case _:
@@ -149,7 +204,9 @@ class Crew:
         for name in self._in_stop_order(actions.stop, now):
             stop = machine.Want(machine.Wanted.STOPPED)
             outputs += self._supervise(name, self.nodes[name].process.handle(stop, now))
-        for name in actions.start:
+        for name in self.nodes.keys() - wanted:
+            self.nodes[name].dormancy.end()
+        for name in (name for name in actions.start if not self.nodes[name].dormancy.is_dormant):
             run = machine.Want(machine.Wanted.RUNNING)
             outputs += self._supervise(name, self.nodes[name].process.handle(run, now))
         for name in sorted(self.nodes):

@@ -11,6 +11,7 @@ from coordinator import role
 from coordinator.host import procfs, settings
 from coordinator.propagation.protocol import messages, server_status
 from coordinator.support import measurements, program_messages
+from nodeagent.servershell import status
 
 _PAGE_BYTES = resource.getpagesize()
 _CERTIFICATE = "server_certificate_end_timestamp_seconds"
@@ -83,16 +84,16 @@ def families(
         yield value("server_disk_free_bytes", "Free space for the server's directory", machine.free_bytes)
     yield values(
         "node_up",
-        "Whether a worker process is running",
+        "Whether a worker process is running, or is idle between the runs of its jobs",
         "node",
-        {worker.node: worker.state == "running" for worker in now.nodes},
+        {worker.node: worker.state in {"running", status.IDLE} for worker in now.nodes},
     )
     unexpected: dict[str, float] = {worker.node: worker.restarts for worker in now.nodes}
     yield values("node_restarts_total", "Unexpected exits of a worker process", "node", unexpected)
     memory: dict[str, float] = {
         worker.node: machine.memory_bytes[worker.pid]
         for worker in now.nodes
-        if worker.pid in machine.memory_bytes
+        if worker.pid and worker.pid in machine.memory_bytes
     }
     yield values(
         "node_memory_bytes", "Resident memory of a worker process, excluding its programs", "node", memory

@@ -5,7 +5,7 @@ A server that the document does not list runs no worker process, but still has p
 """
 
 from coordinator import limits
-from coordinator.config import expansion, topology
+from coordinator.config import expansion, rollout_settings, topology
 from coordinator.propagation.protocol import events, objects
 
 
@@ -26,6 +26,14 @@ def nodes(own: objects.Admission | None, expanded: expansion.Expanded | None) ->
     if own is None or expanded is None or not is_placed(own, expanded):
         return ()
     return tuple(topology.nodes(expanded, own.name))
+
+
+def timezone(own: objects.Admission | None, expanded: expansion.Expanded | None) -> str:
+    """Return the name of the time zone in which this server's jobs are scheduled, or an empty string if it is unknown."""
+    place = None if own is None or expanded is None else topology.place(expanded.document, own.name)
+    return (
+        "" if place is None or expanded is None else rollout_settings.zone_name(expanded.document, place.site)
+    )
 
 
 def parents(

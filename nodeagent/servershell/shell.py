@@ -37,7 +37,7 @@ from coordinator.propagation.parent import requests
 from coordinator.propagation.protocol import effective, join_messages, messages
 from coordinator.propagation.protocol import events as hop
 from coordinator.propagation.transfer import encoding
-from coordinator.support import measurements, redaction
+from coordinator.support import machine_facts, measurements, redaction
 from coordinator.trust import authority, signing
 from nodeagent.servershell import (
     certificate_renewal,
@@ -46,12 +46,14 @@ from nodeagent.servershell import (
     events,
     exec_requests,
     failover,
+    idle_jobs,
     imported_bundle,
     installation,
     job_requests,
     listeners,
     local_keys,
     local_view,
+    machine_probe,
     node_folder,
     own_metrics,
     peer_replicas,
@@ -216,6 +218,7 @@ class ServerShell:
         error is raised.
         """
         await self.driver.listen_unix(self._layout.socket(SOCKET))
+        idle = idle_jobs.IdleJobs(self._layout.root, self.machine, self._place.ground.clock, self.driver.feed)
         try:
             async with anyio.create_task_group() as tasks:
                 self._tasks = tasks
@@ -240,6 +243,7 @@ class ServerShell:
                 tasks.start_soon(self._failover.run)
                 tasks.start_soon(reaping.run)
                 tasks.start_soon(self._upgrade)
+                tasks.start_soon(idle.run)
                 if self._place.forks is not None:
                     tasks.start_soon(self._place.forks.close_when_idle)
                 ready()
@@ -326,7 +330,16 @@ class ServerShell:
         histories = await self._programs.histories()
         now = self.machine.status(self._place.ground.clock.monotonic())
         machine_ = await anyio.to_thread.run_sync(own_metrics.look, self._layout, now.nodes)
-        return tuple(own_metrics.families(now, histories, machine_))
+        facts = await self._machine_facts(None)
+        return (*own_metrics.families(now, histories, machine_), *machine_facts.families([({}, facts)]))
+
+    async def _machine_facts(self, _request: None) -> machine_facts.Facts:
+        workers = {
+            name: self._directory(item.name) for item in self.machine.nodes.values() for name in item.roles
+        }
+        return await anyio.to_thread.run_sync(
+            machine_probe.measure, self._layout.root, workers, self._place.ground.clock
+        )
 
     @functools.cached_property
     def _handlers(self) -> dict[str, Callable[[Any], Awaitable[Any]]]:
@@ -337,6 +350,7 @@ class ServerShell:
                 _handles(operations.TRACE, self._trace),
                 _handles(operations.PORTS, port_check.check),
                 _handles(operations.METRICS, self._metrics),
+                _handles(operations.MACHINE, self._machine_facts),
                 _handles(operations.COUNTS, self._counts),
                 _handles(operations.LOG, self._programs.log),
                 _handles(operations.EXITS, self._programs.exits),
@@ -550,7 +564,7 @@ class ServerShell:
             await anyio.to_thread.run_sync(orphans.end, directory)
             await self._prepare_folder(name)
             command = self._command(wanted, version)
-            forks = self._place.forks if len(self._planned()) > 1 else None  # a single worker shares nothing
+            forks = self._fork_server_for(name)
             process = self._place.launcher.spawn(command) if forks is None else await forks.spawn(command)
             self._record(directory, process)
         except OSError as problem:
@@ -560,6 +574,15 @@ class ServerShell:
         _LOG.info("node started", node=name, pid=process.pid)
         self.driver.feed(events.NodeStarted(name, process))
         self._tasks.start_soon(self._await_end, name, process)
+
+    def _fork_server_for(self, name: names.NodeName) -> fork_client.ForkClient | None:
+        """Return the fork server, unless it would cost more memory than it saves. A single worker process shares
+        nothing, and the process of a job exits again soon.
+        """
+        forks, item = self._place.forks, self.machine.nodes.get(name)
+        if forks is None or len(self._planned()) <= 1:
+            return None
+        return None if forks.would_stay and item is not None and item.runs_only_jobs else forks
 
     def _command(self, wanted: events.SpawnNode, version: names.Version) -> effects.Command:
         self._node_boots += 1
@@ -579,6 +602,7 @@ class ServerShell:
                 node_directory=str(directory),
                 version=version,
                 given_up=wanted.given_up,
+                resumes=wanted.resumes,
             )
         )
         return effects.Command(

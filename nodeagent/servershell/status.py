@@ -25,6 +25,8 @@ class Papers(msgspec.Struct, frozen=True):
     """
 
 
+IDLE = "idle"
+"""The state of a worker process that has exited until one of its jobs is due."""
 _HEALTH = {
     machine.State.STOPPED: "stopped",
     machine.State.STARTING: "progressing",
@@ -44,7 +46,7 @@ def of_node(item: node.Node) -> server_status.NodeStatus:
         ack = acks_by_role.get(role.name)
         health = _HEALTH.get(item.process.state, "progressing")
         refused = False
-        if ack is not None and item.process.state is machine.State.RUNNING:
+        if ack is not None and (item.process.state is machine.State.RUNNING or item.dormancy.stand_in):
             state = role_states.of(ack)
             health, refused = state.health.value, state is role_states.State.REFUSED
         elif item.silent or item.given_up or item.trouble:  # as the server's acknowledgement reports it
@@ -59,7 +61,7 @@ def of_node(item: node.Node) -> server_status.NodeStatus:
     pid = 0 if item.process.process is None else item.process.process.pid
     return server_status.NodeStatus(
         names.NodeName(item.name),
-        item.process.state.value,
+        IDLE if item.dormancy.is_dormant else item.process.state.value,
         pid,
         item.restarts,
         tuple(roles),

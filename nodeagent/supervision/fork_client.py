@@ -40,6 +40,12 @@ class ForkClient:
         self._server: tuple[subprocess.Popen[bytes], socket.socket] | None = None
         self._one_at_a_time = anyio.Lock()
         self._requested = anyio.Event()
+        self._has_rested = False
+
+    @property
+    def would_stay(self) -> bool:
+        """Whether `spawn` would start a fork server that then keeps running; see `close_when_idle`."""
+        return self._has_rested and self._server is None
 
     async def spawn(self, command: effects.Command) -> effects.ProcessId:
         """Start a worker process. Raises `OSError` on failure."""
@@ -72,6 +78,7 @@ class ForkClient:
             async with self._one_at_a_time:
                 if not self._requested.is_set():
                     self.close()
+                    self._has_rested = True
                     return
 
     def close(self) -> None:

@@ -3,7 +3,7 @@ communicate.
 
 Only the worker process writes the job's history (`Record`) and output. To request a run, the server agent or a
 local command adds a file to `requests/` and wakes the worker process through a named pipe. The pipe has a reader
-only while the job's role is running.
+only while the job's role is running, or while the server agent stands in for a dormant worker process.
 
 Invariant: a request is recorded as handled before its run starts and before its file is removed, so each request
 causes at most one run.
@@ -80,6 +80,14 @@ class Folder:
             with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError):
                 requests.append(msgspec.json.decode(self._read(_REQUESTS + path.name), type=Request))
         return sorted(requests, key=lambda request: (request.accepted, request.id))
+
+    def is_idle_until(self, wall: float) -> bool:
+        """Return whether the job has no run in progress, no requested run, and no scheduled run up to this time."""
+        if self.requests():  # first, because a request is removed only after its run has been recorded
+            return False
+        status = self.record().status
+        is_running = any(run.result == job_messages.RUNNING for run in status.runs)
+        return not is_running and not 0 < status.next_run <= wall
 
     # --- for the worker process ------------------------------------------------------------------------------------
 

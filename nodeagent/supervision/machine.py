@@ -19,6 +19,7 @@ from coordinator.support import backoff
 
 SIGTERM = 15
 SIGKILL = 9
+SIGUSR1 = 10
 KILL_AGAIN_S = 1.0  # a group that forks while it is killed needs another round
 
 

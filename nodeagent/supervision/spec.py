@@ -31,6 +31,8 @@ class Spec(msgspec.Struct, frozen=True):
     """The reason to start with the last good parameters instead of those of `version`, or an empty string."""
     window: str = ""
     """The socket on which programs can watch the server's configuration."""
+    resumes: bool = False
+    """Whether the process was dormant, and its roles were ready with the parameters of `version`."""
 
 
 def write(spec: Spec) -> pathlib.Path:

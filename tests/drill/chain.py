@@ -45,6 +45,8 @@ class Branch:
     stop_timeout_s: int = 5
     release: str = "1"
     password: str = "password-1"
+    more_roles: dict = dataclasses.field(default_factory=dict)
+    """Roles with `run_on` that a step has added."""
 
     @property
     def servers(self):
@@ -78,7 +80,7 @@ class Branch:
             "type": "communication", "domains": ["branch"], "network": "private",
             "timezone": f"Etc/GMT-{ZONES[self.name]}", "variables": {"release": self.release},
             "servers": {server[-1]: address for server, address in self.addresses.items()},
-            "roles": roles, "structure": structure,
+            "roles": roles | self.more_roles, "structure": structure,
         }  # fmt: skip
 
 

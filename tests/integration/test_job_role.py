@@ -120,6 +120,7 @@ async def test_a_run_is_retried_with_its_parameters_until_it_succeeds_or_has_no_
         ("failed", 3, " 3\n"),
         ("failed", 1, ""),
     ]
+    assert "receipt" in results[2].run.detail
 
 
 @asynchronous
@@ -144,3 +145,17 @@ async def test_a_job_that_follows_a_group_runs_only_while_its_instance_is_active
         become(active_state.Mode.STANDBY)
         run = (await result_of(folder, 2)).run
         assert (run.result, run.attempts) == ("interrupted", 1)
+
+
+@asynchronous
+async def test_a_job_whose_worker_was_dormant_keeps_its_parameters_if_a_change_is_rejected(tmp_path):
+    folder = job_folder.Folder(tmp_path, "backup")
+    async with nodes.Node(tmp_path, CATALOGUE).life() as node:
+        node.take(job("echo old"))
+        await node.reaches("ready")
+        await node.host.stop(is_pause=True)
+    async with nodes.Node(tmp_path, CATALOGUE).life() as node:
+        node.take(("backup", "job", {"command": ["/nonexistent"]}))
+        request = job_folder.Request(1, f"{1:016x}", job_messages.REQUEST)
+        await processes.eventually(lambda: folder.submit(request) == "")
+        assert (await result_of(folder, 1)).output == "old\n"

@@ -11,7 +11,8 @@ from playwright.async_api import expect
 
 from coordinator import names
 from coordinator.apitypes import base, jobs, migration, stages, views
-from tests.support import browser, fake_mic, fake_mic_holds
+from coordinator.support import machine_facts
+from tests.support import browser, fake_mic, fake_mic_holds, fake_mic_programs
 
 HOSTILE = "<img src=x onerror=alert(1)>'\"</script>{{7*7}}\N{RIGHT-TO-LEFT OVERRIDE}"
 PAGES = (
@@ -230,6 +231,39 @@ async def test_a_job_is_started_after_a_confirmation_and_followed_to_its_result(
         await expect(person.page.get_by_text("exit code 0")).to_be_visible()
         assert await person.sent(base.Verb.JOB_START) == {"roles": ["backup"]}
         assert await person.sent(base.Verb.JOB_RESULTS) == {"runs": {"backup": "0" * 16}}
+
+
+async def test_a_job_page_shows_the_history_and_passes_parameters_and_a_server_page_shows_the_machine(
+    chromium,
+):
+    mic, replace = browser.Mic(), msgspec.structs.replace
+    job = jobs.JobRow("backup", "n1", "north", online=True, parameters={"receipt": None})
+    mic.answers[base.Verb.ROLE] = replace(
+        fake_mic_programs.DESCRIBED, role="backup", type="job", job=job, runs=()
+    )
+    disk, programs = machine_facts.Disk(HOSTILE, 2**34, 2**29), {"web1": machine_facts.Usage(1.5, 2**20)}
+    machine = machine_facts.Reading(
+        0.0, HOSTILE, disks=(disk,), programs=programs, age_s=7200, clock_offset_s=-3.0
+    )
+    described = fake_mic.DESCRIBED
+    mic.answers[base.Verb.DESCRIBE] = replace(described, server=replace(described.server, machine=machine))
+    async with chromium.opened(mic) as person:
+        page = person.page
+        await person.login()
+        await person.go("role/backup")
+        await expect(page.get_by_text("disk full")).to_be_visible()
+        await page.get_by_label("receipt").fill("4711")
+        await page.get_by_role("button", name="Run", exact=True).click()
+        await page.get_by_role("dialog").get_by_role("textbox").fill("backup")
+        await page.keyboard.press("Enter")
+        assert await person.sent(base.Verb.JOB_START) == {
+            "roles": ["backup"],
+            "parameters": {"receipt": "4711"},
+        }
+        await person.go("server/n2")
+        await expect(page.get_by_text("Machine, as measured 2")).to_be_visible()
+        await expect(page.get_by_text(f"free on {HOSTILE}")).to_be_visible()
+        await expect(page.get_by_text("3.0 s behind the coordinator")).to_be_visible()
 
 
 async def test_the_matching_jobs_run_on_many_servers_and_are_queued_for_an_offline_one(chromium):

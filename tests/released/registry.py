@@ -70,7 +70,14 @@ from coordinator.store.backends.etcd import messages as etcd_messages
 from coordinator.store.backends.raft import log, transport
 from coordinator.store.backends.raft import messages as raft
 from coordinator.store.backends.raft.disk import journal, snapshot
-from coordinator.support import exec_messages, format_number, job_messages, measurements, program_messages
+from coordinator.support import (
+    exec_messages,
+    format_number,
+    job_messages,
+    machine_facts,
+    measurements,
+    program_messages,
+)
 from coordinator.trust import (
     authority,
     certificate_renewal,
@@ -176,6 +183,7 @@ _MSGPACK: dict[str, Any] = {
     "receipt": bundles.Receipt,
     "job order": orders.JobOrder,
     "value job reports": job_table.Jobs,
+    "value machine facts": machine_facts.Reading,
     "value job history": job_history.Runs,
     "value queued runs": job_table.Queued,
     "store copy said": copies.Said,
@@ -238,6 +246,7 @@ _JSON: dict[str, Any] = {
     "job request": job_folder.Request,
     "request for a report of jobs": job_messages.ReportRequest,
     "job reports for a receipt": courier.JobReports,
+    "facts about a machine": machine_facts.Facts,
     "report of jobs": job_messages.Report,
     "request for a run": job_messages.ResultRequest,
     "result of a run": job_messages.Result,

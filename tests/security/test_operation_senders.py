@@ -18,6 +18,7 @@ READ_ONLY = {
     "exec-ticket",
     "jobs",
     "job-result",
+    "machine",
 }
 
 

@@ -38,16 +38,21 @@ class Page:
         """Serve the metrics. Raises `TiercastError` if the token is rejected or the server is unreachable."""
         token = session.token(request)
         asking = forwarding.Asking(token, request.remote or "", request_id)
-        if "server" in request.query:
+        if "server" in request.query or "machines" in request.query:
             query = {key: request.query.getall(key) for key in request.query}
-            (server,) = parameters.known_query(query, _ROUTE.query).values()
+            given = parameters.known_query(query, _ROUTE.query)
             selectors.in_query(query, "")
-            return _text(metrics.text(await self._fetch_metrics(asking, server)))
+            if "machines" in given and given != {"machines": "true"}:
+                raise errors.UsageError(
+                    "the parameter machines must be true, and cannot be combined with server"
+                )
+            wanted = views.Metrics(server=given.get("server", ""), machines="machines" in given)
+            return _text(metrics.text(await self._fetch_metrics(asking, wanted)))
         if not token:
             return _text(self._meters.text())
         families: tuple[measurements.Family, ...] = ()
         try:
-            families = await self._fetch_metrics(asking, "")
+            families = await self._fetch_metrics(asking, views.Metrics())
         except errors.TiercastError as problem:
             if problem.code in _REFUSED:
                 raise
@@ -76,8 +81,10 @@ class Page:
         groups = [{"targets": servers, "labels": {"site": site}} for site, servers in sites.items()]
         return web.Response(body=msgspec.json.encode(groups), content_type=parameters.JSON)
 
-    async def _fetch_metrics(self, asking: forwarding.Asking, server: str) -> tuple[measurements.Family, ...]:
-        answer = await self._upward.ask(_ROUTE, asking, views.Metrics(server=server))
+    async def _fetch_metrics(
+        self, asking: forwarding.Asking, wanted: views.Metrics
+    ) -> tuple[measurements.Family, ...]:
+        answer = await self._upward.ask(_ROUTE, asking, wanted)
         return self._read(answer, views.MetricsView).families
 
     @staticmethod

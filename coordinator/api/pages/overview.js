@@ -7,6 +7,7 @@ import { eventList } from "./events.js";
 import { failureBanner } from "./failures.js";
 import { holdList } from "./holds.js";
 import { everyone, live } from "./live.js";
+import { diskBanner } from "./machine.js";
 import { staffPrograms } from "./staff.js";
 import { compareNames, table } from "./table.js";
 import { ORDER } from "./tables.js";
@@ -90,6 +91,7 @@ function notices(state, isStaff) {
     groupBanner(state, "no_active", "bad", "without an active instance"),
     groupBanner(state, "unprotected", "warn", "without a standby that could take over"),
     !isStaff && state.failed_jobs_count > 0 && banner("bad", `The last run of ${count(state.failed_jobs_count, "job")} failed`, [listing(state.failed_jobs, state.failed_jobs_count)], linkButton("List the jobs", "#/jobs", "main")),
+    diskBanner(state),
     state.remarked_count > 0 && banner("warn", `${count(state.remarked_count, "server")} with warnings`, state.remarked.map(({ server, reason }) => [link("server", server), `: ${reason}`])),
     state.parked.length > 0 && banner("busy", `${count(state.parked.length, "unassigned server")}`, ["A server runs no roles until the document assigns it to a site."], linkButton("Review", "#/join")),
   ];

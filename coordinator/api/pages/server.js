@@ -7,6 +7,7 @@ import { eventList } from "./events.js";
 import { stateOf } from "./fleet.js";
 import { maintenanceForm } from "./holds.js";
 import { live } from "./live.js";
+import { machineCard } from "./machine.js";
 import { failedRun, healthOf } from "./role_rows.js";
 import { table } from "./table.js";
 import { age, badge, count, look } from "./words.js";
@@ -46,6 +47,7 @@ function description(described, past, who) {
     ])),
     card(nodes.length || !roles.length ? "Roles" : "Roles, as last reported", table("Roles", ["Role", "Health", "Type", "Revision", "Reason"],
       roles.map((role) => [link("role", role.role), badge(healthOf(role)), role.type, role.revision, roleProblem(role)]), empty("This server has not reported any roles"))),
+    machineCard(server.machine),
     h("div", { class: "columns" }, nodes.length > 0 && card("Processes", started(described)), who.central && card("Recent events", eventList(past, (event) => event.server === server.server))),
   ];
 }

@@ -9,7 +9,7 @@ from coordinator import errors
 from coordinator.apitypes import base, programs
 from coordinator.cli import completion, exits, fleet, options, session
 from coordinator.cli.commands import status
-from coordinator.cli.output import printing, role_text
+from coordinator.cli.output import machine_text, printing, role_text
 from coordinator.client import api_client
 from coordinator.config import findings, selection
 from coordinator.host import durations
@@ -27,9 +27,9 @@ def _names(context: click.Context, parameter: click.Parameter, begun: str) -> li
 def describe(name: str, form: str) -> int:
     """Show the details of a server or a role.
 
-    For a server, the command lists the server's worker processes and roles. For an offline server, the command
-    shows the last known state and how old that state is. For a role, the command shows how often the role's program
-    has restarted and how it last exited.
+    For a server, the command shows the machine's load, memory, disks and clock, and lists the server's worker
+    processes and roles. For an offline server, the command shows the last known state and how old that state is. For a
+    role, the command shows how often the role's program has restarted and how it last exited.
     """
     console = session.current()
     answer, is_server = _lookup(console.client(), name)
@@ -80,6 +80,9 @@ def _server_lines(console: session.Session, view: base.Described) -> Iterator[st
         facts |= {"parent": view.parent or "-", "boot": str(view.boot)}
     yield f"{session.clean(server.server)}  {console.coloured(states.label(server.sync))}  {session.clean(server.reason)}"
     yield from (f"  {name + ':':<10}{session.clean(value)}" for name, value in facts.items() if value)
+    if server.machine:
+        yield ""
+        yield from machine_text.described(server.machine)
     if view.reason:
         yield ""
         yield from _last_known(view)

@@ -10,7 +10,7 @@ import msgspec
 from coordinator.apitypes import base, views
 from coordinator.cli import empty_list, exits, fleet, options, session
 from coordinator.cli.commands import status
-from coordinator.cli.output import artifact_text, printing, role_text
+from coordinator.cli.output import artifact_text, machine_text, printing, role_text
 from coordinator.client import api_client
 from coordinator.config import selection
 from coordinator.support import group_states, states, wording
@@ -67,10 +67,13 @@ def servers(selector: selection.Selector, form: str, *, not_converged: bool) -> 
     else:
         wide = form == "wide"
         rows = [
-            (*status.server_row(item), *((", ".join(item.roles), status.versions(item)) if wide else ()))
+            (
+                *status.server_row(item),
+                *((", ".join(item.roles), status.versions(item), *machine_text.cells(item)) if wide else ()),
+            )
             for item in result
         ]
-        head = (*status.SERVER_HEAD, *(("ROLES", "VERSION") if wide else ()))
+        head = (*status.SERVER_HEAD, *(("ROLES", "VERSION", *machine_text.HEAD) if wide else ()))
         console.say_coloured(printing.painted(console, printing.table(head, rows), 1))
     return exits.Exit.OK
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping
 import msgspec
 
 from coordinator.apitypes import base, holds
-from coordinator.cli.output import printing, rollouts
+from coordinator.cli.output import machine_text, printing, rollouts
 from coordinator.host import durations
 from coordinator.support import group_states, states, wording
 
@@ -146,6 +146,7 @@ def remarks(view: base.StatusView, *, every: bool) -> Iterator[str]:
         yield f"revision {number} by {view.trial.author} will be reverted at {until} unless you run `tiercast confirm`"
     yield from _after_recovery(view)
     yield from _failed_jobs(view)
+    yield from machine_text.low_disks(view)
     yield from hold_lines(view.holds)
     yield from _compatibility(view)
     yield from _groups(view, every=every)

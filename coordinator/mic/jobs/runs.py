@@ -19,7 +19,7 @@ from coordinator.mic.programs import places
 from coordinator.mic.request import context, server_requests
 from coordinator.propagation import operations
 from coordinator.propagation.parent import requests
-from coordinator.support import job_messages, redaction, wording
+from coordinator.support import job_messages, wording
 
 WITHIN_S = 15.0  # a request to the coordinator times out after 30 s
 WAIT_S = 2.0
@@ -66,9 +66,9 @@ async def start(
 def _check_parameters(ctx: context.RequestContext, job: servers.Job, values: Mapping[str, str]) -> None:
     try:
         job_parameters.environment(job_parameters.of_role(ctx.state.expanded.roles[job.role].params), values)
-    except ValueError as error:
+    except errors.RefusedError as error:
         raise errors.RefusedError(
-            f"cannot run {job.role}: {redaction.reason(error)}",
+            f"cannot run {job.role}: {error.message}",
             hint="pass each of the job's parameters with --set NAME=VALUE",
         ) from error
 

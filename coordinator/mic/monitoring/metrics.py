@@ -1,7 +1,7 @@
 """Builds the system's metrics from the state in memory, and fetches a single server's metrics from that server.
 
 No system metric has a label per server, so the number of series grows only with the sites, the role types,
-the standby groups and the scheduled jobs.
+the standby groups, the scheduled jobs and the disks that are nearly full.
 """
 
 from collections import Counter
@@ -18,10 +18,10 @@ from coordinator.mic.request import rollout as request_rollout
 from coordinator.mic.restarts import outlook
 from coordinator.mic.servers import unplaced
 from coordinator.mic.state import failover, server_counts
-from coordinator.mic.views import lists, status
+from coordinator.mic.views import lists, machines, status
 from coordinator.propagation import convergence, operations
 from coordinator.store import port
-from coordinator.support import group_states, measurements
+from coordinator.support import group_states, machine_facts, measurements
 from coordinator.trust import certificates
 
 COUNTED = 200  # servers asked for one answer; the next answer goes on with the others
@@ -48,6 +48,8 @@ async def metrics(
     """
     if request.server:
         return views.MetricsView(await _of_server(ctx, names.ServerName(request.server)))
+    if request.machines:
+        return views.MetricsView(tuple(machines.metrics(ctx)))
     await _count(ctx)
     roles = await lists.roles(ctx, caller, views.Roles(limit=1))
     store = await ctx.store.status()
@@ -61,6 +63,7 @@ async def metrics(
             *_of_programs(ctx),
             *_of_groups(ctx),
             *listing.metrics(ctx),
+            _of_low_disks(ctx),
             *_of_store(ctx, store),
         )
     )
@@ -70,8 +73,15 @@ async def metrics(
 
 
 async def _of_server(ctx: context.RequestContext, name: names.ServerName) -> tuple[measurements.Family, ...]:
-    families = await ctx.servers.call(operations.METRICS, places.server(ctx, name), None)
-    return tuple(family for family in families if family.usable)
+    server = places.server(ctx, name)
+    families = [
+        family for family in await ctx.servers.call(operations.METRICS, server, None) if family.usable
+    ]
+    if reading := machines.last_known(ctx, server):  # only the coordinator can compare the clocks
+        families += (
+            one for one in machine_facts.families([({}, reading)]) if one.name.endswith("_offset_seconds")
+        )
+    return tuple(families)
 
 
 async def _count(ctx: context.RequestContext) -> None:
@@ -140,6 +150,16 @@ def _of_servers(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     yield _values("site_servers_ready", "Number of converged servers in a site", "site", ready)
     text = "Time since the coordinator last heard from a site; 0 while one of its servers is connected or in maintenance"
     yield _values("site_contact_age_seconds", text, "site", contact)
+
+
+def _of_low_disks(ctx: context.RequestContext) -> measurements.Family:
+    disks = [
+        ({"site": low.site, "server": low.server, "mount": low.disk.mount}, low.disk.free_bytes)
+        for low in machines.low_disks(ctx)
+    ]
+    return _labelled(
+        "low_disk_free_bytes", "Last known free space of a file system that is nearly full", disks
+    )
 
 
 def _of_groups(ctx: context.RequestContext) -> Iterator[measurements.Family]:

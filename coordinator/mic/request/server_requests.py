@@ -110,6 +110,7 @@ class _Call:
         self.is_sent = False
         self.result = (requests.BUSY, b"")
         self.done = anyio.Event()
+        self.sent_at = self.answered_at = 0.0
 
     def release(self) -> None:
         while self.acquired:
@@ -167,9 +168,12 @@ class ServerRequests:
         operation: operations.Operation[Request, Response],
         targets: Mapping[_Key, tuple[Peer, Request | Signed[Request]]],
         within_s: float | None = None,
+        times: dict[_Key, tuple[float, float]] | None = None,
     ) -> dict[_Key, Response | Failure]:
         """Send many requests concurrently, and return the response or the failure of each one under its key. A
         request that could not be sent within `within_s` seconds fails as `busy`.
+
+        If `times` is given, it receives the monotonic times at which each request was sent and answered.
         """
         calls = {key: _Call(is_bulk=True) for key in targets}
         with anyio.move_on_after(within_s or TIMEOUT_S):
@@ -180,12 +184,14 @@ class ServerRequests:
         for key, call in calls.items():
             response = self._response(call, operation, targets[key][0])
             responses[key] = response
+            if times is not None:
+                times[key] = call.sent_at, call.answered_at
         return responses
 
     def answered(self, number: int, code: str, data: bytes) -> None:
         """Deliver a response to the request that is waiting for it."""
         if (call := self._waiting.pop(number, None)) is not None:
-            call.result = (code, data)
+            call.result, call.answered_at = (code, data), self._clock.monotonic()
             call.release()
             call.done.set()
 
@@ -211,6 +217,7 @@ class ServerRequests:
                 call.done.set()
                 return
             self._waiting[number], call.is_sent, call.result = call, True, (requests.TIMED_OUT, b"")
+            call.sent_at = self._clock.monotonic()
             self.send(number, peer, operation.name, data)
         finally:
             if not call.is_sent:

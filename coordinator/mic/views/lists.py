@@ -20,7 +20,7 @@ from coordinator.mic.artifacts import usage
 from coordinator.mic.request import context, visibility
 from coordinator.mic.servers import unplaced
 from coordinator.mic.state import failover, job_table
-from coordinator.mic.views import placement_index, site_details, status
+from coordinator.mic.views import machines, placement_index, site_details, status
 from coordinator.propagation import convergence, role_states
 from coordinator.propagation.protocol import messages
 from coordinator.support import name_lists
@@ -90,8 +90,7 @@ async def servers(
     result.sort(key=_first)
     page, next_cursor = _page(result, _first, request.after, request.limit)
     server_views = tuple(
-        server if isinstance(server, base.ServerView) else status.server_view(ctx, server)
-        for _, server in page
+        server if isinstance(server, base.ServerView) else _with_machine(ctx, server) for _, server in page
     )
     sites = ctx.state.document.sites
     labels = {
@@ -102,6 +101,12 @@ async def servers(
     version, unmatched = ctx.state.version, _unmatched(ctx, caller, request)
     details = await site_details.of(ctx, {view.site for view in server_views})
     return views.ServersView(version, server_views, next_cursor, labels, unmatched, details)
+
+
+def _with_machine(ctx: context.RequestContext, server: names.ServerId) -> base.ServerView:
+    view, reading = status.server_view(ctx, server), machines.last_known(ctx, server)
+    replace = msgspec.structs.replace
+    return view if reading is None else replace(view, machine=replace(reading, programs={}))
 
 
 def _selector(request: views.Servers | views.Nodes | views.Roles) -> selection.Selector:

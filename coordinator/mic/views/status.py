@@ -22,12 +22,13 @@ from coordinator.mic.request import rollout as request_rollout
 from coordinator.mic.restarts import outlook, pending
 from coordinator.mic.servers import unplaced
 from coordinator.mic.state import failover, holds, job_table, membership, records, rollout_record
-from coordinator.mic.views import histories
+from coordinator.mic.views import histories, machines
 from coordinator.propagation import convergence, operations
 from coordinator.propagation.protocol import messages, objects
 from coordinator.support import name_lists
 
 NAMED = 50  # blocking and absent servers listed in one answer
+MACHINE_S = 3.0  # a server that takes longer is shown with its last known facts
 EXPELLED_SHOWN = 20
 DETAILED = 1_000  # servers listed by name in one roll-up, and parked ones; all of them are available by page
 RANK = {sync: number for number, sync in enumerate(convergence.WORST_FIRST)}
@@ -236,19 +237,17 @@ async def status(
     Raises `NotFoundError` for an unknown site.
     """
     await long_poll.until_above(ctx, request.index, request.wait_s)
-    current, sites = ctx.state, by_site(ctx)
-    if only is not None:
-        sites = {site: servers for site, servers in sites.items() if site in only}
+    current = ctx.state
+    sites = {site: servers for site, servers in by_site(ctx).items() if only is None or site in only}
     wanted = sorted(name_lists.split(request.site) or sites)
     _require_sites(wanted, sites)
     entry, record = current.rollouts.get(current.rollout), current.latest_rollout.in_progress
     budget = _ListingBudget(DETAILED if request.details or request.not_converged else 0)
     site_views = tuple(_site(ctx, names.SiteName(site), sites, (request, budget)) for site in wanted)
-    parked = () if request.site or only is not None else unplaced.views(ctx)
-    expelled = () if request.site or only is not None else _expelled(ctx)
+    parked, expelled = ((), ()) if request.site or only is not None else (unplaced.views(ctx), _expelled(ctx))
     remarked, following = _servers_with_warnings(ctx, frozenset(wanted)), _next_revision(ctx)
     failed_jobs = ctx.component(job_table.Table).failed(current.expanded, frozenset(wanted))
-    old_workers = _with_old_workers(ctx, wanted, sites)
+    old_workers, low_disks = _with_old_workers(ctx, wanted, sites), machines.low_disks(ctx, frozenset(wanted))
     board, shown_sites = ctx.component(failover.Board), wanted if only is not None or request.site else None
     groups = board.states(shown_sites)
     return base.StatusView(
@@ -266,6 +265,8 @@ async def status(
         remarked_count=len(remarked),
         failed_jobs=tuple(failed_jobs[:NAMED]),
         failed_jobs_count=len(failed_jobs),
+        low_disks=tuple(low_disks[:NAMED]),
+        low_disks_count=len(low_disks),
         last_backup_age_s=export.age_s(ctx),
         newer_sites=ctx.master.newer_sites,
         lost_secrets=ctx.component(losses.Losses).secrets,
@@ -434,7 +435,11 @@ async def describe(
     """Request the server's own status over its connection. Raises `NotFoundError` if there is no such server."""
     name = names.ServerName(request.server)
     summary, server = _find(ctx, name)
+    speaks = ack.speaks if (ack := ctx.servers.ack(server)) else 0
     address, status = _address(ctx, name), await ctx.servers.try_call(operations.STATUS, server, None)
+    if not isinstance(status, server_requests.Failure) and speaks >= operations.MACHINE.since:
+        await machines.refresh(ctx, (server,), MACHINE_S)
+    summary = msgspec.structs.replace(summary, machine=machines.last_known(ctx, server) or msgspec.UNSET)
     if isinstance(status, server_requests.Failure):
         reason = f"the status request to the server failed: {status.code}"
         return base.Described(summary, address, boot=0, accepted="", parent="", nodes=(), reason=reason)

@@ -11,7 +11,7 @@ import anyio
 import anyio.lowlevel
 import msgspec
 
-from coordinator import effects, role
+from coordinator import effects, errors, role
 from coordinator.config import job_parameters
 from coordinator.host import logs, settings
 from coordinator.support import job_messages, redaction, units
@@ -55,8 +55,8 @@ class Execution:
         began, params = self._context.clock.monotonic(), self._params
         try:
             variables = job_parameters.environment(params.parameters, values)
-        except ValueError as error:  # the job has changed since the request was accepted
-            detail = redaction.reason(error)[: job_messages.DETAIL_CHARACTERS]
+        except errors.RefusedError as error:  # a local request, or the job has changed since the request
+            detail = error.message[: job_messages.DETAIL_CHARACTERS]
             return _replace(run, result=job_messages.FAILED, detail=detail), b""
         async with anyio.create_task_group() as tasks:
             with self._scope:

@@ -52,9 +52,12 @@ class JobRole:
         """
         self._context, self._params, self._program = context, params, program.Program(params, context)
         self._folder = job_folder.Folder(pathlib.Path(context.server_directory), context.role)
-        self._planner = planner.Planner(self._folder.record())
+        self._planner = planner.Planner(self._folder.record(), is_resumed=context.is_resumed)
         await process_tree.ProcessTree(context, params.stop).clean_up()
-        await startup.install(self._program)
+        if (
+            not context.is_resumed
+        ):  # each run installs the program again, and reports a problem as its own failure
+            await startup.install(self._program)
         await anyio.Path(context.log_path).touch(0o600)  # so that `logs` works before the first run
         self._plan(self._schedule(params, context.view()))
         await self._save()
@@ -145,7 +148,7 @@ class JobRole:
 
     async def _run_next(self) -> bool:
         """Run the job if a scheduled or requested run is due, and return whether one was due."""
-        if self._stopping:
+        if self._stopping or self._context.is_leaving():
             return False
         clock = self._context.clock
         requests = self._folder.requests()

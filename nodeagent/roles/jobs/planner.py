@@ -26,11 +26,12 @@ _replace = msgspec.structs.replace
 class Planner:
     """The schedule and history of one job."""
 
-    def __init__(self, stored: job_folder.Record) -> None:
+    def __init__(self, stored: job_folder.Record, *, is_resumed: bool = False) -> None:
+        """Create the planner. `is_resumed` says that the server has been running since `stored` was saved."""
         self.record = _replace(stored, status=job_folder.interrupted(stored.status))
         self._schedule: schedules.Schedule | None = None
         self._catch_up = False
-        self._tolerated_s = RESTART_S
+        self._tolerated_s = CLOCK_STEP_S if is_resumed else RESTART_S
         """How many seconds late a scheduled run may start before it counts as missed."""
 
     @property

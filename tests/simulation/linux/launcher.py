@@ -81,6 +81,8 @@ class Launcher:
 class Forks:
     """Stands for the fork server, which only saves memory."""
 
+    would_stay = False
+
     def __init__(self, launcher, _directory):
         self._launcher = launcher
 

@@ -134,6 +134,11 @@ CASES: dict[str, Case] = {
         *of('tiercast_queue_length{queue="changes"}', "30x60", "3x60"), 6, {"severity": "warning", "queue": "changes"},
         "Requests waiting in the coordinator's changes queue: 30", "tiercast audit --since 10m",
     ),
+    "TiercastDiskLow": Case(
+        *of('tiercast_low_disk_free_bytes{site="north",server="n1",mount="/srv"}', "2147483648x60", "2147483648 stale"), 7,
+        {"severity": "warning", "site": "north", "server": "n1", "mount": "/srv"},
+        "/srv on n1 is nearly full, with 2GiB free", "tiercast describe n1",
+    ),
     "TiercastDiskFull": Case(
         *of('tiercast_server_disk_free_bytes{instance="n1"}', "524288000x60", "2e9x60"), 6,
         {"severity": "warning", "instance": "n1"},

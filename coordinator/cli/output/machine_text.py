@@ -1,0 +1,75 @@
+"""Formats the facts about a machine for `describe`, `servers -o wide` and `status`."""
+
+from collections.abc import Iterator
+
+from coordinator.apitypes import base
+from coordinator.cli import session
+from coordinator.host import durations
+from coordinator.support import machine_facts, units, wording
+
+HEAD = ("OS", "UP", "LOAD", "FREE MEMORY", "FREE DISK", "CLOCK", "MEASURED")
+FRESH_S = 5.0
+NAMED = 5  # disks in `status`
+
+
+def cells(server: base.ServerView) -> tuple[str, ...]:
+    """Return the cells for the columns `HEAD`. The disk is the fullest one."""
+    machine = server.machine
+    if not machine:
+        return ("-",) * len(HEAD)
+    disk = machine.fullest_disk
+    return (
+        machine.os,
+        durations.written(machine.uptime_s),
+        f"{machine.load[0]:.2f}",
+        _share(machine.memory_available_bytes, machine.memory_bytes),
+        "-" if disk is None else _share(disk.free_bytes, disk.size_bytes) + (" low" if disk.is_low else ""),
+        f"{machine.clock_offset_s:+z.1f} s",
+        f"{durations.written(round(machine.age_s))} ago" if machine.age_s >= 1 else "now",
+    )
+
+
+def _share(free_bytes: int, total_bytes: int) -> str:
+    return f"{units.written_size(free_bytes)} ({100 * free_bytes // total_bytes}%)" if total_bytes else "-"
+
+
+def described(machine: machine_facts.Reading) -> Iterator[str]:
+    """Yield the lines about a machine. Facts that are not current begin with their age."""
+    is_current = machine.age_s < FRESH_S
+    yield "Machine" if is_current else f"Machine, as measured {durations.written(machine.age_s)} ago"
+    loads = " ".join(f"{load:.2f}" for load in machine.load)
+    available, total = map(units.written_size, (machine.memory_available_bytes, machine.memory_bytes))
+    facts = [
+        ("os", f"{machine.os}, kernel {machine.kernel}"),
+        ("uptime", durations.written(machine.uptime_s)),
+        ("load", f"{loads} on {wording.count(machine.cpus, 'CPU')}"),
+        ("memory", f"{available} of {total} available"),
+        *(("disk", disk.summary + (" (nearly full)" if disk.is_low else "")) for disk in machine.disks),
+        ("clock", _clock(machine)),
+        *(
+            (
+                "program",
+                f"{role}: {use.cpu_s:.1f} s of CPU time, {units.written_size(use.memory_bytes)} of memory",
+            )
+            for role, use in sorted(machine.programs.items())
+        ),
+    ]
+    yield from (f"  {name + ':':<10}{session.clean(value)}" for name, value in facts)
+
+
+def _clock(machine: machine_facts.Reading) -> str:
+    offset_s, error = machine.clock_offset_s, durations.written(max(machine.clock_error_s, 0.001))
+    if abs(offset_s) <= machine.clock_error_s:
+        return f"agrees with the coordinator's (within {error})"
+    direction = "ahead of" if offset_s > 0 else "behind"
+    return f"{durations.written(abs(offset_s))} {direction} the coordinator's (within {error})"
+
+
+def low_disks(view: base.StatusView) -> Iterator[str]:
+    """Yield a warning for each of the fullest disks."""
+    for low in view.low_disks[:NAMED]:
+        age = f"{durations.written(low.age_s)} ago"
+        suffix = f" ({age})" if low.online else f" ({age}; the server is offline)"
+        yield f"disk nearly full: {low.server} has {low.disk.summary}{'' if low.age_s < FRESH_S else suffix}"
+    if view.low_disks_count > NAMED:
+        yield f"{wording.and_more(view.low_disks_count - NAMED, 'disk')} nearly full; see `tiercast servers -o wide`"

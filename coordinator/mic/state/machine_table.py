@@ -1,0 +1,82 @@
+"""Holds the last known facts about each machine, and decides when to request them again. This module does no I/O.
+
+Invariant: apart from one request after a server connects, the requests for a branch's facts add at most `SHARE` to the
+traffic of the branch's heartbeats.
+"""
+
+from collections.abc import Iterable, Mapping
+
+import msgspec
+
+from coordinator import names
+from coordinator.support import machine_facts
+
+PREFIX = b"/private/machines/"
+SHORTEST_S = 120.0
+RETRY_S = 30.0  # also the shortest time between two requests to a server that keeps reconnecting
+SHARE = 0.05
+HEARTBEAT_BYTES = 315  # in both directions with all headers, as `bench lines` measures it
+REQUEST_BYTES = 500  # the request, and the headers and acknowledgements of the request and the response
+
+
+def interval_s(facts: machine_facts.Facts, servers: int, heartbeat_s: float) -> float:
+    """Return the time between two requests to one of the `servers` that share a line."""
+    cost_bytes = REQUEST_BYTES + len(msgspec.msgpack.encode(facts))
+    return max(SHORTEST_S, cost_bytes * servers * heartbeat_s / (HEARTBEAT_BYTES * SHARE))
+
+
+class Table:
+    """The facts about the machines, by server id, so that a replaced machine does not inherit them."""
+
+    def __init__(self) -> None:
+        self.is_loaded = False
+        self.readings: dict[names.ServerId, machine_facts.Reading] = {}
+        self.unsaved: set[names.ServerId] = set()
+        self.low: set[names.ServerId] = set()
+        """The servers that have a disk with little free space."""
+        self._asked: dict[names.ServerId, tuple[float, float, object]] = {}
+        """For each server, when it was last asked, the pause until the next request, and its connection at the time."""
+
+    def load(self, stored: Mapping[bytes, bytes]) -> None:
+        """Add the stored facts, keyed by store key, of the servers that have not reported since."""
+        for key, value in stored.items():
+            server = names.ServerId(key.removeprefix(PREFIX).decode())
+            if server not in self.readings:
+                self._keep(server, msgspec.msgpack.decode(value, type=machine_facts.Reading))
+        self.is_loaded = True
+
+    def of(self, server: names.ServerId, wall: float) -> machine_facts.Reading | None:
+        """Return the last known facts about a server's machine, with their current age."""
+        reading = self.readings.get(server)
+        return reading and msgspec.structs.replace(reading, age_s=round(max(0.0, wall - reading.received), 1))
+
+    def is_due(self, server: names.ServerId, connection: object, now: float) -> bool:
+        """Return whether to ask a server now. `connection` is a value that changes when the server reconnects."""
+        if server not in self._asked:
+            return True
+        asked_at, pause_s, asked_over = self._asked[server]
+        return now - asked_at >= (pause_s if asked_over == connection else RETRY_S)
+
+    def asked(self, server: names.ServerId, connection: object, now: float, pause_s: float) -> None:
+        self._asked[server] = now, pause_s, connection
+
+    def take(self, server: names.ServerId, facts: machine_facts.Facts, sent: float, received: float) -> None:
+        """Record a response. `sent` and `received` are the times of the exchange by the coordinator's clock."""
+        reading = machine_facts.Reading(
+            **msgspec.structs.asdict(facts),
+            received=received,
+            clock_offset_s=round(facts.now - (sent + received) / 2, 3),
+            clock_error_s=round(abs(received - sent) / 2, 3),
+        )
+        self._keep(server, reading)
+        self.unsaved.add(server)
+
+    def _keep(self, server: names.ServerId, reading: machine_facts.Reading) -> None:
+        self.readings[server] = reading
+        (self.low.add if any(disk.is_low for disk in reading.disks) else self.low.discard)(server)
+
+    def forget(self, servers: Iterable[names.ServerId]) -> None:
+        for server in servers:
+            self.readings.pop(server, None)
+            self._asked.pop(server, None)
+            self.low.discard(server)

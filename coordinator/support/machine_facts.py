@@ -1,0 +1,129 @@
+"""Defines the facts that a server reports about its machine, and turns them into metrics. The module is pure."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Annotated
+
+import msgspec
+
+from coordinator.support import measurements, units
+
+DISKS, PROGRAMS = 16, 200  # in one report
+TEXT_CHARACTERS = 200
+LOW_RATIO, LOW_BYTES = 0.1, 20 * 1024**3  # a tenth of a large disk is still a lot of space
+
+Text = Annotated[str, msgspec.Meta(max_length=TEXT_CHARACTERS)]
+Count = Annotated[int, msgspec.Meta(ge=0)]
+Number = Annotated[float, msgspec.Meta(ge=0, le=1e12)]
+
+
+class Disk(msgspec.Struct, frozen=True):
+    """One local file system. The free space is what an ordinary user can still fill."""
+
+    mount: Text
+    size_bytes: Count
+    free_bytes: Count
+    free_inodes_percent: Count = 100
+
+    @property
+    def is_low(self) -> bool:
+        """Whether the file system will soon have no free space or no free inodes."""
+        return self._lacks_space or self.free_inodes_percent < 100 * LOW_RATIO / 2
+
+    @property
+    def _lacks_space(self) -> bool:
+        return self.free_bytes < min(self.size_bytes * LOW_RATIO, LOW_BYTES)
+
+    @property
+    def summary(self) -> str:
+        """The state of the file system, as in `1.5 GiB of 20.0 GiB free on /srv`."""
+        if self.is_low and not self._lacks_space:
+            return f"{self.free_inodes_percent}% of the inodes free on {self.mount}"
+        return f"{units.written_size(self.free_bytes)} of {units.written_size(self.size_bytes)} free on {self.mount}"
+
+
+class Usage(msgspec.Struct, frozen=True):
+    """What the running processes of one program use. Shared memory is divided among the processes that share it."""
+
+    cpu_s: Number
+    memory_bytes: Count
+
+
+class Facts(msgspec.Struct, frozen=True):
+    """The state of one machine. A value that the server cannot read is zero or empty."""
+
+    now: Number
+    """The time of the measurement on the server's clock."""
+    os: Text = ""
+    kernel: Text = ""
+    uptime_s: Count = 0
+    cpus: Count = 0
+    load: tuple[Number, Number, Number] = (0.0, 0.0, 0.0)
+    """The load average over 1, 5 and 15 minutes."""
+    memory_bytes: Count = 0
+    memory_available_bytes: Count = 0
+    disks: Annotated[tuple[Disk, ...], msgspec.Meta(max_length=DISKS)] = ()
+    """The local file systems, beginning with that of the server's directory."""
+    programs: Annotated[Mapping[Text, Usage], msgspec.Meta(max_length=PROGRAMS)] = {}
+    """The running programs, by role."""
+
+    @property
+    def fullest_disk(self) -> Disk | None:
+        return min(
+            self.disks, key=lambda one: (not one.is_low, one.free_bytes / (one.size_bytes or 1)), default=None
+        )
+
+
+class Reading(Facts, frozen=True):
+    """The facts about a machine as the coordinator last received them."""
+
+    received: float = 0.0
+    """When the facts arrived, as Unix time by the coordinator's clock."""
+    age_s: float = 0.0
+    clock_offset_s: float = 0.0
+    """How far the server's clock was ahead of the coordinator's."""
+    clock_error_s: float = 0.0
+    """The uncertainty of `clock_offset_s`, which is half of the round trip."""
+
+
+def families(machines: Sequence[tuple[Mapping[str, str], Facts]]) -> Iterator[measurements.Family]:
+    """Yield the metrics of machines. Each machine is given with the labels that identify it."""
+    labelled = measurements.labelled
+    yield labelled(
+        "machine_info",
+        "The machine's operating system",
+        [({**labels, "os": one.os, "kernel": one.kernel}, 1) for labels, one in machines],
+    )
+    for name, field, text in (
+        ("machine_uptime_seconds", "uptime_s", "Time since the machine started"),
+        ("machine_cpus", "cpus", "Number of processors"),
+        ("machine_memory_bytes", "memory_bytes", "The machine's memory"),
+        ("machine_memory_available_bytes", "memory_available_bytes", "Memory that programs can still use"),
+        ("machine_clock_offset_seconds", "clock_offset_s", "How far the clock is ahead of the coordinator's"),
+        ("machine_facts_age_seconds", "age_s", "Time since the machine's metrics were measured"),
+    ):
+        if values := [(labels, getattr(one, field)) for labels, one in machines if hasattr(one, field)]:
+            yield labelled(name, text, values)
+    loads = [
+        ({**labels, "minutes": minutes}, load)
+        for labels, one in machines
+        for minutes, load in zip(("1", "5", "15"), one.load, strict=True)
+    ]
+    yield labelled("machine_load", "The load average", loads)
+    disks = [({**labels, "mount": disk.mount}, disk) for labels, one in machines for disk in one.disks]
+    yield labelled(
+        "machine_disk_size_bytes", "Size of a file system", [(key, one.size_bytes) for key, one in disks]
+    )
+    yield labelled(
+        "machine_disk_free_bytes",
+        "Free space of a file system",
+        [(key, one.free_bytes) for key, one in disks],
+    )
+    uses = [({**labels, "role": role}, use) for labels, one in machines for role, use in one.programs.items()]
+    yield labelled(
+        "role_cpu_seconds_total",
+        "Processor time of a running program",
+        [(key, one.cpu_s) for key, one in uses],
+    )
+    yield labelled(
+        "role_memory_bytes", "Memory of a running program", [(key, one.memory_bytes) for key, one in uses]
+    )

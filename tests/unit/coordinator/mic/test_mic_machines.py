@@ -1,0 +1,80 @@
+"""The facts about machines: how a server measures them, and how the coordinator keeps and shows them."""
+
+import os
+
+import msgspec
+import pytest
+
+from coordinator.apitypes import base, views
+from coordinator.cli.output import machine_text
+from coordinator.host import clock
+from coordinator.mic.state import machine_table
+from coordinator.mic.views import machines
+from coordinator.propagation import operations
+from coordinator.support import machine_facts
+from nodeagent.servershell import machine_probe
+from nodeagent.supervision import active_state, orphans
+from tests.unit.coordinator.mic import test_mic_jobs
+
+GIB = 1024**3
+
+
+@pytest.mark.anyio
+async def test_an_offline_server_keeps_its_last_facts_and_its_disk_warning_under_a_new_leader():
+    system = await test_mic_jobs.System().begin()
+    system.connect()
+    disks = (machine_facts.Disk("/", 20 * GIB, 10 * GIB), machine_facts.Disk("/srv", 20 * GIB, GIB))
+    facts = machine_facts.Facts(system.world.clock.wall() + 90, "Debian", disks=disks)
+    system.tree.answers[operations.MACHINE.name] = ("", msgspec.msgpack.encode(facts))
+    for _ in range(2):
+        await machines.reconcile(system.mic.ctx)
+    system.tree.leave(system.n1)
+    await machines.reconcile(system.mic.ctx)
+    await system.change_leader()
+    await machines.reconcile(system.mic.ctx)
+
+    described = msgspec.convert(await system.ask(base.Verb.DESCRIBE, base.Describe("n1")), base.Described)
+    assert (described.server.machine.age_s, described.server.machine.clock_offset_s) == (60, 90)
+    assert machine_text.cells(described.server)[-3:] == ("1.0 GiB (5%) low", "+90.0 s", "1 m ago")
+    status = await system.ask(base.Verb.STATUS)
+    assert [(low["server"], low["disk"]["mount"], low["online"]) for low in status["low_disks"]] == [
+        ("n1", "/srv", False)
+    ]
+    assert (await system.ask(base.Verb.STATUS, base.Status(site="central")))["low_disks"] == []
+    for request, name, value in (
+        (views.Metrics(), "tiercast_low_disk_free_bytes", GIB),
+        (views.Metrics(machines=True), "tiercast_machine_facts_age_seconds", 60),
+    ):
+        families = {one["name"]: one for one in (await system.ask(base.Verb.METRICS, request))["families"]}
+        assert [(one["labels"]["server"], one["value"]) for one in families[name]["samples"]] == [
+            ("n1", value)
+        ]
+
+
+@pytest.mark.parametrize(
+    ("size_gib", "free_gib", "inodes", "is_low"),
+    [(20, 3, 90, False), (20, 1, 90, True), (4000, 100, 90, False), (20, 10, 2, True)],
+)
+def test_a_disk_is_low_by_its_share_its_size_and_its_inodes(size_gib, free_gib, inodes, is_low):
+    assert machine_facts.Disk("/", size_gib * GIB, free_gib * GIB, inodes).is_low is is_low
+
+
+def test_a_metered_or_large_site_is_asked_less_often():
+    facts = machine_facts.Facts(0.0)
+    small, large, metered = (
+        machine_table.interval_s(facts, *site) for site in ((2, 2.0), (20, 2.0), (2, 30.0))
+    )
+    assert (large / small, metered / small) == pytest.approx((10, 15))
+
+
+def test_a_server_measures_its_machine_and_its_running_programs(tmp_path):
+    own = active_state.own_process()
+    orphans.record(tmp_path, "ended", msgspec.structs.replace(own, start_ticks=own.start_ticks - 1))
+    orphans.record(tmp_path, "shop", own)
+    facts = machine_probe.measure(tmp_path, {"shop": tmp_path, "ended": tmp_path}, clock.SystemClock())
+    assert operations.MACHINE.decode_response(operations.MACHINE.encode_response(facts)) == facts
+    disk = os.statvfs(tmp_path)
+    assert facts.disks[0].size_bytes == disk.f_blocks * disk.f_frsize
+    assert 0 < facts.memory_available_bytes <= facts.memory_bytes
+    assert list(facts.programs) == ["shop"]
+    assert min(facts.programs["shop"].cpu_s, facts.programs["shop"].memory_bytes) > 0
