@@ -77,6 +77,7 @@ def test_the_chain_serves_visitors_backs_up_switches_over_and_waits_for_its_wind
     hour = dt.datetime.now(zoneinfo.ZoneInfo("Europe/Berlin")).hour
     text = re.sub(r"(?m)^  b(?!001)\d{3}: .*\n", "", printed).replace("10.1.1", "127.0.63")
     text = text.replace("22:00-05:00", f"{(hour + 6) % 24:02}:00-{(hour + 7) % 24:02}:00")
+    text = text.replace("[python3,", "[/usr/bin/python3,")  # www-data may have no access to the checkout
     (world.root / "chain.yaml").write_text(text)
     town.until(lambda: world.run("status").code == 0, "the API responds")
     for name in ("b001-a", "b001-b"):
