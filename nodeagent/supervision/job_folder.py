@@ -37,6 +37,8 @@ class Record(msgspec.Struct, frozen=True):
     """The time up to which every scheduled run of the job has been started or skipped."""
     handled: tuple[str, ...] = ()
     """The ids of the latest requests that were started."""
+    dormant_in: str = ""
+    """The id of the machine's boot in which the job's worker process became dormant, until the process starts again."""
 
 
 class Request(msgspec.Struct, frozen=True):

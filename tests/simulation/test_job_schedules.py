@@ -96,6 +96,17 @@ def test_runs_missed_while_the_machine_was_off_happen_once_only_with_catch_up(ca
     assert bool(server.planner.record.status.skipped) is not catch_up
 
 
+@pytest.mark.parametrize(
+    ("boot_id", "late_s", "runs"), [("same", 60, True), ("same", HOUR, False), ("next", 60, False)]
+)
+def test_a_dormant_job_runs_late_only_after_a_short_restart_of_the_agent(boot_id, late_s, runs):
+    server = Server("0 2 * * *", at("2026-06-01T01:00+02:00"))
+    server.planner.become_dormant("same")
+    again, now = planner.Planner(server.planner.record, boot_id=boot_id), server.wall + HOUR + late_s
+    again.configure(server.schedule, now, catch_up=False)
+    assert (again.start_next(now, (), "0" * 16) is not None) is runs
+
+
 def test_a_machine_that_boots_in_1970_does_not_repeat_the_last_run_when_its_clock_is_set():
     server = Server("0 2 * * *", at("2026-06-01T01:00+02:00"), catch_up=True)
     server.advance(5 * HOUR)

@@ -15,7 +15,7 @@ import msgspec
 
 from coordinator import names, role
 from coordinator.config import model, rollout_settings
-from coordinator.host import logs
+from coordinator.host import logs, procfs
 from coordinator.support import job_messages, redaction, units
 from nodeagent.roles.jobs import execution, planner, schedule
 from nodeagent.roles.jobs import params as job_params
@@ -52,7 +52,9 @@ class JobRole:
         """
         self._context, self._params, self._program = context, params, program.Program(params, context)
         self._folder = job_folder.Folder(pathlib.Path(context.server_directory), context.role)
-        self._planner = planner.Planner(self._folder.record(), is_resumed=context.is_resumed)
+        self._planner = planner.Planner(
+            self._folder.record(), is_resumed=context.is_resumed, boot_id=procfs.boot_id()
+        )
         await process_tree.ProcessTree(context, params.stop).clean_up()
         if (
             not context.is_resumed
@@ -98,6 +100,9 @@ class JobRole:
         if self._execution is not None:
             self._execution.interrupt()
         async with self._busy:
+            if self._context.is_leaving():
+                self._planner.become_dormant(procfs.boot_id())
+                await self._save()
             self._resources.close()
             self._program.files.discard()
 

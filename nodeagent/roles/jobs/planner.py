@@ -19,6 +19,7 @@ from nodeagent.supervision import job_folder
 
 CLOCK_STEP_S = 3 * 3600.0  # as in cron, a larger step means that the clock was wrong and has been corrected
 RESTART_S = 5.0  # a time that passed while the role was only restarting has not been missed
+AGENT_RESTART_S = 600.0  # nor has one at which a dormant job had no server agent to wake it, as in an upgrade
 
 _replace = msgspec.structs.replace
 
@@ -26,12 +27,13 @@ _replace = msgspec.structs.replace
 class Planner:
     """The schedule and history of one job."""
 
-    def __init__(self, stored: job_folder.Record, *, is_resumed: bool = False) -> None:
+    def __init__(self, stored: job_folder.Record, *, is_resumed: bool = False, boot_id: str = "") -> None:
         """Create the planner. `is_resumed` says that the server has been running since `stored` was saved."""
-        self.record = _replace(stored, status=job_folder.interrupted(stored.status))
+        self.record = _replace(stored, status=job_folder.interrupted(stored.status), dormant_in="")
+        restart_s = AGENT_RESTART_S if boot_id and stored.dormant_in == boot_id else RESTART_S
         self._schedule: schedules.Schedule | None = None
         self._catch_up = False
-        self._tolerated_s = CLOCK_STEP_S if is_resumed else RESTART_S
+        self._tolerated_s = CLOCK_STEP_S if is_resumed else restart_s
         """How many seconds late a scheduled run may start before it counts as missed."""
 
     @property
@@ -75,6 +77,10 @@ class Planner:
         run = job_messages.Run(run_id, trigger, now, parameters=parameters)
         self._update(runs=(*self.record.status.runs, run)[-job_messages.RUNS_KEPT :])
         return run
+
+    def become_dormant(self, boot_id: str) -> None:
+        """Record that the job's worker process exits until the next run."""
+        self.record = _replace(self.record, dormant_in=boot_id)
 
     def note(self, run: job_messages.Run) -> None:
         """Record the new state of the current run."""
