@@ -114,6 +114,7 @@ class _Kept(msgspec.Struct, frozen=True, gc=False):
     """The roles without the values that depend on other roles: references and leases."""
     referring: Mapping[names.RoleName, _Listed]
     """The references of each program that has any."""
+    spots: Mapping[names.RoleName, _Spot]
 
 
 def expand(
@@ -158,22 +159,19 @@ def _expanded(
     document: model.Document, earlier: model.Document | None, *, aliased: bool, referring: bool
 ) -> _Kept:
     expander, before = _Expander(document, aliased=aliased), _kept(earlier)
-    spots = {
-        name: spot
-        for site, servers in document.structure.items()
-        for server, placed in servers.items()
-        for spot in [(site, server)]
-        for name in placed
-    }
+    is_placed_alike = earlier is not None and earlier.structure == document.structure
+    spots = before.spots if before and is_placed_alike else _spots(document)
     similar = {} if earlier is None or before is None else _with_same_params(document, spots, earlier, before)
-    moved = _replaced_entries(earlier.servers, document.servers) if earlier and similar else set()
-    unresolved, changed = {}, set()
-    for name, definition in document.roles.items():
-        placed, spot = similar.get(name), spots.get(name)
-        if placed is None or placed.server in moved or (spot or _NO_SPOT) != (placed.site, placed.server):
-            placed = expander.role(name, definition, spot, None if placed is None else placed.params)
-            changed.add(name)
-        unresolved[name] = placed
+    changed = document.roles.keys() - similar.keys()
+    if earlier and before and similar:
+        if servers := _replaced_entries(earlier.servers, document.servers):
+            changed.update([name for name, placed in similar.items() if placed.server in servers])
+        if not is_placed_alike:
+            changed.update([name for name in similar if spots.get(name) != before.spots.get(name)])
+    unresolved: dict[names.RoleName, Any] = dict.fromkeys(document.roles) | dict(similar)
+    for name in changed:
+        params = similar[name].params if name in similar else None
+        unresolved[name] = expander.role(name, document.roles[name], spots.get(name), params)
     found = dict(_references(unresolved[name] for name in changed - similar.keys())) if referring else {}
     found |= {name: one for name, one in before.referring.items() if name in similar} if before else {}
     outdated = changed | (before.unresolved.keys() - unresolved.keys() if before and found else set())
@@ -190,7 +188,17 @@ def _expanded(
     for name, placed in resolved.items():
         old = before.fields[0][name] if before and name not in changed else None
         roles[name] = old if old == placed else placed
-    return _Kept(_indexed(document, roles, spots), unresolved if resolved else roles, found)
+    return _Kept(_indexed(document, roles, spots), unresolved if resolved else roles, found, spots)
+
+
+def _spots(document: model.Document) -> Mapping[names.RoleName, _Spot]:
+    return {
+        name: spot
+        for site, servers in document.structure.items()
+        for server, placed in servers.items()
+        for spot in [(site, server)]
+        for name in placed
+    }
 
 
 def _with_same_params(
@@ -229,8 +237,12 @@ def _indexed(
     spots: Mapping[names.RoleName, _Spot],
 ) -> tuple[Any, ...]:
     seconds = tuple(_second_instances(roles, document))
+    listed = sum(sum(map(len, servers.values())) for servers in document.structure.values())
+    is_regular = listed == len(spots) and spots.keys() <= roles.keys()  # as in every valid document
     by_server = {
-        server: tuple(
+        server: tuple(map(roles.__getitem__, placed))
+        if is_regular
+        else tuple(
             [roles[name] for name in dict.fromkeys(placed) if name in roles and spots[name] == (site, server)]
         )
         for site, servers in document.structure.items()
@@ -439,7 +451,6 @@ def replaced(value: object, paths: Mapping[str, str]) -> object:
 
 
 _NO_SERVER = names.ServerName("")
-_NO_SPOT = (None, None)
 _NOWHERE = model.Server(interfaces={})
 _NO_TEMPLATE = model.Template(type=names.RoleTypeName(""))
 

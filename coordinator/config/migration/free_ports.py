@@ -31,6 +31,8 @@ def needed(active: expansion.Expanded, new: expansion.Expanded, catalogue: role.
     The coordinator's ports are omitted too, because the store checks those ports itself.
     """
     result: dict[names.ServerName, frozenset[endpoints.Endpoint]] = {}
+    if active.document.structure == new.document.structure and not (active.seconds or new.seconds):
+        return result
     for server, placed in new.by_server.items():
         before = active.by_server.get(server, ())
         names_before = {one.name for one in before}

@@ -89,6 +89,12 @@ def structure(judged: rule_input.Scope, collector: findings.Findings) -> None:
     server (rule S05).
     """
     document, doubt = judged.document, judged.doubt
+    listed = [
+        name for servers in document.structure.values() for placed in servers.values() for name in placed
+    ]
+    servers_once = sum(map(len, document.structure.values())) == len(judged.places)
+    if not doubt.misnamed and servers_once and len(set(listed)) == len(listed):
+        return  # the usual case, which takes a fraction of the time of the search below
     site_of: dict[str, str] = {}
     server_of: dict[str, str] = {}
     for site, servers in document.structure.items():

@@ -13,9 +13,9 @@ from coordinator.support import wording
 
 _MIC_COUNTS = (1, 3, 5)
 _Address = ipaddress.IPv4Address | ipaddress.IPv6Address
-_parsed_address = functools.lru_cache(limits.SERVERS)(
+_parsed_address = functools.lru_cache(3 * limits.SERVERS)(
     ipaddress.ip_address
-)  # most stay from one revision to the next
+)  # a migration has two for each server
 
 
 def masters(document: model.Document) -> list[names.SiteName]:
