@@ -43,12 +43,13 @@ class Change:
 
     def __init__(self, active: bytes, target: bytes) -> None:
         old, new = _Values(active), _Values(target)
-        self._keys = {
+        self.keys = {
             name: _differing(old.entries(name), new.entries(name))
             if old.section(name) != new.section(name)
             else []
             for name in _LARGE
         }
+        """The names of the changed entries in each large section."""
         self.active, self.target = self._narrowed(old), self._narrowed(new)
 
     def narrowed(self, body: bytes) -> bytes:
@@ -57,9 +58,9 @@ class Change:
 
     def _narrowed(self, values: "_Values") -> bytes:
         sections: dict[str, object] = dict(values.sections)
-        for name in sections.keys() & self._keys.keys():
-            entries = values.entries(name) if self._keys[name] else {}
-            sections[name] = {key: entries[key] for key in self._keys[name] if key in entries}
+        for name in sections.keys() & self.keys.keys():
+            entries = values.entries(name) if self.keys[name] else {}
+            sections[name] = {key: entries[key] for key in self.keys[name] if key in entries}
         return msgspec.json.encode(sections)
 
 

@@ -6,7 +6,9 @@ newest of those revisions.
 """
 
 import functools
+from collections.abc import Mapping
 
+from coordinator import names
 from coordinator.config.changes import transition, undone
 from coordinator.mic.config import document_source, plan
 from coordinator.mic.request import context
@@ -16,6 +18,17 @@ from coordinator.support import wording
 LOOKED_AT = 5  # each further revision is one more document to read
 NAMED = 3
 RULE = "undoes"
+KEPT_BYTES = 1024 * 1024  # of a narrowed document; a change of that size is dominated by other work
+
+
+class _Narrowed:
+    """The recent documents, narrowed to the entries of the last change. The search goes back furthest if the same
+    entries are changed again and again.
+    """
+
+    def __init__(self) -> None:
+        self.keys: object = None
+        self.bodies: Mapping[names.Digest, bytes] = {}
 
 
 async def warnings(
@@ -31,13 +44,21 @@ async def _warnings(
 ) -> tuple[transition.Warned, ...]:
     by_revision: dict[int, undone.Found] = {}
     number, larger = ctx.state.version.revision, plan.larger(ctx, document)
+    digest = ctx.state.content.digest
     change = await plan.beside(larger, undone.Change, ctx.state.body, document.body)
-    after = change.active
+    after, cache = change.active, ctx.component(_Narrowed)
+    earlier = cache.bodies if cache.keys == change.keys else {}
+    narrowed = {digest: change.active}
+    cache.keys, cache.bodies = change.keys, narrowed if len(change.active) < KEPT_BYTES else {}
     for _ in range(LOOKED_AT):
         parent = request_rollout.parent(ctx, number)
-        if (body := await ctx.body(parent)) is None:
+        if (record := ctx.state.records.get(parent)) is None:
             break
-        before = await plan.beside(larger, change.narrowed, body)
+        if (before := earlier.get(record.digest)) is None:
+            if (body := await ctx.body(parent)) is None:
+                break
+            before = await plan.beside(larger, change.narrowed, body)
+        narrowed[record.digest] = before
         bodies = (before, after, change.active, change.target)
         by_revision = await plan.beside(larger, _add_revision, by_revision, number, bodies)
         if number not in by_revision:
